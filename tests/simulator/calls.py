@@ -12,6 +12,7 @@ from tallymq.raftlog.errors import NotLeader, OutcomeUnknown
 from tallymq.txn.commands import Command
 from tests.simulator.handle import Caller, Handle
 from tests.simulator.machine import EPOCH_MS
+from tests.workloads.generator import SIMULATED, Steps
 from tests.workloads.history import Outcome
 
 if TYPE_CHECKING:
@@ -70,6 +71,7 @@ class Client:
         self.world = world
         self.name = name
         self.chance = world.random(f"client {name}")
+        self.steps = Steps(SIMULATED, self.chance)
         self.instance = (1 << 40) + number
         self.sequence = 0
         self.clocks_ahead_ms: dict[int, int] = {}

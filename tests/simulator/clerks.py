@@ -29,7 +29,6 @@ NAME_EVERY_US = 10_000_000
 NAMES = tuple(f"name-{number}" for number in range(12))
 TRANSACTED = frozenset(NAMES[1::2])
 """Topics with transactions, for which a deletion may be refused and taken back."""
-CALLS = (TopicCall.CREATE, TopicCall.CREATE, TopicCall.DELETE, TopicCall.GET)
 TRIES = 6
 GROUP = "clerks"
 
@@ -53,7 +52,8 @@ class Clerk(Producer):
             yield Sleep(int(chance.expovariate(1) * self.world.shape.think_us / 3) + 1)
             self._name = NAMES[self.world.now_us // NAME_EVERY_US % len(NAMES)]
             if chance.random() < 0.6 or self._name not in self._shards:
-                yield from self._call(chance.choice(CALLS), self._name, chance.choice((1, 2)))
+                call, queues = self.steps.topic_call()
+                yield from self._call(call, self._name, queues)
             elif self._name in TRANSACTED and chance.random() < 0.5:
                 yield from self._transact()
             elif chance.random() < 0.4:

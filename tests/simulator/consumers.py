@@ -1,7 +1,7 @@
 """Consumers of groups, and the operator who looks at the end: what they got, in the bytes that came."""
 
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tallymq.raftlog.errors import BodyDamaged
 from tallymq.txn import bits, queries
@@ -12,10 +12,8 @@ from tests.simulator.calls import Answer, Call, Client, Script, Sleep
 from tests.simulator.handle import Handle
 from tests.simulator.producers import NAME_BYTES, digest_of, split_records
 from tests.workloads import history
+from tests.workloads.generator import Handling
 from tests.workloads.history import Outcome
-
-if TYPE_CHECKING:
-    pass
 
 GROUPS = ("bank", "audit")
 LEASE_MS = 3_000
@@ -82,14 +80,14 @@ class Consumer(Client):
     def _finish(
         self, shard: int, topic: str, queue: int, leased: Leased
     ) -> Generator[Sleep | Call, Answer | None, None]:
-        work, calm = self.chance.random(), self.world.winding_down
+        handling, calm = self.steps.handling(), self.world.winding_down
         ranges = tuple(LeasedRange(topic, queue, p.lease, p.first_offset, p.count) for p in leased.pieces)
-        if work < 0.08 and not calm:
+        if handling is Handling.LATE and not calm:
             yield Sleep(LEASE_MS * 1_200)
-        elif work < 0.14 and not calm:
+        elif handling is Handling.SENT_BACK and not calm:
             yield from self.submit(shard, NegativeAcknowledge(self.group, ranges, 500, "not now", False))
             return
-        elif work < 0.2:
+        elif handling is not Handling.ACKNOWLEDGED:
             yield from self.submit(shard, Extend(self.group, ranges, LEASE_MS))
         began_us = self.world.now_us
         answer = yield from self.submit(shard, Acknowledge(self.group, ranges))

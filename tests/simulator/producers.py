@@ -17,6 +17,7 @@ from tallymq.txn.outcomes import Decided, Prepared, Refusal, Stored
 from tallymq.txn.types import Batch, Identity
 from tests.simulator.calls import Answer, Call, Client, Script, Sleep
 from tests.workloads import history
+from tests.workloads.generator import Fate, Work
 from tests.workloads.history import Outcome
 
 if TYPE_CHECKING:
@@ -80,16 +81,10 @@ class Producer(Client):
 
     def run(self) -> Script:
         """Work until the world winds down."""
-        chance = self.chance
+        scripts = {Work.PUBLISH: self._publish, Work.TRANSACT: self._transact, Work.CONTRADICT: self._contradict}
         while not self.world.winding_down:
-            yield Sleep(int(chance.expovariate(1) * self.world.shape.think_us) + 1)
-            work = chance.random()
-            if work < 0.45:
-                yield from self._publish()
-            elif work < 0.95:
-                yield from self._transact()
-            else:
-                yield from self._contradict()
+            yield Sleep(int(self.chance.expovariate(1) * self.world.shape.think_us) + 1)
+            yield from scripts[self.steps.work()]()
 
     # Frames
 
@@ -178,8 +173,7 @@ class Producer(Client):
         held = self._open(frame, stored, names)
         if not is_one or len(frame.batches) == 1:
             self.world.opens.append(held)
-        if self.chance.random() < 0.15:
-            # Nobody decides: the service will ask.
+        if self.steps.fate() is Fate.FORGOTTEN:
             return
         yield Sleep(self.chance.choice((1_000, 50_000, 500_000, 4_000_000)))
         yield from self._decide_all(held)
@@ -210,14 +204,12 @@ class Producer(Client):
             yield from self._decide(held.shard, name, decisions, wanted, "call")
 
     def _contradict(self) -> Generator[Sleep | Call, Answer | None, None]:
-        """Say late, or wrongly, what has been decided already."""
         opens = self.world.opens
         if not opens:
             return
-        held = self.chance.choice(opens[-20:])
+        held = self.steps.contradicted(opens)
         name, decisions = self.chance.choice(held.parts)
-        wanted = self.chance.choice((history.Decision.COMMITTED, history.Decision.ROLLED_BACK))
-        yield from self._decide(held.shard, name, decisions, wanted, "call")
+        yield from self._decide(held.shard, name, decisions, self.steps.contradiction(), "call")
 
     def _decide(
         self,

@@ -17,13 +17,12 @@ from google.rpc import error_details_pb2, status_pb2
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.support.secure import Certificates, channel_of_loop, parse
 from tests.workloads.bodies import now_us
+from tests.workloads.generator import REAL, Steps
 from tests.workloads.history import Outcome, Topic, TopicCall
 from tests.workloads.orders import Orders
 from tests.workloads.recorder import Recorder
 
 NAMES = ("linen", "cotton")
-QUEUES = (1, 2)
-CALLS = (TopicCall.CREATE, TopicCall.CREATE, TopicCall.DELETE, TopicCall.GET, TopicCall.GET)
 CALLERS = 3
 CALL_S = 8.0
 PAUSE_S = 0.4
@@ -58,13 +57,14 @@ class Administrator:
         self.client = client
         self.recorder = recorder
         self.chooser = random.Random(client)
+        self.steps = Steps(REAL, self.chooser)
         self.channels = [channel_of_loop(each, known, [("grpc.max_reconnect_backoff_ms", 500)]) for each in addresses]
 
     async def work(self, stopped: asyncio.Event) -> None:
         """Calls until told to stop."""
         while not stopped.is_set():
-            call = self.chooser.choice(CALLS)
-            await self.call(call, self.chooser.choice(NAMES), self.chooser.choice(QUEUES))
+            call, queues = self.steps.topic_call()
+            await self.call(call, self.chooser.choice(NAMES), queues)
             with suppress(TimeoutError):
                 await asyncio.wait_for(stopped.wait(), PAUSE_S)
         for channel in self.channels:

@@ -19,6 +19,7 @@ import grpc
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 from tests.support.secure import channel_of_loop, parse
 from tests.workloads.bodies import digest, id_of, now_us
+from tests.workloads.generator import REAL, Handling, Steps
 from tests.workloads.history import Acknowledge, Deliver, Outcome, Record
 from tests.workloads.orders import Orders
 from tests.workloads.recorder import Recorder
@@ -26,10 +27,6 @@ from tests.workloads.recorder import Recorder
 LEASE_MS = 8_000
 CREDIT_RECORDS = 256
 CREDIT_BYTES = 16 << 20
-SILENT_SHARE = 0.01
-"""Of the deliveries: never answered, so their lease ends and they come again."""
-REFUSED_SHARE = 0.02
-"""Of the deliveries: sent back."""
 RETRY_DELAY_MS = 200
 RANGES_MAX = 64
 """In one acknowledgement."""
@@ -64,11 +61,11 @@ class Pending:
 class Stream:
     """One subscription, from its first word to its end."""
 
-    def __init__(self, options: Options, recorder: Recorder, client: str, chooser: random.Random) -> None:
+    def __init__(self, options: Options, recorder: Recorder, client: str, steps: Steps) -> None:
         self.options = options
         self.recorder = recorder
         self.client = client
-        self.chooser = chooser
+        self.steps = steps
         self.outgoing: asyncio.Queue[messaging_pb2.SubscribeRequest] = asyncio.Queue()
         self.pending: dict[int, list[Pending]] = {}
         self.done: defaultdict[int, list[Pending]] = defaultdict(list)
@@ -143,12 +140,14 @@ class Stream:
             Deliver(self.client, since, at, options.group, delivery.topic, delivery.queue, records, delivery.lease)
         )
         self.grant(delivery.count, sum(record.ByteSize() + 8 for record in delivery.records.records))
-        lot = self.chooser.random()
-        if lot < SILENT_SHARE:
+        handling = self.steps.handling()
+        if handling is Handling.LATE:
             return
-        if lot < SILENT_SHARE + REFUSED_SHARE:
+        if handling is Handling.SENT_BACK:
             self.send_back(delivery)
             return
+        if handling is Handling.EXTENDED:
+            self.extend(delivery)
         self.done[delivery.queue].append(Pending(now_us(), delivery))
         if not (self.options.joins and delivery.queue in self.busy):
             self.acknowledge(delivery.queue)
@@ -165,6 +164,14 @@ class Stream:
         request.negative_acknowledge.ranges.append(leased(delivery))
         request.negative_acknowledge.delay_ms = RETRY_DELAY_MS
         request.negative_acknowledge.reason = "as the workload chose"
+        self.outgoing.put_nowait(request)
+
+    def extend(self, delivery: messaging_pb2.Delivery) -> None:
+        """Asks for more time."""
+        request = self.request()
+        request.extend.consumer_group = self.options.group
+        request.extend.ranges.append(leased(delivery))
+        request.extend.lease_ms = LEASE_MS
         self.outgoing.put_nowait(request)
 
     def acknowledge(self, queue: int) -> None:
@@ -212,12 +219,12 @@ def leased(delivery: messaging_pb2.Delivery) -> messaging_pb2.LeasedRange:
 
 async def follow(options: Options, recorder: Recorder, address: str, consumer: int) -> None:
     """Subscribes at one node, again and again. A stream has a name of its own: order is promised within it."""
-    chooser = random.Random(f"{options.name}{address}")
+    steps = Steps(REAL, random.Random(f"{options.name}{address}"))
     number = 0
     while True:
         number += 1
         async with channel_of_loop(address, parse(options.certificates), OPTIONS) as channel:
-            stream = Stream(options, recorder, f"{options.name}@{address}#{number}", chooser)
+            stream = Stream(options, recorder, f"{options.name}@{address}#{number}", steps)
             stream.start(consumer)
             try:
                 await stream.follow(messaging_pb2_grpc.MessagingStub(channel))

@@ -16,6 +16,7 @@ from tallymq import Decision as Answer
 from tallymq._records import queue_of_key
 from tests.support.secure import parse
 from tests.workloads.bodies import digest, id_of, make_body, now_us, verdict
+from tests.workloads.generator import REAL, RECENT_MAX, Fate, Steps, Work
 from tests.workloads.history import Check, Decide, Decision, Message, Outcome, Prepare, Publish
 from tests.workloads.orders import Orders
 from tests.workloads.recorder import Recorder
@@ -23,11 +24,6 @@ from tests.workloads.recorder import Recorder
 BURSTS_PER_S = 10
 IN_FLIGHT_MAX = 400
 TIMEOUT_S = 8.0
-TRANSACTIONS_SHARE = 0.4
-FORGOTTEN_SHARE = 0.1
-"""Of the transactions: nobody decides them, so the service must ask."""
-CONTESTED_SHARE = 0.1
-"""Of the transactions: two callers want opposite things."""
 REPEATS_MAX = 3
 
 OTHER = {Decision.COMMITTED: Decision.ROLLED_BACK, Decision.ROLLED_BACK: Decision.COMMITTED}
@@ -57,7 +53,9 @@ class Producer:
     def __init__(self, options: Options) -> None:
         self.options = options
         self.recorder = Recorder(options.history)
-        self.chooser = random.Random(options.name)
+        self.steps = Steps(REAL, random.Random(options.name))
+        self.decided: list[tuple[AsyncHalf, str]] = []
+        """The latest, by name; none that is in doubt, for no check decides a half that somebody still holds."""
         self.sequence = 0
         self.tasks: set[asyncio.Task[None]] = set()
         known = parse(options.certificates)
@@ -108,16 +106,21 @@ class Producer:
             outcome = outcome_of(error)
         group = self.options.name
         self.recorder.note(Prepare(self.options.name, began, now_us(), outcome, message.id, group, (message,)))
-        lot = self.chooser.random()
-        if half is None or lot < FORGOTTEN_SHARE:
+        fate = self.steps.fate()
+        if half is None or fate is Fate.FORGOTTEN:
             return
         wanted = verdict(message.id)
-        if lot < FORGOTTEN_SHARE + CONTESTED_SHARE:
+        if fate is Fate.CONTESTED:
             await asyncio.gather(
                 self.decide(half, message.id, wanted, "-a"), self.decide(half, message.id, OTHER[wanted], "-b")
             )
         else:
             await self.decide(half, message.id, wanted)
+
+    async def contradict(self) -> None:
+        """A decision about a transaction that has one."""
+        if self.decided:
+            await self.decide(*self.steps.contradicted(self.decided), self.steps.contradiction(), "-late")
 
     async def decide(self, half: AsyncHalf, transaction: str, wanted: Decision, caller: str = "") -> None:
         """Says it until an answer comes, a few times; after that the service must ask."""
@@ -136,11 +139,13 @@ class Producer:
             client = self.options.name + caller
             self.recorder.note(Decide(client, began, now_us(), outcome, transaction, wanted, found))
             if outcome is Outcome.OK or found is not None:
+                self.decided = [*self.decided, (half, transaction)][-RECENT_MAX:]
                 return
 
     async def run(self) -> None:
         """Works until told to stop, answers until told to go."""
         orders = Orders()
+        works = {Work.PUBLISH: self.publish, Work.TRANSACT: self.transact, Work.CONTRADICT: self.contradict}
         async with self.tally:
             await self.tally.start()
             telling = asyncio.create_task(orders.tell(self.says))
@@ -149,7 +154,7 @@ class Producer:
             while not orders.stopped.is_set():
                 debt += self.options.rate / BURSTS_PER_S
                 for _ in range(min(int(debt), IN_FLIGHT_MAX - len(self.tasks))):
-                    self.begin(self.transact() if self.chooser.random() < TRANSACTIONS_SHARE else self.publish())
+                    self.begin(works[self.steps.work()]())
                 debt -= int(debt)
                 due = max(due + 1 / BURSTS_PER_S, loop.time())
                 await asyncio.sleep(due - loop.time())
