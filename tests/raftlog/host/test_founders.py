@@ -118,6 +118,8 @@ async def test_a_voter_that_was_away_while_all_others_were_replaced_finds_them(t
         await cluster.stop("n0")
         for shard in SHARDS:
             assert await cluster.publish(shard, 100 + shard) >= 0
+        await cluster.stop("n4")
+        await until(lambda: not back.shards[0].leader, "n2 to miss its leader")
         members = back._membership
         known = back.shards[0]._consensus.configuration_index
         for stranger in ("n9", f"n9+{known}", f"n8+{known + 1}", "n9+x", ""):
@@ -139,11 +141,16 @@ async def test_one_that_was_added_in_the_place_of_an_entry_that_is_not_applied_i
         applied_index=6,
         is_removed=False,
         member="n1",
+        leader="",
     )
     members.start(cast("dict[int, Consensus]", {0: shard}))
     await until(lambda: len(looks) > 1, "another look at who is connected, for what is applied meanwhile decides")
     assert members.is_newcomer(Greeting("n8", member="n8+5"))
     assert not members.is_newcomer(Greeting("n9", member="n9+4"))
+    # A snapshot may take longer than a newcomer is heard for: then it leads, and no entry here names it yet.
+    shard.leader = "n8+5"
+    assert members.is_newcomer(Greeting("n8", member="n8+5"))
+    assert not members.is_newcomer(Greeting("n7", member="n7+5"))
     members.stop()
 
 

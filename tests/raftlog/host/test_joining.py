@@ -9,6 +9,7 @@ import pytest
 
 from tallymq.raftlog.errors import DiskFull
 from tallymq.raftlog.host_space import Room
+from tallymq.raftlog.links_hello import Identity
 from tallymq.raftlog.membership import Remove
 from tallymq.raftlog.settings import METADATA_SHARD, Member, SettingsRefused
 from tests.raftlog.host.growing import ALL, SHARDS, Growing, Load, growing
@@ -201,7 +202,15 @@ async def test_all_nodes_started_again_go_by_their_logs_and_not_by_old_settings(
         await cluster.agree()
 
 
-async def test_a_stranger_with_a_certificate_of_the_cluster_is_told_nothing(tmp_path: Path) -> None:
+@pytest.mark.parametrize("claimed", ["", "n0+999999"], ids=["honest", "says it was added"])
+async def test_a_stranger_with_a_certificate_of_the_cluster_is_told_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, claimed: str
+) -> None:
+    """A machine that was removed still has its key, and may say of itself what it likes."""
+    hello = Identity.hello
+    monkeypatch.setattr(
+        Identity, "hello", lambda own, to, member: hello(own, to, claimed if own.node == "n0" else member)
+    )
     async with growing(tmp_path) as cluster:
         load = Load(cluster)
         # Its name makes it dial; nobody has heard of it.
