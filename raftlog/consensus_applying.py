@@ -4,6 +4,8 @@ Rule 1: a member counts up to what is synced there, the leader itself included, 
 Rule 2: only an entry of the leader's own term is counted; what lies before it follows (Raft, 5.4.2).
 Rule 3: nothing is applied here before it is synced here, however many others have it.
 Rule 4: an entry is noted as applied before its caller hears of it; an exception in the rules stops the shard.
+
+This is override O7, callers (decision 0003).
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Rule 1: one at a time: not before the last one is applied, nor before an entry o
 could otherwise each believe their own change to be the only one).
 Rule 2: a learner is made a voter only once it has nearly all of the log, durably: it must not be what others wait for.
 Rule 3: what would leave the shard without a majority that can be heard is refused.
+
+This is override O8, membership (decision 0003).
 """
 
 from __future__ import annotations

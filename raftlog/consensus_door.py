@@ -10,6 +10,8 @@ How the stock class is entered, without changing anything in its module:
   a transport that carries nothing;
 - every stock method that reads the clock, draws a random number, pickles or writes a file is overridden: time and
   chance come from outside. `OVERRIDDEN` is compared with the stock class by a test.
+
+This is override O12, the version (decision 0003).
 """
 
 from __future__ import annotations

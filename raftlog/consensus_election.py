@@ -9,6 +9,8 @@ Rule 5: a node whose disk has no room lets an election time-out pass in which an
 itself: a leader without room is better than none, for it serves what is read.
 Rule 6: with an empty log a node stands, and gets another one's vote, only while both are told that the shard may be
 founded. It asks for trial votes all the same: so it may hear that it is a member no more.
+
+This is override O9, the tick (decision 0003).
 """
 
 from __future__ import annotations

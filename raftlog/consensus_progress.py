@@ -7,6 +7,8 @@ log, or is an entry that is damaged on every node that can be asked; only heartb
 but the beginning of all logs. A reset goes back to probing;
 answers to anything sent before it are stale, told by their sequence, so that the last of several resets cannot undo
 what the first one brought about.
+
+This is override O4, answers, and O5b, windows (decision 0003).
 """
 
 from __future__ import annotations

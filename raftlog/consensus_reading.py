@@ -6,6 +6,8 @@ Rule 2: not before an entry of the leader's own term is applied: until then it d
 Rule 3: a round of heartbeats serves all reads that were asked for before it began; one round is under way at a time.
 An answer repeats the sequence of the message it answers, so the rounds need no number of their own.
 Rule 4: a round has no time-out, so it must not wait for anyone who went: whoever counts now may end it.
+
+This is override O10, reads (decision 0003).
 """
 
 from __future__ import annotations

@@ -17,6 +17,8 @@ whether a snapshot fits there its node knows (`snapshot_intake`).
 Rule 10: nobody who was promised anything waits for a follower to apply. So followers are told how far they may by what
 is sent to them anyhow; by a message of its own at once where nothing told them lately, else a little later. And they
 apply once what came with it is durable, and the leader has its answer.
+
+This is override O3, what a message may do (decision 0003).
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ on none: it is what the first real entry, index 1, comes after. pysyncobj would 
 Rule 2: durable is what the log's rounds say, never an index once reached: a truncation takes it back.
 Rule 3: where the log begins moves only in `rebase`; between a snapshot's base and that call the journal stands still.
 Rule 4: nothing is kept here that the log does not hold; a majority index is not stored, so none can lie beyond the log.
+
+This is override O1, the journal (decision 0003).
 """
 
 from __future__ import annotations

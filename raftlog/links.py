@@ -6,6 +6,8 @@ Rule 2: a connection is used once both certificates and both hellos were found g
 line in the log and no answer.
 Rule 3: who the peers are may change at any time; with whom is none any more, nothing is exchanged from that moment on.
 Rule 4: a node of the cluster that is no peer yet is heard if it was added after all that is known here (`Roster`).
+
+This is override O2, the transport (decision 0003).
 """
 
 from __future__ import annotations

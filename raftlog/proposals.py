@@ -3,6 +3,8 @@
 Rule 1: what is waiting and what is in flight together stay within `queue_bytes_max`; more is refused.
 Rule 2: an entry takes callers in the order they came until `entry_bytes_max`, a number of commands, or as much effort
 as applying an entry may take is reached; a command is never split, so one that is larger makes an entry of its own.
+
+This is override O11, proposals (decision 0003).
 """
 
 from __future__ import annotations

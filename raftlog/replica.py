@@ -5,6 +5,8 @@ restart neither repeats nor loses an effect.
 Rule 2: a store that is stalled makes nobody wait: effects lie on top of it, readers see them, and they are written
 entry by entry as soon as it takes them. How much may lie there is bounded; then nothing more is applied for now. What
 that costs does not grow with how much lies there: a store may be stalled for as long as its disk is slow.
+
+This is override O6, applying (decision 0003).
 """
 
 from __future__ import annotations

@@ -13,6 +13,8 @@ Nothing here knows a clock, a thread or a socket. It is driven like everything e
 - `removal`             a copy that was taken away from the node: the state of nothing, switched to in the same way;
 - `snapshot_codec`      the bytes.
 docs/decisions/0009-snapshots.md tells why each step stands a crash.
+
+This is override O5, snapshots (decision 0003).
 """
 
 from __future__ import annotations
