@@ -41,11 +41,15 @@ def heir(able: Collection[str], leading: Mapping[str, int], node: str) -> str:
 
 
 class Balancing:
-    """Of the shards that this node leads. `interval_ms`: pause between looks, more or less; 0: never."""
+    """Of the shards that this node leads. `interval_ms`: pause between looks, more or less; 0: never.
 
-    def __init__(self, cluster: Cluster, interval_ms: int, random: Random) -> None:
+    `silent_ms_max`: who has not answered for longer gets nothing; its connection outlasts its power by seconds.
+    """
+
+    def __init__(self, cluster: Cluster, interval_ms: int, silent_ms_max: int, random: Random) -> None:
         self._cluster = cluster
         self._interval_ms = interval_ms
+        self._silent_ms_max = silent_ms_max
         self._random = random
         self._alarm = Alarm(cluster.now_ms)
         # Connected since the last look: one that comes and goes would take its shards down with it each time.
@@ -103,12 +107,14 @@ class Balancing:
             leading[to_node] += 1
 
     def _able(self, shard: Shard, nodes: frozenset[str]) -> list[str]:
-        """Return those of the nodes that would lead as well: they have a vote, nearly all of the log, and room."""
-        for copy in shard.peer_copies():
+        """Return those of the nodes that would lead as well: they answer, have a vote, nearly all the log, room."""
+        copies = shard.peer_copies()
+        for copy in copies:
             if copy.lacks_space:
                 # It may have room again in a moment, and none the moment after.
                 self._doubt(copy.member)
-        fit = (self._steady & nodes) - self._doubted.keys()
+        silent = {copy.member for copy in copies if copy.silent_ms > self._silent_ms_max}
+        fit = (self._steady & nodes) - self._doubted.keys() - silent
         return [each for each in shard.voters if each in fit and shard.has_caught_up(each)]
 
     def _doubt(self, node: str) -> None:

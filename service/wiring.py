@@ -228,7 +228,7 @@ def put_together(
         group_lags,
         Registry(cluster, cluster.nodes, has_members=bool(settings.members)),
         Placing(cluster, absences),
-        Balancing(cluster, settings.balance_interval_ms, random),
+        Balancing(cluster, settings.balance_interval_ms, settings.election_ms_min, random),
         messaging,
         admin,
     )

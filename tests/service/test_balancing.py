@@ -105,6 +105,13 @@ async def test_who_has_no_room_gets_nothing_for_a_while(leading: Running, monkey
     assert (await look(leading))["node-2"] == 1
 
 
+async def test_who_is_connected_and_silent_gets_nothing(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its power went a moment ago, so it leads nothing: a shard that was handed to it would stand still."""
+    for shard in leading.host.shards.values():
+        monkeypatch.setattr(shard, "peer_copies", lambda: [PeerCopy("node-2", 0, 3_000, False)])
+    assert await look(leading) == {"node-1": 2, "node-3": 2}
+
+
 async def test_a_shard_that_comes_back_at_once_is_kept_for_a_while(leading: Running) -> None:
     """Who was given it may be too busy to lead for long: nobody leads it each time until one is elected."""
     await look(leading)
