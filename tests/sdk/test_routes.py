@@ -147,9 +147,11 @@ async def test_such_a_one_hears_nothing_of_what_became_of_its_transactions(bank:
 
 
 async def test_who_is_told_no_name_learns_it_before_any_node_is_asked_for_more(
-    cluster: Cluster, topic: str, others: Running
+    cluster: Cluster, topic: str, others: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A relay asks at start what became of rows that were shipped: where nobody knows of them they are deleted."""
+    # Whoever answers first names the cluster: on a busy machine ours is not to be passed over.
+    monkeypatch.setattr("tallymq._routes.ASK_TIMEOUT_S", 60.0)
     address = str(others.node.address)
     async with AsyncTally(f"tally://{address},{cluster.addresses}") as tally:
         engine = (await tally._opened()).engine
@@ -267,6 +269,8 @@ async def test_a_message_after_a_long_pause_needs_no_question(
 ) -> None:
     """A machine that is off may be asked first, and two seconds are lost."""
     monkeypatch.setattr(_connection, "IDLE_S", 0.01)
+    # A frame that waits for long on a busy machine is a reason to ask, and not what is meant here.
+    monkeypatch.setattr("tallymq._dispatch.STUCK_S", 60.0)
     async with AsyncTally(cluster.url, timeout_s=60) as tally:
         await tally.publish(topic, b"")
         engine = (await tally._opened()).engine

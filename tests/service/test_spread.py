@@ -197,10 +197,9 @@ async def test_what_a_node_may_have_alone_goes_only_once_that_node_was_stopped(
     connect(spread, "node-3")
     request = admin_pb2.GetOperationRequest(operation=operation)
 
-    async def text() -> str:
-        return (await spread.admin.GetOperation(request, timeout=SECONDS)).operation.text
-
-    assert "node-4 may have the last one" in await text() + await text()
+    await until(lambda: spread.node.parts.placing.absences.leaderless() == {1})
+    told = await spread.admin.GetOperation(request, timeout=SECONDS)
+    assert "node-4 may have the last one" in told.operation.text
     await until(lambda: all("node-4" not in spread.host.shards[shard].voters for shard in (0, 2, 3)))
     assert stage_of(spread, operation) is OperationStage.RUNNING
     spread.host.connected -= {"node-4"}
