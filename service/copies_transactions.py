@@ -11,6 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from tallymq.service.cluster import Cluster
+from tallymq.service.errors import Refused
 from tallymq.service.host import Shard
 from tallymq.txn import queries, queries_transactions
 from tallymq.txn.answers import DecisionInfo, HalfInfo
@@ -48,6 +49,8 @@ def totals(shard: Shard) -> tuple[int, int]:
 
 def halves(shard: Shard, listed: str, index: int, batch: int) -> list[tuple[HalfInfo, bytes, bytes, bytes]]:
     """Return half batches, each with its records in doubt, committed and rolled back; `listed` names a `Listed`."""
+    if listed not in Listed.__members__:
+        raise Refused("MALFORMED_REQUEST", "no such listing of half batches")
     return [
         (
             replace(half, in_doubt=0, committed=0, rolled_back=0),

@@ -35,7 +35,7 @@ Answer = TypeVar("Answer")
 log = structlog.get_logger("tallymq.service.elsewhere")
 
 
-class _Question:
+class Question:
     """A function of a shard and some values, as nodes tell it each other."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
@@ -45,13 +45,27 @@ class _Question:
         self.arguments = msgspec.json.Decoder(tuple.__class_getitem__(tuple(kinds)))
         self.answer = msgspec.json.Decoder(hints["return"])
 
+    def decode_arguments(self, told: bytes) -> tuple[object, ...]:
+        """Return what another node asks with; raises Refused."""
+        try:
+            return cast("tuple[object, ...]", self.arguments.decode(told))
+        except msgspec.MsgspecError as error:
+            raise Refused("MALFORMED_REQUEST", str(error)) from None
+
+    def decode_answer(self, node: str, told: bytes) -> object:
+        """Return what that node answered; raises Refused."""
+        try:
+            return self.answer.decode(told)
+        except msgspec.MsgspecError as error:
+            raise Refused("INTERNAL_ERROR", f"{node} answered what makes no sense: {error}") from None
+
 
 class Elsewhere:
     """Of one node."""
 
     def __init__(self, cluster: Cluster, questions: Sequence[Callable[..., Any]], random: Random) -> None:
         self._cluster = cluster
-        self._questions = {function.__name__: _Question(function) for function in questions}
+        self._questions = {function.__name__: Question(function) for function in questions}
         assert len(self._questions) == len(questions), "two questions of one name"
         self._untold: dict[str, set[int]] = {}
         self._retries: dict[str, asyncio.TimerHandle] = {}
@@ -142,10 +156,7 @@ class Elsewhere:
             raise Refused("NOT_LEADER", f"no answer about shard {shard.number} from {leader}")
         if answered.refusal:
             raise Refused(answered.refusal if answered.refusal in BY_NAME else "INTERNAL_ERROR", answered.detail)
-        try:
-            return cast("Answer", self._questions[name].answer.decode(answered.answer))
-        except msgspec.MsgspecError as error:
-            raise Refused("INTERNAL_ERROR", f"{leader} answered what makes no sense: {error}") from None
+        return cast("Answer", self._questions[name].decode_answer(leader, answered.answer))
 
     # What other nodes say
 
@@ -185,10 +196,7 @@ class Elsewhere:
         if question is None:
             # A later version asks, in the midst of an upgrade: it can ask again once this node has that version, too.
             raise Refused("NOT_LEADER", f"{self._cluster.node} does not know the question {query.question}")
-        try:
-            arguments = question.arguments.decode(query.arguments)
-        except msgspec.MsgspecError as error:
-            raise Refused("MALFORMED_REQUEST", str(error)) from None
+        arguments = question.decode_arguments(query.arguments)
         await self._cluster.catch_up(shard)
         # One round of heartbeats is the word for many that wait here, and some take milliseconds.
         await self._cluster.looks.pause()
@@ -196,6 +204,8 @@ class Elsewhere:
             raise self._cluster.not_leader(shard)
         try:
             return msgspec.json.encode(await answer_of(question.function(shard, *arguments)))
+        except Refused:
+            raise
         except Exception as error:
             log.exception("question failed", question=query.question, shard=shard.number)
             raise from_exception(error) from error

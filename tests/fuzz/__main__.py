@@ -42,6 +42,8 @@ def fuzz_here(name: str, corpus: Path, executions: int) -> None:
         f"-timeout={EXECUTION_S_MAX}",
         f"-artifact_prefix={FOUND}/{name}-",
         "-print_final_stats=1",
+        # What a library in C decodes shows no coverage: without it all sound values but one would be thrown away.
+        "-keep_seed=1",
     ]
     atheris.Setup([sys.argv[0], *options, str(corpus)], target.run)
     atheris.Fuzz()

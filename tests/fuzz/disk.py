@@ -6,11 +6,9 @@ import contextlib
 import struct
 import tempfile
 from collections.abc import Mapping, Sequence
-from enum import Enum
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from types import UnionType
-from typing import get_args, get_origin
 
 import msgspec
 
@@ -32,7 +30,7 @@ from tallymq.raftlog.starts import STARTS_FILE, count_start
 from tallymq.raftlog.state_format import bring_up_to_date
 from tallymq.raftlog.store import MemoryStore
 from tallymq.txn import draft, state
-from tallymq.txn.types import Reference
+from tests.fuzz.samples import sample
 from tests.support.memory_disk import Content, MemoryDisk
 
 Pairs = Sequence[tuple[bytes, bytes]]
@@ -64,13 +62,16 @@ def record_seeds() -> list[bytes]:
 
 
 def recover_bytes(data: bytes) -> None:
-    """A log some of whose bytes are others: its node starts, or says that the log is damaged."""
+    """A log some of whose bytes are others: its node starts, or says that the log is damaged.
+
+    Three bytes say each change. One more at the end: no other node has the shards, so none may be given up.
+    """
     first = segment_name(1, SALT)
     content = bytearray(_sound_node()[0][first])
     for at in range(0, min(len(data) - 2, 300), 3):
         offset, value = struct.unpack_from("<HB", data, at)
         content[offset % len(content)] = value
-    _recover({first: bytes(content)})
+    _recover({first: bytes(content)}, may_lose=len(data) % 3 != 1)
 
 
 def recover_records(data: bytes) -> None:
@@ -78,11 +79,11 @@ def recover_records(data: bytes) -> None:
     _recover({segment_name(1, SALT): _log_of(data)})
 
 
-def _recover(files: Mapping[str, bytes], pairs: Pairs = ()) -> None:
+def _recover(files: Mapping[str, bytes], pairs: Pairs = (), *, may_lose: bool = True) -> None:
     disk, store = MemoryDisk({name: Content(content) for name, content in files.items()}), MemoryStore(pairs)
     try:
         bring_up_to_date(store)
-        log = NodeLog.open(disk, store, SETTINGS)
+        log = NodeLog.open(disk, store, replace(SETTINGS, may_lose=lambda _: may_lose))
     except (LogDamaged, LogFull, DirectoryFormatUnknown):
         return
     for shard in (0, 1, 2):
@@ -170,8 +171,10 @@ def store_seeds() -> list[bytes]:
 
 
 def log_byte_seeds() -> list[bytes]:
-    """No change, one in the first block, and several."""
-    return [b"", struct.pack("<HB", 10, 1), b"".join(struct.pack("<HB", 4096 * n + 17, n) for n in range(1, 5))]
+    """No change, one in the first block, several, and one in an entry: with others who have it, and without."""
+    several = b"".join(struct.pack("<HB", 4096 * n + 17, n) for n in range(1, 5))
+    entry = struct.pack("<HB", _sound_node()[0][segment_name(1, SALT)].index(b"payload 3"), 0)
+    return [b"", struct.pack("<HB", 10, 1), several, entry, entry + b"\0"]
 
 
 def log_record_seeds() -> list[bytes]:
@@ -191,6 +194,7 @@ def log_record_seeds() -> list[bytes]:
         described(Kind.BODY_COPY, 1, 2, 3, b"copy"),
         described(Kind.SEAL, 0, 0, 0, b""),
         described(Kind.REPEAT, 0, 1, 1, b"payload"),
+        described(Kind.LOSS, 2, 2, 5, payloads.encode_loss(0x1122334455667788, Base(5, 2, 1, b"configuration"))),
     ]
     # No version writes this: a later state that ends sooner.
     backwards = described(Kind.BASE, 0, 2, FAR_FROM, payloads.encode_base(Base(generation=1)))
@@ -287,23 +291,7 @@ def read_state(data: bytes) -> None:
 
 def state_seeds() -> list[bytes]:
     """One value of every shape."""
-    return [msgspec.msgpack.encode(_sample(shape)) for shape in _shapes()]
-
-
-def _sample(kind: object) -> object:
-    """Some value of an annotated type."""
-    simple: dict[object, object] = {int: 5, str: "orders", bytes: b"\x05", bool: True}
-    if kind in simple:
-        return simple[kind]
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        return next(iter(kind))
-    if get_origin(kind) is tuple:
-        return (_sample(get_args(kind)[0]),)
-    if get_origin(kind) is UnionType:
-        return _sample(get_args(kind)[0])
-    if kind is Reference or (isinstance(kind, type) and issubclass(kind, msgspec.Struct)):
-        return kind(*[_sample(field.type) for field in msgspec.structs.fields(kind)])
-    raise TypeError(f"no sample of {kind}")
+    return [msgspec.msgpack.encode(sample(shape)) for shape in _shapes()]
 
 
 @cache

@@ -6,16 +6,17 @@ import asyncio
 from contextlib import suppress
 from functools import cache
 from random import Random
-from typing import Any
 
+import msgspec
 from structlog.testing import capture_logs
 
 from tallymq.proto import frames_pb2, messaging_pb2, relay_pb2
-from tallymq.service import copies
+from tallymq.service import copies, copies_transactions
 from tallymq.service.calls import Draining
 from tallymq.service.checks import Checks
 from tallymq.service.cluster import Cluster
 from tallymq.service.elsewhere import Elsewhere
+from tallymq.service.elsewhere import Question as Askable
 from tallymq.service.errands import Errands
 from tallymq.service.errors import Refused
 from tallymq.service.hearing import hear
@@ -34,6 +35,7 @@ from tallymq.txn.commands import (
     Resolve,
 )
 from tallymq.txn.types import Batch, Coordinator, Identity, Participant, Put
+from tests.fuzz.samples import sample
 from tests.support.instant_host import InstantHost
 from tests.support.view import Shard
 
@@ -46,6 +48,8 @@ PARTICIPANT = Participant(HERE, 2, 0)
 ASKED = Asked(HERE, 3, 0, INSTANCE, 3, 0b11)
 RESOLVE = Resolve((Resolution(PARTICIPANT.index, 0, COORDINATOR, GROUP, "", commit=True),))
 INQUIRE = Inquire((Question(PARTICIPANT, COORDINATOR, GROUP, ""),))
+QUESTIONS = [Askable(each) for each in (*copies.QUESTIONS, *copies_transactions.QUESTIONS)]
+"""What nodes ask each other; to find out anew each time of what kinds the arguments are took half of the time."""
 
 
 @cache
@@ -77,7 +81,7 @@ class _Node:
         random, metrics = Random(1), _metrics()
         self.errands = Errands(cluster, random, metrics)
         self.elsewhere = Elsewhere(cluster, (), random)
-        self.elsewhere._questions = _questions()
+        self.elsewhere._questions = {each.function.__name__: each for each in QUESTIONS}
         producers = Producers(lambda: 0.0)
         self.checks = Checks(
             cluster,
@@ -132,22 +136,13 @@ def _metrics() -> Metrics:
     return Metrics()
 
 
-@cache
-def _questions() -> dict[str, Any]:
-    """What nodes ask each other; to find out anew of what kinds the arguments are took half of the time."""
-    host = InstantHost("node-1", 1, lambda: NOW_MS)
-    cluster = Cluster(node="node-1", name="tests", host=host, nodes=(), now_ms=host.now_ms)
-    return Elsewhere(cluster, copies.QUESTIONS, Random(1))._questions
-
-
 def read_service(data: bytes) -> None:
     """What another node's service says: done, passed over or refused; nothing fails of it, here or in the rules."""
     failed: list[object] = []
     with capture_logs() as logged:
         asyncio.run(_told(data, failed))
     failed += [event["exc_info"] for event in logged if "exc_info" in event]
-    for error in failed:
-        raise AssertionError("something failed that nobody waits for") from error
+    assert not failed, f"something failed that nobody waits for: {failed!r}, {logged!r}"
 
 
 async def _told(data: bytes, failed: list[object]) -> _Node:
@@ -181,9 +176,35 @@ def service_seeds() -> list[bytes]:
         ),
         relay_pb2.Relay(report=relay_pb2.Report(errand=errand.errand, shard=AWAY, outcomes=[DECIDED])),
         relay_pb2.Relay(leads=relay_pb2.Leads(led=[relay_pb2.Led(shard=AWAY, term=3)])),
-        relay_pb2.Relay(query=relay_pb2.Query(query=9, shard=HERE, question="group_page", arguments=b'["bank"]')),
         relay_pb2.Relay(query_reply=relay_pb2.QueryReply(query=query.query, answer=b'[["node-2"],[],true]')),
     ]
     errands: list[tuple[int, Errand]] = [(HERE, RESOLVE), (HOME, INQUIRE)]
     said += [relay_pb2.Relay(errand=errand_message(9, shard, each)) for shard, each in errands]
+    asked = [(each.function.__name__, _sample_of(each.arguments)) for each in QUESTIONS] + [("halves", b'["ALL",0,0]')]
+    said += [
+        relay_pb2.Relay(query=relay_pb2.Query(query=9, shard=HERE, question=name, arguments=arguments))
+        for name, arguments in asked
+    ]
     return [each.SerializeToString() for each in said]
+
+
+def read_question(data: bytes) -> None:
+    """Arguments and answer of the question that the first byte names: values of the right kinds, or refused."""
+    question = QUESTIONS[data[0] % len(QUESTIONS) if data else 0]
+    with suppress(Refused):
+        question.decode_arguments(data[1:])
+    with suppress(Refused):
+        question.decode_answer(PEER, data[1:])
+
+
+def question_seeds() -> list[bytes]:
+    """Sound arguments and a sound answer of each."""
+    return [
+        bytes([number]) + _sample_of(decoder)
+        for number, question in enumerate(QUESTIONS)
+        for decoder in (question.arguments, question.answer)
+    ]
+
+
+def _sample_of(decoder: msgspec.json.Decoder[object]) -> bytes:
+    return msgspec.json.encode(sample(decoder.type))

@@ -25,6 +25,7 @@ TARGETS: dict[str, Target] = {
     "snapshot": Target(wire.read_snapshot, wire.snapshot_seeds),
     "configuration": Target(wire.read_configuration, wire.configuration_seeds),
     "service": Target(services.read_service, services.service_seeds, 1024),
+    "question": Target(services.read_question, services.question_seeds, 1024),
     "token": Target(joining.read_token, joining.token_seeds, 256),
     "signing-request": Target(joining.read_signing_request, joining.signing_request_seeds, 1024),
     "answer": Target(joining.read_answer, joining.answer_seeds, 1024),
