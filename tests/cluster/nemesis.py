@@ -182,11 +182,9 @@ class FullDisk(Nemesis):
         return ", ".join(self.victims)
 
     def heal(self) -> None:
-        """Frees it, and starts the node again where it could not go on."""
+        """Frees it. The node is not started again: it is to have gone on, and to recover by itself."""
         for name in self.victims:
             self.field.volumes[name].free()
-            if not self.field.cluster.node(name).is_running:
-                self.field.cluster.node(name).start()
 
 
 class ClockAhead(Nemesis):
