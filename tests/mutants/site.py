@@ -48,11 +48,18 @@ class Site:
 
     def put(self, mutant: Mutant) -> None:
         """Let the bug in."""
-        (self.root / mutant.file).write_text(mutant.source(ROOT), encoding="utf-8")
+        self._write(mutant.file, mutant.source(ROOT))
 
     def restore(self, mutant: Mutant) -> None:
         """Put the file back as it is in the project."""
-        shutil.copy(ROOT / mutant.file, self.root / mutant.file)
+        self._write(mutant.file, (ROOT / mutant.file).read_text(encoding="utf-8"))
+
+    def _write(self, file: str, source: str) -> None:
+        """Give each version a second of its own: while that and the size stay, Python runs what it compiled before."""
+        path = self.root / file
+        changed_s = path.stat().st_mtime + 1
+        path.write_text(source, encoding="utf-8")
+        os.utime(path, (changed_s, changed_s))
 
     def run(self, arguments: Sequence[str], seconds: float) -> tuple[int | None, str, float]:
         """Run `python -m ...` here; return its exit code (None: out of time), what it printed, seconds it took.
@@ -63,7 +70,8 @@ class Site:
             **os.environ,
             "PYTHONPATH": os.pathsep.join((str(self._packages), str(self.root))),
             "PYTHONSAFEPATH": "1",
-            "PYTHONDONTWRITEBYTECODE": "1",
+            # To compile all anew for each mutant takes longer than most of their tests.
+            "PYTHONDONTWRITEBYTECODE": "",
             "PYTHONHASHSEED": "0",
         }
         began = time.monotonic()

@@ -74,6 +74,30 @@ def test_who_stands_still_is_out_of_time_and_who_gets_no_processor_is_not(
     assert ended == code, said
 
 
+def test_a_mutant_is_what_runs_until_it_is_taken_out_though_its_file_was_compiled(tmp_path: Path) -> None:
+    """Of the same size, and within the same second: else a sound file would be judged, or a mutant left in."""
+    site = Site(tmp_path)
+    mutant = Mutant(
+        name="lower",
+        group="queues",
+        says="a letter is another",
+        file="txn/group.py",
+        find='"""Consumer groups: their settings',
+        replace='"""consumer groups: their settings',
+        aimed=(),
+    )
+
+    def first_word() -> str:
+        program = "import tallymq.txn.group as group; print(group.__doc__)"
+        return site.run(("timeit", "-n1", "-r1", program), 60.0)[1].split()[0]
+
+    assert first_word() == "Consumer"
+    site.put(mutant)
+    assert first_word() == "consumer"
+    site.restore(mutant)
+    assert first_word() == "Consumer"
+
+
 @pytest.mark.long
 def test_a_mutant_that_changes_nothing_is_a_survivor(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
