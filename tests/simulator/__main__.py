@@ -9,7 +9,9 @@ import os
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
+from itertools import count
 from multiprocessing import get_context
 from pathlib import Path
 
@@ -17,7 +19,7 @@ from tests.conftest import find_program
 from tests.linearizability.models import build_models
 from tests.simulator.reduction import Reduction
 from tests.simulator.run import Report, run, run_with
-from tests.simulator.shape import draw_faults, draw_shape
+from tests.simulator.shape import THINK_US, draw_faults, draw_shape
 from tests.simulator.world import World
 from tests.workloads.history import write
 
@@ -107,20 +109,25 @@ class Summary:
         )
 
 
-def run_many(minutes: float, first: int, processes: int, folder: Path, judge_every: int = 0) -> int:
-    """Run seeds from `first` on until the time is over, or enough is found; the models judge some, 0: none."""
+def seeds_from(first: int, think_ms_min: int) -> Iterator[int]:
+    """Yield the seeds whose clients pause at least so long between two steps, on average."""
+    return (seed for seed in count(first) if draw_shape(seed).think_us >= think_ms_min * 1_000)
+
+
+def run_many(minutes: float, seeds: Iterator[int], processes: int, folder: Path, judge_every: int = 0) -> int:
+    """Run these seeds until the time is over, or enough is found; the models judge some, 0: none."""
     models = models_in(folder) if judge_every else None
     end_s = time.monotonic() + 60 * minutes
     said_s = time.monotonic()
     summary = Summary()
-    seed = first
-    print(f"from seed {first}, {processes} processes, {minutes:g} minutes", flush=True)
+    seed = next(seeds)
+    print(f"from seed {seed}, {processes} processes, {minutes:g} minutes", flush=True)
     with ProcessPoolExecutor(processes, mp_context=get_context("spawn")) as pool:
         waiting: set[Future[Report]] = set()
         while waiting or time.monotonic() < end_s:
             while len(waiting) < 2 * processes and time.monotonic() < end_s and len(summary.broken) < FOUND_MAX:
                 waiting.add(pool.submit(run, seed, models if judge_every and seed % judge_every == 0 else None))
-                seed += 1
+                seed = next(seeds)
             if not waiting:
                 break
             done, waiting = wait(waiting, return_when=FIRST_COMPLETED)
@@ -144,11 +151,19 @@ def main() -> int:
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--folder", type=Path, default=Path("build/simulator"), help="for traces of what failed")
     parser.add_argument("--judge", type=int, default=0, help="let the models judge each so many-th seed, 0: none")
+    parser.add_argument(
+        "--think-ms-min",
+        type=int,
+        choices=[think_us // 1_000 for think_us in THINK_US],
+        default=min(THINK_US) // 1_000,
+        help="only seeds whose clients pause so long: more faults and hours for the processor's time, fewer operations",
+    )
     options = parser.parse_args()
     if options.seed is not None:
         return replay(options.seed, options.folder, models_in(options.folder) if options.judge else None)
     first = options.first if options.first is not None else time.time_ns() // 1_000_000 % 1_000_000_000
-    return run_many(options.minutes, first, options.processes, options.folder, options.judge)
+    seeds = seeds_from(first, options.think_ms_min)
+    return run_many(options.minutes, seeds, options.processes, options.folder, options.judge)
 
 
 if __name__ == "__main__":

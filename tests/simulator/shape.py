@@ -9,7 +9,8 @@ from tallymq.raftlog.consensus import ConsensusSettings
 from tallymq.raftlog.membership import VOTERS_MAX
 
 SECOND_US = 1_000_000
-
+THINK_US = (600_000, 1_500_000, 3_000_000)
+"""How long the clients of a run pause between two steps, on average."""
 
 CONSENSUS = ConsensusSettings(heartbeat_ms=150, election_ms_min=600, election_ms_max=1200)
 
@@ -134,7 +135,7 @@ def draw_shape(seed: int) -> Shape:
         flush_us=chance.choice(((SECOND_US, 3 * SECOND_US), (5 * SECOND_US, 20 * SECOND_US))),
         segment_bytes=chance.choice((16 << 10, 64 << 10, 256 << 10)),
         consensus=settings,
-        think_us=chance.choice((600_000, 1_500_000, 3_000_000)),
+        think_us=chance.choice(THINK_US),
         spares=chance.choice((0, 1, 2)),
         is_tended=chance.random() < 0.6,
     )
