@@ -227,6 +227,11 @@ class Consensus:
         return hears and is_level and shard.journal.term_at(shard.applied_index) == shard.term
 
     @property
+    def told_index(self) -> int:
+        """What another node that leads this term said that a majority has, 0 if none did; it may be far ahead."""
+        return self._shard.told_index
+
+    @property
     def is_transferring(self) -> bool:
         """Whether leadership is being handed over; nothing is appended meanwhile."""
         return bool(self._shard.successor)

@@ -10,7 +10,7 @@ shard's, which names all nodes.
 Rule 6: a node of the cluster that nothing here names is heard for a while where it says that it was added after all
 that is known here: this node was away meanwhile, and learns who the members are. Who has nothing to tell is nobody.
 Where clients have certificates of the nodes' authority, that of such a node must say that it is one. While this node
-knows who leads the metadata it takes nobody else's word: the leader tells it who came.
+knows who leads the metadata, the entry that is claimed must be one that this leader has spoken of, and that it lacks.
 Rule 7: a founder that names other founders is talked to where it is known by its directory, or nothing is known yet.
 """
 
@@ -193,7 +193,7 @@ class HostMembers:
         tls, now_s = self._settings.tls, self._loop.time()
         if tls is not None and tls.signs_clients and not greeting.is_certified:
             return False
-        if self._is_led_by_another(greeting.node):
+        if self._is_belied(greeting):
             return False
         if not self._is_later(greeting) or self.is_removed or len(self._newcomers) >= NEWCOMERS_MAX:
             return False
@@ -227,10 +227,12 @@ class HostMembers:
         else:
             self._ended(reason)
 
-    def _is_led_by_another(self, node: str) -> bool:
-        """Return whether the metadata shard has a leader that this node hears or is, and that is not on `node`."""
+    def _is_belied(self, greeting: Greeting) -> bool:
+        """Return whether the metadata has a leader, by whose word no entry that is missing here can have added it."""
         shard = self._shards.get(METADATA_SHARD)
-        return shard is not None and node_of(shard.leader) not in ("", node)
+        if shard is None or not shard.leader:
+            return False
+        return not shard.applied_index < incarnation_of(greeting.member) <= shard.told_index
 
     def _is_later(self, greeting: Greeting) -> bool:
         """Return whether it was added by an entry of the metadata shard that is not applied here, as far as it says."""
