@@ -119,15 +119,22 @@ def test_whoever_is_killed_on_the_way_a_new_node_comes_to_count(operated: Operat
     assert (operated.stages().get("node-3") == "joined") == (words[0] == "add")
 
 
+@pytest.mark.parametrize("words", [("add", "node-4"), ("replace", "node-3", "node-4")], ids=lambda words: words[0])
+def test_what_a_program_began_that_was_killed_with_its_token_can_be_cancelled(
+    operated: Operated, words: tuple[str, ...]
+) -> None:
+    operation = str(kill_who_asks(operated, *words))
+    kill_the_leader(operated)
+    operated.ask("operation", "cancel", operation, "--yes", "--no-wait")
+    wait_for("its end", lambda: operated.ask("operation", "show", operation)["stage"] == "cancelled", END_S)
+    operated.wait_voters("node-1", "node-2", "node-3")
+    assert {name for name, stage in operated.stages().items() if stage != "removed"} == {"node-1", "node-2", "node-3"}
+
+
 @pytest.mark.parametrize("step", ["begun", "leaving"])
 def test_whoever_is_killed_on_the_way_a_node_that_is_removed_goes(operated: Operated, step: str) -> None:
     """The program that asks is killed as soon as it was heard; then a leader, and the node that is to go."""
-    asking = subprocess.Popen(
-        operated.command("node", "remove", "node-3", "--yes"), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-    )
-    found = wait_for("the operation", lambda: operated.ask("operation", "list"), END_S)
-    end(asking, signal.SIGKILL)
-    operation = found[0]["operation"]
+    operation = kill_who_asks(operated, "remove", "node-3")
     if step == "begun":
         kill_the_leader(operated)
     else:
@@ -138,6 +145,16 @@ def test_whoever_is_killed_on_the_way_a_node_that_is_removed_goes(operated: Oper
     operated.wait(operation)
     operated.wait_voters("node-1", "node-2")
     assert operated.stages().get("node-3", "removed") == "removed"
+
+
+def kill_who_asks(operated: Operated, *words: str) -> int:
+    """kill -9 of the program that asks for the first change, as soon as it was heard; returns the operation."""
+    asking = subprocess.Popen(
+        operated.command("node", *words, "--yes"), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
+    found = wait_for("the operation", lambda: operated.ask("operation", "list"), END_S)
+    end(asking, signal.SIGKILL)
+    return int(found[0]["operation"])
 
 
 def kill_the_leader(operated: Operated) -> None:
