@@ -35,7 +35,7 @@ Answer = TypeVar("Answer")
 log = structlog.get_logger("tallymq.service.elsewhere")
 
 
-class Question:
+class Askable:
     """A function of a shard and some values, as nodes tell it each other."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
@@ -65,7 +65,7 @@ class Elsewhere:
 
     def __init__(self, cluster: Cluster, questions: Sequence[Callable[..., Any]], random: Random) -> None:
         self._cluster = cluster
-        self._questions = {function.__name__: Question(function) for function in questions}
+        self._questions = {function.__name__: Askable(function) for function in questions}
         assert len(self._questions) == len(questions), "two questions of one name"
         self._untold: dict[str, set[int]] = {}
         self._retries: dict[str, asyncio.TimerHandle] = {}

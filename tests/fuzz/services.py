@@ -15,8 +15,7 @@ from tallymq.service import copies, copies_transactions
 from tallymq.service.calls import Draining
 from tallymq.service.checks import Checks
 from tallymq.service.cluster import Cluster
-from tallymq.service.elsewhere import Elsewhere
-from tallymq.service.elsewhere import Question as Askable
+from tallymq.service.elsewhere import Askable, Elsewhere
 from tallymq.service.errands import Errands
 from tallymq.service.errors import Refused
 from tallymq.service.hearing import hear

@@ -194,6 +194,7 @@ async def test_a_leader_answers_what_is_asked_of_its_shard_and_refuses_what_make
         (99, "members", ()),
         (1, "members", (1,)),
         (1, "knows", 5),
+        (1, "halves", ("NO_SUCH", 0, 0)),
     ):
         assert (await answer(other, shard, question, arguments)).refusal == "MALFORMED_REQUEST"
 
@@ -246,7 +247,7 @@ async def test_a_shard_elsewhere_is_no_copy_of_this_node_and_no_fault_of_its_hea
 def test_every_question_and_its_answer_can_be_written() -> None:
     """A kind that cannot is found when a node starts, not when it is first asked."""
     questions = (*copies.QUESTIONS, *copies_transactions.QUESTIONS)
-    assert all(elsewhere.Question(question).function is question for question in questions)
+    assert all(elsewhere.Askable(question).function is question for question in questions)
 
 
 async def test_nobody_waits_for_a_node_that_is_gone(spread: Running) -> None:
