@@ -88,6 +88,7 @@ class Consumer(Client):
             yield from self.submit(shard, NegativeAcknowledge(self.group, ranges, 500, "not now", False))
             return
         elif handling is not Handling.ACKNOWLEDGED:
+            # In the calm also what would be late or sent back: all is to come to its end.
             yield from self.submit(shard, Extend(self.group, ranges, LEASE_MS))
         began_us = self.world.now_us
         answer = yield from self.submit(shard, Acknowledge(self.group, ranges))

@@ -13,6 +13,7 @@ from typing import TypeVar
 from tests.workloads.history import Decision, TopicCall
 
 Step = TypeVar("Step")
+Transaction = TypeVar("Transaction")
 
 RECENT_MAX = 20
 """A contradiction is about one of so many transactions, the latest: what became of these is still known."""
@@ -89,7 +90,7 @@ class Steps:
         """Return what becomes of a transaction that was just prepared."""
         return self._draw(self._mix.fates)
 
-    def contradicted(self, transactions: Sequence[Step]) -> Step:
+    def contradicted(self, transactions: Sequence[Transaction]) -> Transaction:
         """Return one of the latest of these, of which there is at least one."""
         return self._chance.choice(transactions[-RECENT_MAX:])
 

@@ -55,7 +55,7 @@ class Producer:
         self.recorder = Recorder(options.history)
         self.steps = Steps(REAL, random.Random(options.name))
         self.decided: list[tuple[AsyncHalf, str]] = []
-        """The latest, by name; none that is in doubt, for no check decides a half that somebody still holds."""
+        """The latest halves, each with its transaction's name; none in doubt, for no check decides one that is held."""
         self.sequence = 0
         self.tasks: set[asyncio.Task[None]] = set()
         known = parse(options.certificates)
@@ -139,7 +139,8 @@ class Producer:
             client = self.options.name + caller
             self.recorder.note(Decide(client, began, now_us(), outcome, transaction, wanted, found))
             if outcome is Outcome.OK or found is not None:
-                self.decided = [*self.decided, (half, transaction)][-RECENT_MAX:]
+                if (half, transaction) not in self.decided:
+                    self.decided = [*self.decided, (half, transaction)][-RECENT_MAX:]
                 return
 
     async def run(self) -> None:
