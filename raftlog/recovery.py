@@ -30,6 +30,8 @@ ROOMY_FILES = 4
 refused."""
 SMALL_SHARE = 16
 """Else it has this part of that."""
+ROUND_MAX = 1 << 63
+"""Rounds are counted from 1, in 64 bits; no node gets near this, and a mark beyond it might leave none to come."""
 _COPY_BYTES = 1 << 20
 
 
@@ -117,6 +119,10 @@ def _damaged(reader: LogReader) -> LogDamaged:
 
 
 def _check_beginning(segments: Segments, mark: LogMark, *, known: bool) -> None:
+    if not 0 < mark.start_round <= ROUND_MAX:
+        raise LogDamaged(
+            f"The log's mark holds what no version of TallyMQ writes (round {mark.start_round}); nothing was changed."
+        )
     numbers = segments.numbers()
     if not known and numbers and numbers[0] != 1:
         raise LogDamaged(

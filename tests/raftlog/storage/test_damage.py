@@ -3,13 +3,15 @@
 import errno
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from random import Random
 from typing import cast
 
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, DirectoryFormatUnknown, LogDamaged
-from tallymq.raftlog.keys import applied_key, location_key
+from tallymq.raftlog.keys import applied_key, location_key, log_mark_key
+from tallymq.raftlog.log_mark import decode_mark, encode_mark
 from tallymq.raftlog.records import BLOCK_BYTES, HEADER_BYTES, Kind, encode_header, peek_header
 from tallymq.raftlog.segments import parse_segment_name, segment_name
 from tallymq.raftlog.store import MemoryStore
@@ -241,6 +243,16 @@ def test_a_store_that_holds_what_no_version_writes_is_damage(key: bytes) -> None
     store = MemoryStore()
     disk, _ = sealed_log(store, flushed=True)
     store.write([(key, b"short")])
+    with pytest.raises(LogDamaged, match="what no version of TallyMQ writes"):
+        open_log(disk, store)
+
+
+@pytest.mark.parametrize("start_round", [0, (1 << 64) - 1])
+def test_a_mark_of_a_round_that_cannot_be_is_damage(start_round: int) -> None:
+    store = MemoryStore()
+    disk, _ = sealed_log(store, flushed=True)
+    mark = decode_mark(store.get(log_mark_key()) or b"")
+    store.write([(log_mark_key(), encode_mark(replace(mark, start_round=start_round)))])
     with pytest.raises(LogDamaged, match="what no version of TallyMQ writes"):
         open_log(disk, store)
 
