@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.mutants.catalogue import ROOT, Mutant
 
 ROOMS = ("proto", "raftlog", "service", "txn")
-COPIED = (*ROOMS, "sdk", "tests", "pyproject.toml")
+COPIED = (*ROOMS, "benchmarks", "sdk", "tests", "pyproject.toml")
 
 
 def withheld_s(process: int) -> float:

@@ -99,6 +99,14 @@ def test_a_mutant_is_what_runs_until_it_is_taken_out_though_its_file_was_compile
 
 
 @pytest.mark.long
+def test_all_aimed_tests_can_be_loaded_where_mutants_live(tmp_path: Path) -> None:
+    """A sample meets the one that cannot only on its day, and a run of all mutants would not begin."""
+    aimed = sorted({test for mutant in MUTANTS for test in mutant.aimed})
+    code, said, _ = Site(tmp_path).run_tests(["--collect-only", *aimed], 300.0)
+    assert code == 0, said
+
+
+@pytest.mark.long
 def test_a_mutant_that_changes_nothing_is_a_survivor(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
