@@ -19,7 +19,7 @@ from tests.conftest import find_program
 from tests.linearizability.models import build_models
 from tests.simulator.reduction import Reduction
 from tests.simulator.run import Report, run, run_with
-from tests.simulator.shape import THINK_US, draw_faults, draw_shape
+from tests.simulator.shape import draw_faults, draw_shape
 from tests.simulator.world import World
 from tests.workloads.history import write
 
@@ -109,9 +109,9 @@ class Summary:
         )
 
 
-def seeds_from(first: int, think_ms_min: int) -> Iterator[int]:
-    """Yield the seeds whose clients pause at least so long between two steps, on average."""
-    return (seed for seed in count(first) if draw_shape(seed).think_us >= think_ms_min * 1_000)
+def seeds_from(first: int, *, only_light: bool) -> Iterator[int]:
+    """Yield all seeds, or those that draw a light run."""
+    return (seed for seed in count(first) if not only_light or draw_shape(seed).is_light)
 
 
 def run_many(minutes: float, seeds: Iterator[int], processes: int, folder: Path, judge_every: int = 0) -> int:
@@ -151,18 +151,12 @@ def main() -> int:
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--folder", type=Path, default=Path("build/simulator"), help="for traces of what failed")
     parser.add_argument("--judge", type=int, default=0, help="let the models judge each so many-th seed, 0: none")
-    parser.add_argument(
-        "--think-ms-min",
-        type=int,
-        choices=[think_us // 1_000 for think_us in THINK_US],
-        default=min(THINK_US) // 1_000,
-        help="only seeds whose clients pause so long: more faults and hours for the processor's time, fewer operations",
-    )
+    parser.add_argument("--light", action="store_true", help="only seeds of three founders and unhurried clients")
     options = parser.parse_args()
     if options.seed is not None:
         return replay(options.seed, options.folder, models_in(options.folder) if options.judge else None)
     first = options.first if options.first is not None else time.time_ns() // 1_000_000 % 1_000_000_000
-    seeds = seeds_from(first, options.think_ms_min)
+    seeds = seeds_from(first, only_light=options.light)
     return run_many(options.minutes, seeds, options.processes, options.folder, options.judge)
 
 

@@ -46,6 +46,11 @@ class Shape:
     lies: bool = False
     """A negative control: syncs do nothing."""
 
+    @property
+    def is_light(self) -> bool:
+        """Whether it has three founders, and not the quickest clients: as many faults for much less of a processor."""
+        return self.nodes == 3 and self.think_us > min(THINK_US)
+
 
 class Fault(msgspec.Struct, frozen=True):
     """Something goes wrong at `at_us` for `for_us`, to `nodes`; `size` and `seed` mean what the kind makes of them."""
