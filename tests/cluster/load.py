@@ -17,6 +17,8 @@ ROOT = Path(__file__).resolve().parents[2]
 WINDOW_S = 5.0
 STOP_S = 120.0
 MEMORY_BYTES_MAX = 4 << 30
+PYTHON = (sys.executable, "-X", "faulthandler")
+"""It says where its threads are when a library aborts it, which may be without a word."""
 
 
 class Client:
@@ -30,7 +32,7 @@ class Client:
         self._stopped = threading.Event()
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", module, *arguments, "--name", name, "--history", str(self.history)],
+                [*PYTHON, "-m", module, *arguments, "--name", name, "--history", str(self.history)],
                 cwd=ROOT,
                 env={"PYTHONPATH": str(ROOT), "PYTHONSAFEPATH": "1", "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"},
                 stdin=subprocess.PIPE,
@@ -62,7 +64,8 @@ class Client:
     def expect_running(self) -> None:
         """Raises RuntimeError with what it said where it has ended by itself."""
         if self.process.poll() is not None:
-            raise RuntimeError(f"{self.name} ended by itself: {self.log.read_text(encoding='utf-8')[-3000:]}")
+            said = self.log.read_text(encoding="utf-8")[-3000:]
+            raise RuntimeError(f"{self.name} ended by itself, with {self.process.returncode}: {said}")
 
     def succeeded(self, since: float = 0.0) -> int:
         """How much it has done since then (time.monotonic), as far as it has told."""
