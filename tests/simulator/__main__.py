@@ -151,7 +151,7 @@ def main() -> int:
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--folder", type=Path, default=Path("build/simulator"), help="for traces of what failed")
     parser.add_argument("--judge", type=int, default=0, help="let the models judge each so many-th seed, 0: none")
-    parser.add_argument("--light", action="store_true", help="only seeds of three founders and unhurried clients")
+    parser.add_argument("--light", action="store_true", help="only seeds of small, unhurried clusters")
     options = parser.parse_args()
     if options.seed is not None:
         return replay(options.seed, options.folder, models_in(options.folder) if options.judge else None)

@@ -9,6 +9,7 @@ from tallymq.raftlog.consensus import ConsensusSettings
 from tallymq.raftlog.membership import VOTERS_MAX
 
 SECOND_US = 1_000_000
+HEARTBEAT_MS = (150, 300, 500)
 THINK_US = (600_000, 1_500_000, 3_000_000)
 """How long the clients of a run pause between two steps, on average."""
 
@@ -48,8 +49,12 @@ class Shape:
 
     @property
     def is_light(self) -> bool:
-        """Whether it has three founders, and not the quickest clients: as many faults for much less of a processor."""
-        return self.nodes == 3 and self.think_us > min(THINK_US)
+        """Whether it has three founders and two shards, and neither the quickest clients nor heartbeats.
+
+        Such a run has as many faults as others, for half of the processor's time.
+        """
+        is_unhurried = self.think_us > min(THINK_US) and self.consensus.heartbeat_ms > min(HEARTBEAT_MS)
+        return (self.nodes, self.shards) == (3, 2) and is_unhurried
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -119,7 +124,7 @@ def names_of(count: int) -> list[str]:
 def draw_shape(seed: int) -> Shape:
     """Return the shape of a run."""
     chance = Random(f"shape {seed}")
-    heartbeat_ms = chance.choice((150, 300, 500))
+    heartbeat_ms = chance.choice(HEARTBEAT_MS)
     election_ms_min = heartbeat_ms * chance.choice((2, 3, 4))
     settings = ConsensusSettings(
         heartbeat_ms=heartbeat_ms,

@@ -171,6 +171,11 @@ def test_a_delayed_message_comes_in_time_also_where_a_shard_is_an_hour_ahead_of_
     assert ahead_ms - behind_ms > 3_000_000
 
 
+def test_who_learns_after_a_pause_that_it_leads_a_term_that_is_over_owes_nothing_of_later_ones() -> None:
+    """Seed 228009443, where that was taken for a leader that lacks an entry."""
+    assert short_run(228009443).violation == ""
+
+
 def test_a_shard_whose_log_decayed_is_rebuilt_and_every_promise_kept() -> None:
     """Twice on one node, the second time while it is being rebuilt, and once on another; others lose their power."""
     shape = replace(SHORT, chaos_us=12 * SECOND_US, flush_us=(4 * SECOND_US, 5 * SECOND_US), segment_bytes=16 << 10)

@@ -3,7 +3,8 @@
 - Election safety: one leader a term. Nobody votes twice in a term, and nobody says anything in a term, or votes, that a
   restart shows it had not stored.
 - Log matching: an entry of one index and term is the same everywhere, and so is the one before it.
-- Leader completeness: whoever comes to lead has every entry that anyone applied.
+- Leader completeness: whoever comes to lead has every entry that anyone applied in its term or an earlier one. One that
+  was paused may learn that it leads a term which has long been over.
 - State machine safety: all apply the same entry at an index, and answer the same.
 - Durability: what is applied is on the stable storage of a majority, the applying node's own included. A node that
   starts finds all that was synced, and of the rest a prefix.
@@ -205,6 +206,8 @@ class Watch:
         self._said: dict[tuple[int, str, int, int], int] = {}
         self._entries: dict[tuple[int, int, int], tuple[int, int]] = {}
         self.applied: list[list[tuple[int, int, int]]] = [[] for _ in range(world.shape.shards)]
+        # Of each of these entries the term of the node that applied it first, at that time.
+        self._applied_in: list[list[int]] = [[] for _ in range(world.shape.shards)]
         self.applied_count = 0
         self.losses = 0
         self.removals = 0
@@ -264,7 +267,8 @@ class Watch:
         self._leads(node, shard, term)
         base_index = node.members[shard].base_index
         for index, (entry_term, _, _) in enumerate(self.applied[shard], 1):
-            if index >= base_index and node.log.term_at(shard, index) != entry_term:
+            is_owed = index >= base_index and self._applied_in[shard][index - 1] <= term
+            if is_owed and node.log.term_at(shard, index) != entry_term:
                 raise Violation(f"leader completeness: {node.name} leads term {term} of {shard} without entry {index}")
 
     def applies(self, node: "Node", shard: int, index: int, term: int) -> None:
@@ -291,6 +295,7 @@ class Watch:
         self.applied_count += 1
         if index == len(applied) + 1:
             applied.append(entry)
+            self._applied_in[shard].append(node.members[shard].term)
         elif applied[index - 1] != entry:
             raise Violation(f"state machine safety: {node.name} applies {entry} at {index}, not {applied[index - 1]}")
 
