@@ -256,7 +256,8 @@ def test_what_the_sender_of_a_snapshot_cannot_read_it_gets_from_who_has_it(
 
 
 def test_a_snapshot_waits_for_seconds_however_many_bodies_are_damaged_and_the_rest_is_asked_for_after_it() -> None:
-    pair = pair_of_three(WANTED_MAX + 60, replace(SETTINGS, retry_ms=1_000, patience_ms=30_000))
+    # The time is over in the midst of the wait for the second body.
+    pair = pair_of_three(WANTED_MAX + 60, replace(SETTINGS, retry_ms=4_000, patience_ms=30_000))
     pair.silent = {"ba"}
     wanted = references(pair.a)
     assert len(wanted) > WANTED_MAX
@@ -272,7 +273,7 @@ def test_a_snapshot_waits_for_seconds_however_many_bodies_are_damaged_and_the_re
     assert WAIT_MS_MAX <= pair.now_ms - begun_ms < WAIT_MS_MAX + 1_000
     assert pair.a.snapshots.sender.damaged_bodies == len(wanted)
     asked = {message.index for source, message in pair.sent if source == "a" and isinstance(message, BodyWanted)}
-    assert len(asked) == WAIT_MS_MAX // pair.settings.retry_ms, "nobody is asked for what is not waited for"
+    assert len(asked) == 2, "nobody is asked for what is not waited for"
     # Who says nothing for long has no link any more.
     pair.silent, pair.away = set(), {"ba"}
     pair.run(lambda: pair.b.snapshots.next_deadline_ms == NEVER_MS)
