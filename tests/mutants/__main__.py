@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 import shutil
 import subprocess
 import sys
@@ -15,7 +16,8 @@ from tests.mutants.site import Site
 
 AIMED_SECONDS = 300.0
 """For the aimed tests of one mutant, however busy the machine is. The slowest take a tenth of it."""
-BY_SEED = "killed by a seed"
+BROKEN_SEED = re.compile(r"^seed (\d+): ", re.MULTILINE)
+"""How the simulator tells of a run that broke a promise."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -28,8 +30,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not _sound(site, mutants):
             return 1
         verdicts = {mutant.name: _verdict(site, mutant, options.minutes) for mutant in mutants}
-        if BY_SEED in verdicts.values() and not _sound_seeds(site, options.minutes):
-            return 1
     survivors = [name for name, verdict in verdicts.items() if not verdict]
     if survivors:
         print(f"SURVIVED: {', '.join(survivors)}")
@@ -76,13 +76,6 @@ def _sound(site: Site, mutants: Sequence[Mutant]) -> bool:
     return code == 0
 
 
-def _sound_seeds(site: Site, minutes: float) -> bool:
-    """Whether the simulator finds nothing in the sound source: else what it found with a mutant proves nothing."""
-    code, output, seconds = site.run_seeds(minutes)
-    print(f"without any of them, seeds: {'sound' if code == 0 else output} ({seconds:.0f} s)", flush=True)
-    return code == 0
-
-
 def _verdict(site: Site, mutant: Mutant, minutes: float) -> str:
     """Return what noticed the mutant, "" if nothing did."""
     site.put(mutant)
@@ -108,7 +101,18 @@ def _judge(site: Site, mutant: Mutant, minutes: float) -> tuple[str, float]:
     code, output, more = site.run_seeds(minutes)
     if code not in (0, 1):
         print(output)
-    return (BY_SEED if code == 1 else ""), seconds + more
+    site.restore(mutant)
+    return (_by_seed(site, output) if code == 1 else ""), seconds + more
+
+
+def _by_seed(site: Site, output: str) -> str:
+    """Return which of the seeds that broke a promise keeps all in the sound source: any other proves nothing."""
+    for seed in dict.fromkeys(BROKEN_SEED.findall(output)):
+        code, replayed, _ = site.run(("tests.simulator", "--seed", seed), AIMED_SECONDS)
+        if code == 0:
+            return f"killed by seed {seed}"
+        print(f"seed {seed} fails without the mutant, too:\n{replayed}", flush=True)
+    return ""
 
 
 if __name__ == "__main__":

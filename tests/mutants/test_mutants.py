@@ -4,12 +4,17 @@ import subprocess
 import sys
 from collections import Counter
 from pathlib import Path
+from types import SimpleNamespace
+from typing import cast
 
 import pytest
 
-from tests.mutants.__main__ import choose, main
+from tests.mutants.__main__ import _by_seed, choose, main
 from tests.mutants.catalogue import LEAST, ROOT, Mutant, load
 from tests.mutants.site import Site
+from tests.simulator.__main__ import line_of
+from tests.simulator.run import Report
+from tests.simulator.world import Figures
 
 MUTANTS = load()
 STANDS_STILL = "import threading; threading.Event().wait()"
@@ -122,6 +127,14 @@ def test_a_mutant_that_changes_nothing_is_a_survivor(
     monkeypatch.setattr("tests.mutants.__main__.load", lambda: (harmless,))
     assert main(["--minutes", "0.02"]) == 1
     assert "SURVIVED: harmless" in capfd.readouterr().out
+
+
+@pytest.mark.parametrize(("failing", "verdict"), [({"7"}, "killed by seed 9"), ({"7", "9"}, "")])
+def test_a_seed_that_fails_without_the_mutant_too_kills_nothing(failing: set[str], verdict: str) -> None:
+    # No seed is known that fails in the sound source.
+    site = SimpleNamespace(run=lambda arguments, _: (int(arguments[-1] in failing), "", 0.0))
+    told = "".join(line_of(Report(seed, Figures(*[0] * 8), "liveness")) + "\n" for seed in (7, 9))
+    assert _by_seed(cast("Site", site), f"from seed 5, 2 processes\n{told}") == verdict
 
 
 @pytest.mark.long
