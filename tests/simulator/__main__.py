@@ -19,7 +19,7 @@ from tests.conftest import find_program
 from tests.linearizability.models import build_models
 from tests.simulator.reduction import Reduction
 from tests.simulator.run import Report, run, run_with
-from tests.simulator.shape import draw_faults, draw_shape
+from tests.simulator.shape import THINK_US, draw_faults, draw_shape
 from tests.simulator.world import World
 from tests.workloads.history import write
 
@@ -109,9 +109,12 @@ class Summary:
         )
 
 
-def seeds_from(first: int, *, only_light: bool) -> Iterator[int]:
-    """Yield all seeds, or those that draw a light run."""
-    return (seed for seed in count(first) if not only_light or draw_shape(seed).is_light)
+def seeds_from(first: int, think_us: int | None, *, only_light: bool) -> Iterator[int]:
+    """Yield the seeds whose clients pause for `think_us`, None for any time, and that draw a light run if asked to."""
+    for seed in count(first):
+        shape = draw_shape(seed)
+        if think_us in (None, shape.think_us) and (shape.is_light or not only_light):
+            yield seed
 
 
 def run_many(minutes: float, seeds: Iterator[int], processes: int, folder: Path, judge_every: int = 0) -> int:
@@ -152,11 +155,14 @@ def main() -> int:
     parser.add_argument("--folder", type=Path, default=Path("build/simulator"), help="for traces of what failed")
     parser.add_argument("--judge", type=int, default=0, help="let the models judge each so many-th seed, 0: none")
     parser.add_argument("--light", action="store_true", help="only seeds of small, unhurried clusters")
+    parser.add_argument("--think-us", type=int, choices=THINK_US, help="only seeds whose clients pause for so long")
     options = parser.parse_args()
+    if options.light and options.think_us == min(THINK_US):
+        parser.error("no light run has the quickest clients")
     if options.seed is not None:
         return replay(options.seed, options.folder, models_in(options.folder) if options.judge else None)
     first = options.first if options.first is not None else time.time_ns() // 1_000_000 % 1_000_000_000
-    seeds = seeds_from(first, only_light=options.light)
+    seeds = seeds_from(first, options.think_us, only_light=options.light)
     return run_many(options.minutes, seeds, options.processes, options.folder, options.judge)
 
 
