@@ -31,9 +31,9 @@ SEEDS = (0, 42, 48, 51, 7)
 """Cheap ones, with many kinds of faults in them."""
 
 
-def short_run(seed: int) -> Report:
+def short_run(seed: int, chaos_s: int = 12) -> Report:
     """A seed of the long runs, its chaos cut short."""
-    shape = replace(draw_shape(seed), chaos_us=12 * SECOND_US)
+    shape = replace(draw_shape(seed), chaos_us=chaos_s * SECOND_US)
     return run_with(seed, shape, [fault for fault in draw_faults(seed, shape) if fault.at_us < shape.chaos_us])
 
 
@@ -174,6 +174,11 @@ def test_a_delayed_message_comes_in_time_also_where_a_shard_is_an_hour_ahead_of_
 def test_who_learns_after_a_pause_that_it_leads_a_term_that_is_over_owes_nothing_of_later_ones() -> None:
     """Seed 228009443, where that was taken for a leader that lacks an entry."""
     assert short_run(228009443).violation == ""
+
+
+def test_an_entry_may_be_applied_before_anybody_was_seen_to_apply_the_one_before_it() -> None:
+    """Seed 11000436: the first to apply that one lost its power as soon as it had stored the effects."""
+    assert short_run(11000436, chaos_s=20).violation == ""
 
 
 def test_a_shard_whose_log_decayed_is_rebuilt_and_every_promise_kept() -> None:

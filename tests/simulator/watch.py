@@ -205,9 +205,9 @@ class Watch:
         self._votes: dict[tuple[int, str, int, int, int], str] = {}
         self._said: dict[tuple[int, str, int, int], int] = {}
         self._entries: dict[tuple[int, int, int], tuple[int, int]] = {}
-        self.applied: list[list[tuple[int, int, int]]] = [[] for _ in range(world.shape.shards)]
-        # Of each of these entries the term of the node that applied it first, at that time.
-        self._applied_in: list[list[int]] = [[] for _ in range(world.shape.shards)]
+        # By shard and index: the entry, and in which term the node was that was first seen to apply it. There may be
+        # gaps: a process may end right after it has stored the effects of one, and go on with the next.
+        self._applied: list[dict[int, tuple[tuple[int, int, int], int]]] = [{} for _ in range(world.shape.shards)]
         self.applied_count = 0
         self.losses = 0
         self.removals = 0
@@ -266,8 +266,8 @@ class Watch:
         term = node.members[shard].term
         self._leads(node, shard, term)
         base_index = node.members[shard].base_index
-        for index, (entry_term, _, _) in enumerate(self.applied[shard], 1):
-            is_owed = index >= base_index and self._applied_in[shard][index - 1] <= term
+        for index, ((entry_term, _, _), applied_term) in self._applied[shard].items():
+            is_owed = index >= base_index and applied_term <= term
             if is_owed and node.log.term_at(shard, index) != entry_term:
                 raise Violation(f"leader completeness: {node.name} leads term {term} of {shard} without entry {index}")
 
@@ -276,7 +276,7 @@ class Watch:
         own = node.shadow.durable[shard].terms
         if len(own) < index or own[index - 1] != term:
             raise Violation(f"durability: {node.name} applies {index} of shard {shard}, which is not synced there")
-        if len(self.applied[shard]) < index:
+        if index not in self._applied[shard]:
             counting = self._world.roster.counting(shard, index, term)
             if not any(self._is_on_majority(found, shard, index, term) for found in counting):
                 raise Violation(f"durability: {node.name} applies {index} of shard {shard}, which no majority holds")
@@ -291,13 +291,10 @@ class Watch:
 
     def applied_one(self, node: "Node", shard: int, index: int, entry: tuple[int, int, int]) -> None:
         """State machine safety: `entry` is term, checksum of the payload, checksum of the results."""
-        applied = self.applied[shard]
         self.applied_count += 1
-        if index == len(applied) + 1:
-            applied.append(entry)
-            self._applied_in[shard].append(node.members[shard].term)
-        elif applied[index - 1] != entry:
-            raise Violation(f"state machine safety: {node.name} applies {entry} at {index}, not {applied[index - 1]}")
+        first, _ = self._applied[shard].setdefault(index, (entry, node.members[shard].term))
+        if first != entry:
+            raise Violation(f"state machine safety: {node.name} applies {entry} at {index}, not {first}")
 
     def given_up(self, node: "Node", shard: int) -> None:
         """A node forgets a shard on purpose: nobody may count on it there."""
