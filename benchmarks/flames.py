@@ -2,8 +2,8 @@
 
 Samples each node with py-spy while a row of `make bench` runs. Prints microseconds of CPU by stage for an operation and
 for a frame, over the three nodes: the samples of a stage, as a part of all in which a thread was at work, of the CPU
-that the system counted for the node. Writes to build/flames: what was sampled, KEY-NODE.txt, and, after a second run,
-flame graphs, KEY-NODE.svg. Sampling stops a node for an instant each time, so rates are not those of `make bench`.
+that the system counted for the node. Writes to build/flames: what was sampled, KEY-NODE.txt, and a flame graph of the
+first node, KEY.svg. Sampling stops a node for an instant each time, so rates are not those of `make bench`.
 """
 
 from __future__ import annotations
@@ -23,62 +23,67 @@ from rich.table import Table
 
 from benchmarks.measure import Figures
 from benchmarks.report import commit, make_console
-from benchmarks.runs import Runs
+from benchmarks.runs import NODES, SETTLE_S, Row, Runs
 from benchmarks.stages import STAGES, count
-from benchmarks.works import Work, choose
+from benchmarks.works import WORKS, Work, choose
 from tests.support.nodes import Cluster
 
 OUT = Path(__file__).resolve().parent.parent / "build" / "flames"
-KEYS = "small,large,one,publish,consume,sdk,unary,end-to-end"
+KEYS = ",".join(work.key for work in WORKS if work.tls)
 STOP_S = 60.0
+START_S = 3.0
 
 
 class Sampled(Runs):
-    """Runs under py-spy. `style` is raw or flamegraph."""
-
-    style = "raw"
+    """Runs under py-spy."""
 
     @contextlib.contextmanager
-    def sampling(self, cluster: Cluster, work: Work) -> Iterator[None]:
-        """Sample each node for as long as the measured time is, from when the warm-up ends."""
+    def sampling(self, cluster: Cluster, work: Work, after_s: float, seconds: float) -> Iterator[None]:
+        """Sample each node for so many seconds, from `after_s` on, and draw the first one."""
         begun: list[subprocess.Popen[bytes]] = []
 
         def begin() -> None:
-            for node in cluster.nodes:
-                begun.append(subprocess.Popen(self._command(node.name, work, node.process)))  # noqa: PERF401 - as each begins
+            processes = cluster.processes()
+            for node, process in zip(cluster.nodes, processes, strict=True):
+                how = ["--native", "--format", "raw", "--rate", str(self.options.rate)]
+                begun.append(record(process.pid, seconds, OUT / f"{work.key}-{node.name}.txt", how))
+            # Only one at a time may stop a process: this one does not, and so sees Python's frames alone.
+            begun.append(record(processes[0].pid, seconds, OUT / f"{work.key}.svg", ["--nonblocking"]))
 
-        timer = threading.Timer(self.options.warm_up_s, begin)
+        timer = threading.Timer(after_s, begin)
         timer.start()
         try:
             yield
         finally:
             timer.join()
             for process in begun:
-                process.wait(self.options.seconds + STOP_S)
-
-    def _command(self, name: str, work: Work, process: subprocess.Popen[bytes] | None) -> list[str]:
-        assert process is not None
-        suffix, native = ("txt", ["--native"]) if self.style == "raw" else ("svg", [])
-        command = [
-            str(Path(sys.executable).parent / "py-spy"),
-            "record",
-            "--pid",
-            str(process.pid),
-            "--function",
-            *native,
-        ]
-        command += ["--format", self.style, "--rate", str(self.options.rate)]
-        return [
-            *command,
-            "--duration",
-            str(int(self.options.seconds)),
-            "--output",
-            str(OUT / f"{work.key}-{name}.{suffix}"),
-        ]
+                process.wait(seconds + STOP_S)
 
     def _load_once(self, cluster: Cluster, work: Work, topic: str) -> Figures:
-        with self.sampling(cluster, work):
+        with self.sampling(cluster, work, self.options.warm_up_s, self.options.seconds):
             return super()._load_once(cluster, work, topic)
+
+    def _idle(self, cluster: Cluster, work: Work) -> Row:
+        with self.sampling(cluster, work, SETTLE_S, self.options.idle_s):
+            return super()._idle(cluster, work)
+
+    def _start(self, work: Work) -> Row:
+        with Cluster.create(self.folder / "start", NODES) as cluster:
+            for node in cluster.nodes:
+                node.start()
+            with self.sampling(cluster, work, 0.0, START_S):
+                for node in cluster.nodes:
+                    node.wait_ready()
+        return Row(work)
+
+
+def record(process: int, seconds: float, path: Path, how: list[str]) -> subprocess.Popen[bytes]:
+    """Begin to sample a process. A graph has the command as its title, so that names no folder."""
+    command = ["py-spy", "record", "--pid", str(process), "--function", "--duration", str(int(seconds)), *how]
+    program = Path(sys.executable).parent / command[0]
+    return subprocess.Popen(
+        [*command, "--output", path.name], executable=program, cwd=path.parent, stdout=subprocess.DEVNULL
+    )
 
 
 def budget(work: Work, figures: Figures) -> dict[str, float]:
@@ -122,13 +127,13 @@ def print_budgets(found: dict[str, tuple[Work, Figures, dict[str, float]]]) -> N
 def main() -> int:
     """Measure, print, and write."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.flames", description=__doc__)
-    parser.add_argument("--only", default=KEYS, help=f"keys of rows of make bench ({KEYS})")
+    parser.add_argument("--only", default=KEYS, help="keys of rows of make bench (all that have TLS)")
     parser.add_argument("--seconds", type=float, default=15.0, help="sampled time of each (15)")
     parser.add_argument("--rate", type=int, default=25, help="samples a second of each node (25)")
-    parser.add_argument("--graphs", action="store_true", help="run each again for its flame graphs")
     parser.add_argument("--folder", type=Path, default=None, help="where the nodes keep their data (a temporary place)")
-    parser.set_defaults(repeats=1, warm_up_s=2.0, queues=4, no_trial=True, build=OUT, idle_s=0.0)
+    parser.set_defaults(repeats=1, warm_up_s=2.0, queues=4, no_trial=True, build=OUT)
     options = parser.parse_args()
+    options.idle_s = options.seconds
     OUT.mkdir(parents=True, exist_ok=True)
     found = {}
     with tempfile.TemporaryDirectory(prefix="tallymq-flames-", dir=options.folder) as folder:
@@ -138,10 +143,6 @@ def main() -> int:
                 continue
             figures = row.repeats[0]
             found[row.work.key] = row.work, figures, budget(row.work, figures)
-        if options.graphs:
-            runs.style = "flamegraph"
-            for row in runs.rows(choose(options.only)):
-                print(f"flame graphs: {OUT}/{row.work.key}-node-*.svg")
     print_budgets(found)
     saved = {key: {"figures": figures.to_json(), "budget_us": spent} for key, (_, figures, spent) in found.items()}
     (OUT / "budget.json").write_text(json.dumps({"commit": commit(), "rows": saved}, indent=2) + "\n", encoding="utf-8")
