@@ -190,12 +190,8 @@ async def test_a_leader_answers_what_is_asked_of_its_shard_and_refuses_what_make
     assert msgspec.json.decode(found.answer, type=Members) == Members(list(NAMES), [], applied=True)
     assert (await answer(other, AWAY, "members")).refusal == "NOT_LEADER"
     assert (await answer(other, 1, "of_a_later_version")).refusal == "NOT_LEADER"
-    for shard, question, arguments in (
-        (99, "members", ()),
-        (1, "members", (1,)),
-        (1, "knows", 5),
-        (1, "halves", ("NO_SUCH", 0, 0)),
-    ):
+    malformed = ((99, "members", ()), (1, "members", (1,)), (1, "knows", 5), (1, "halves", ("NO_SUCH", 0, 0)))
+    for shard, question, arguments in malformed:
         assert (await answer(other, shard, question, arguments)).refusal == "MALFORMED_REQUEST"
 
 
