@@ -153,8 +153,12 @@ class HostMembers:
         """Return whether a node shows another data directory than the one it is known by; as a later member it may."""
         if self._is_later(greeting):
             return False
-        # Where shards are on some of the nodes a copy may be long out and not know; the metadata shard names all nodes.
-        known = self._held() if self._is_everywhere else [self._shards[METADATA_SHARD]]
+        # A copy may be long out of date, and this very node lead it: the metadata shard names all nodes, and where it
+        # knows this one's directory no other is asked. What is said to whom each shard sees to by itself (`may_hear`).
+        metadata = self._shards[METADATA_SHARD]
+        place = metadata.configuration.place_on(greeting.node)
+        is_bound = place is not None and bool(place.directory)
+        known = self._held() if self._is_everywhere and not is_bound else [metadata]
         return any(_is_another(greeting, shard.configuration.place_on(greeting.node)) for shard in known)
 
     def note_founders(self, greeting: Greeting) -> None:

@@ -154,6 +154,22 @@ async def test_one_that_was_added_in_the_place_of_an_entry_that_is_not_applied_i
     members.stop()
 
 
+async def test_a_copy_that_is_out_of_date_turns_nobody_away_whom_the_metadata_knows(tmp_path: Path) -> None:
+    """Seed 11001271: the node that came with a new disk led that shard, and nobody else could bring it up to date."""
+    former, present = b"f" * 16, b"p" * 16
+
+    def knowing(member: str, directory: bytes) -> SimpleNamespace:
+        places = (Place("n1", "n1", "host", 1), Place(member, "n2", "host", 2, directory=directory))
+        return SimpleNamespace(configuration=Configuration(places), applied_configuration_index=9, membership="voter")
+
+    members = HostMembers(settings_for(tmp_path), cast("PeerLinks", SimpleNamespace()), changed=lambda shard: None)
+    members._shards = cast("dict[int, Consensus]", {0: knowing("n2+5", present), 1: knowing("n2", former)})
+    assert not members.is_former(Greeting("n2", present, member="n2+5"))
+    assert members.is_former(Greeting("n2", former, member="n2"))
+    members._shards = cast("dict[int, Consensus]", {0: knowing("n2", b""), 1: knowing("n2", former)})
+    assert members.is_former(Greeting("n2", present, member="n2")), "where the metadata does not know, any shard may"
+
+
 @pytest.mark.parametrize(
     ("copies", "member", "is_removed"), [(5, "", False), (5, "n1+7", False), (5, "n1+6", True), (3, "", True)]
 )
