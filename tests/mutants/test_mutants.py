@@ -17,6 +17,15 @@ from tests.simulator.run import Report
 from tests.simulator.world import Figures
 
 MUTANTS = load()
+HARMLESS = Mutant(
+    name="harmless",
+    group="queues",
+    says="a letter of a docstring is another",
+    file="txn/group.py",
+    find='"""Consumer groups: their settings',
+    replace='"""consumer groups: their settings',
+    aimed=("tests/txn/test_bits.py",),
+)
 STANDS_STILL = "import threading; threading.Event().wait()"
 ON_A_BUSY_MACHINE = """
 import os, time
@@ -82,24 +91,15 @@ def test_who_stands_still_is_out_of_time_and_who_gets_no_processor_is_not(
 def test_a_mutant_is_what_runs_until_it_is_taken_out_though_its_file_was_compiled(tmp_path: Path) -> None:
     """Of the same size, and within the same second: else a sound file would be judged, or a mutant left in."""
     site = Site(tmp_path)
-    mutant = Mutant(
-        name="lower",
-        group="queues",
-        says="a letter is another",
-        file="txn/group.py",
-        find='"""Consumer groups: their settings',
-        replace='"""consumer groups: their settings',
-        aimed=(),
-    )
 
     def first_word() -> str:
         program = "import tallymq.txn.group as group; print(group.__doc__)"
         return site.run(("timeit", "-n1", "-r1", program), 60.0)[1].split()[0]
 
     assert first_word() == "Consumer"
-    site.put(mutant)
+    site.put(HARMLESS)
     assert first_word() == "consumer"
-    site.restore(mutant)
+    site.restore(HARMLESS)
     assert first_word() == "Consumer"
 
 
@@ -115,16 +115,7 @@ def test_all_aimed_tests_can_be_loaded_where_mutants_live(tmp_path: Path) -> Non
 def test_a_mutant_that_changes_nothing_is_a_survivor(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    harmless = Mutant(
-        name="harmless",
-        group="queues",
-        says="nothing",
-        file="txn/group.py",
-        find='"""Consumer groups: their settings',
-        replace='"""Consumer groups, their settings',
-        aimed=("tests/txn/test_bits.py",),
-    )
-    monkeypatch.setattr("tests.mutants.__main__.load", lambda: (harmless,))
+    monkeypatch.setattr("tests.mutants.__main__.load", lambda: (HARMLESS,))
     assert main(["--minutes", "0.02"]) == 1
     assert "SURVIVED: harmless" in capfd.readouterr().out
 
