@@ -51,7 +51,7 @@ class Shape:
     def is_light(self) -> bool:
         """Whether it has three founders and two shards, and neither the quickest clients nor heartbeats.
 
-        Such a run has as many faults as others, for half of the processor's time.
+        Such a run has as many faults as others, for less of the processor's time.
         """
         is_unhurried = self.think_us > min(THINK_US) and self.consensus.heartbeat_ms > min(HEARTBEAT_MS)
         return (self.nodes, self.shards) == (3, 2) and is_unhurried
