@@ -153,12 +153,12 @@ class HostMembers:
         """Return whether a node shows another data directory than the one it is known by; as a later member it may."""
         if self._is_later(greeting):
             return False
-        # A copy may be long out of date, and this very node lead it: the metadata shard names all nodes, and where it
-        # knows this one's directory no other is asked. What is said to whom each shard sees to by itself (`may_hear`).
+        # A copy may be long out of date, and this very node lead it: of one that was added, with its directory, the
+        # metadata shard alone is asked. Not so of a founder: a shard that it led may know it by an earlier disk.
         metadata = self._shards[METADATA_SHARD]
         place = metadata.configuration.place_on(greeting.node)
-        is_bound = place is not None and bool(place.directory)
-        known = self._held() if self._is_everywhere and not is_bound else [metadata]
+        was_added = place is not None and bool(place.directory) and incarnation_of(place.member) > 0
+        known = self._held() if self._is_everywhere and not was_added else [metadata]
         return any(_is_another(greeting, shard.configuration.place_on(greeting.node)) for shard in known)
 
     def note_founders(self, greeting: Greeting) -> None:

@@ -154,20 +154,35 @@ async def test_one_that_was_added_in_the_place_of_an_entry_that_is_not_applied_i
     members.stop()
 
 
-async def test_a_copy_that_is_out_of_date_turns_nobody_away_whom_the_metadata_knows(tmp_path: Path) -> None:
-    """Seed 11001271: the node that came with a new disk led that shard, and nobody else could bring it up to date."""
-    former, present = b"f" * 16, b"p" * 16
+FORMER, PRESENT = b"f" * 16, b"p" * 16
 
-    def knowing(member: str, directory: bytes) -> SimpleNamespace:
+
+def knowing(tmp_path: Path, *known: tuple[str, bytes]) -> HostMembers:
+    """The members of a node whose shards, from the metadata on, know n2 by such an id and such a directory."""
+
+    def shard(member: str, directory: bytes) -> SimpleNamespace:
         places = (Place("n1", "n1", "host", 1), Place(member, "n2", "host", 2, directory=directory))
         return SimpleNamespace(configuration=Configuration(places), applied_configuration_index=9, membership="voter")
 
     members = HostMembers(settings_for(tmp_path), cast("PeerLinks", SimpleNamespace()), changed=lambda shard: None)
-    members._shards = cast("dict[int, Consensus]", {0: knowing("n2+5", present), 1: knowing("n2", former)})
-    assert not members.is_former(Greeting("n2", present, member="n2+5"))
-    assert members.is_former(Greeting("n2", former, member="n2"))
-    members._shards = cast("dict[int, Consensus]", {0: knowing("n2", b""), 1: knowing("n2", former)})
-    assert members.is_former(Greeting("n2", present, member="n2")), "where the metadata does not know, any shard may"
+    members._shards = cast("dict[int, Consensus]", {number: shard(*each) for number, each in enumerate(known)})
+    return members
+
+
+async def test_a_copy_that_is_out_of_date_turns_nobody_away_whom_the_metadata_knows(tmp_path: Path) -> None:
+    """Seed 11001271: the node that came with a new disk led that shard, and nobody else could bring it up to date."""
+    members = knowing(tmp_path, ("n2+5", PRESENT), ("n2", FORMER))
+    assert not members.is_former(Greeting("n2", PRESENT, member="n2+5"))
+    assert members.is_former(Greeting("n2", FORMER, member="n2"))
+
+
+@pytest.mark.parametrize("in_the_metadata", [b"", PRESENT])
+async def test_a_founder_that_any_shard_knows_by_another_disk_is_turned_away(
+    tmp_path: Path, in_the_metadata: bytes
+) -> None:
+    """It led a shard, and lost its disk before the leader of the metadata had met it: that one took the new for it."""
+    members = knowing(tmp_path, ("n2", in_the_metadata), ("n2", FORMER))
+    assert members.is_former(Greeting("n2", PRESENT, member="n2"))
 
 
 @pytest.mark.parametrize(
