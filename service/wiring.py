@@ -49,6 +49,9 @@ from tallymq.service.settings import ServerSettings
 from tallymq.service.timers import Timers
 from tallymq.txn.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, TimersDue
 
+QUESTIONS = (*copies.QUESTIONS, *copies_transactions.QUESTIONS)
+"""All that one node may ask another about its copies."""
+
 
 @dataclass
 class Parts:
@@ -170,7 +173,7 @@ def put_together(
     """Return the parts of a node; nothing runs yet."""
     draining = Draining()
     sessions = Sessions()
-    elsewhere = Elsewhere(cluster, (*copies.QUESTIONS, *copies_transactions.QUESTIONS), random)
+    elsewhere = Elsewhere(cluster, QUESTIONS, random)
     cluster.elsewhere = elsewhere
     errands = Errands(cluster, random, metrics)
     checks = Checks(

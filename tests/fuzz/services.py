@@ -11,7 +11,7 @@ import msgspec
 from structlog.testing import capture_logs
 
 from tallymq.proto import frames_pb2, messaging_pb2, relay_pb2
-from tallymq.service import copies, copies_transactions
+from tallymq.service import copies, wiring
 from tallymq.service.calls import Draining
 from tallymq.service.checks import Checks
 from tallymq.service.cluster import Cluster
@@ -47,7 +47,7 @@ PARTICIPANT = Participant(HERE, 2, 0)
 ASKED = Asked(HERE, 3, 0, INSTANCE, 3, 0b11)
 RESOLVE = Resolve((Resolution(PARTICIPANT.index, 0, COORDINATOR, GROUP, "", commit=True),))
 INQUIRE = Inquire((Question(PARTICIPANT, COORDINATOR, GROUP, ""),))
-QUESTIONS = [Askable(each) for each in (*copies.QUESTIONS, *copies_transactions.QUESTIONS)]
+QUESTIONS = [Askable(each) for each in wiring.QUESTIONS]
 """What nodes ask each other; to find out anew each time of what kinds the arguments are took half of the time."""
 
 

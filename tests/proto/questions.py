@@ -26,7 +26,7 @@ from msgspec.inspect import (
     type_info,
 )
 
-from tallymq.service import copies, copies_transactions
+from tallymq.service.wiring import QUESTIONS
 from tests.proto import fingerprint
 from tests.proto.fingerprint import Fingerprint
 
@@ -74,7 +74,7 @@ def of(questions: Iterable[Callable[..., Any]]) -> Fingerprint:
 
 def current() -> Fingerprint:
     """All questions as they are."""
-    return of((*copies.QUESTIONS, *copies_transactions.QUESTIONS))
+    return of(QUESTIONS)
 
 
 def recorded() -> Fingerprint:

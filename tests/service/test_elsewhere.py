@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tallymq.proto import admin_pb2, messaging_pb2, relay_pb2
 from tallymq.raftlog.framing import SERVICE_BYTES_MAX
 from tallymq.raftlog.host_told import ToldLeader
-from tallymq.service import asking, copies, copies_transactions, elsewhere
+from tallymq.service import asking, copies, copies_transactions, elsewhere, wiring
 from tallymq.service.copies import Members
 from tallymq.service.errors import Refused
 from tallymq.service.watching import wait_until
@@ -242,8 +242,7 @@ async def test_a_shard_elsewhere_is_no_copy_of_this_node_and_no_fault_of_its_hea
 
 def test_every_question_and_its_answer_can_be_written() -> None:
     """A kind that cannot is found when a node starts, not when it is first asked."""
-    questions = (*copies.QUESTIONS, *copies_transactions.QUESTIONS)
-    assert all(elsewhere.Askable(question).function is question for question in questions)
+    assert all(elsewhere.Askable(question).function is question for question in wiring.QUESTIONS)
 
 
 async def test_nobody_waits_for_a_node_that_is_gone(spread: Running) -> None:
