@@ -80,29 +80,30 @@ def _verdict(site: Site, mutant: Mutant, minutes: float) -> str:
     """Return what noticed the mutant, "" if nothing did."""
     site.put(mutant)
     try:
-        verdict, seconds = _judge(site, mutant, minutes)
+        verdict, seeds, seconds = _judge(site, mutant, minutes)
     finally:
         site.restore(mutant)
+    verdict = verdict or _by_seed(site, seeds)
     print(f"{mutant.group:12} {mutant.name:32} {verdict or 'SURVIVED'} ({seconds:.0f} s): {mutant.says}", flush=True)
     return verdict
 
 
-def _judge(site: Site, mutant: Mutant, minutes: float) -> tuple[str, float]:
+def _judge(site: Site, mutant: Mutant, minutes: float) -> tuple[str, str, float]:
+    """Return which aimed test noticed the mutant, else what the simulator said of broken seeds; and the seconds."""
     code, output, seconds = site.run_tests(mutant.aimed, AIMED_SECONDS)
     if code == 1:
         failed = [line.split()[1] for line in output.splitlines() if line.startswith("FAILED ")]
-        return f"killed by {failed[0].rpartition('::')[2] if failed else 'its tests'}", seconds
+        return f"killed by {failed[0].rpartition('::')[2] if failed else 'its tests'}", "", seconds
     if code is None:
-        return "killed by standing still", seconds
+        return "killed by standing still", "", seconds
     if code != 0:
         # Neither green nor red: the tests could not be run, which says nothing about the mutant.
         print(output)
-        return "", seconds
+        return "", "", seconds
     code, output, more = site.run_seeds(minutes)
     if code not in (0, 1):
         print(output)
-    site.restore(mutant)
-    return (_by_seed(site, output) if code == 1 else ""), seconds + more
+    return "", output if code == 1 else "", seconds + more
 
 
 def _by_seed(site: Site, output: str) -> str:
