@@ -1,63 +1,83 @@
-"""What more processes on one machine bring: `python -m benchmarks.processes [--most 3] [--seconds 10] [--load 2]`.
+"""What more processes on one machine bring: `python -m benchmarks.processes [--processes 1 2 3 4 6 8]`.
 
-For 1, 2, .. processes it starts `tallymqd --processes N` in a new directory, offers transactions of 1 KiB as fast as
-they are taken (`tallymq bench`, in processes of its own), and prints the rate, and how many cores the nodes took, and
-all that ran. Where that is all there are, the rate says nothing about more processes.
+For each number it starts `tallymqd --processes N` in a new directory, and offers the first row of `make bench` to a
+queue in every shard. It prints the rate, the CPU that a transaction takes of all nodes and of the busiest one, and at
+which rate that one would fill a core. With fewer cores than processes only this last figure can grow.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import os
+import statistics
 import tempfile
 import time
 from pathlib import Path
 
 import psutil
 
+from benchmarks.measure import Figures, medians, module, run_load
+from benchmarks.runs import BALANCE_MS
+from benchmarks.works import SMALL
 from tallymq.raftlog.membership import NODES_MAX
+from tallymq.service.machine import SHARDS_EACH
 from tests.support.machine import Machine, machine, typed
 from tests.support.ports import free_port_before
+
+TOPIC = "bench"
+OPTIONS = ("--set", f"balance_interval_ms={BALANCE_MS}")
+BALANCE_LOOKS = 4
+"""So often each node has looked whether it leads more than its share, before the load begins."""
+PROCESSES = (1, 2, 3, 4, 6, 8)
+HEAD = "processes  transactions/s  spread  CPU us: all nodes  the busiest  with a core each, at most  others"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--most", type=int, choices=range(1, NODES_MAX + 1), default=3, help="processes (3)")
-    parser.add_argument("--seconds", type=int, default=10, help="of load for each number of them (10)")
-    parser.add_argument("--load", type=int, default=2, help="processes that offer it (2)")
+    parser.add_argument("--processes", type=int, nargs="+", choices=range(1, NODES_MAX + 1), default=PROCESSES)
+    parser.add_argument("--seconds", type=float, default=5.0, help="measured time of each run (5)")
+    parser.add_argument("--repeats", type=int, default=5, help="of which the medians count (5)")
     given = parser.parse_args()
-    print(f"{os.cpu_count()} cores. Transactions of 1 KiB, {given.seconds} s each, load from {given.load} processes.")
-    print("processes  transactions/s  p99 ms  cores: nodes   all")
-    for count in range(1, given.most + 1):
+    print(f"{os.cpu_count()} cores; {SMALL.name}; medians of {given.repeats} runs of {given.seconds:g} s\n{HEAD}")
+    for count in given.processes:
         distances = [100 * place + own for place in range(count) for own in (0, 1, 2, 3)][1:]
         with (
             tempfile.TemporaryDirectory() as folder,
-            machine(Path(folder), free_port_before(*distances), count) as made,
+            machine(Path(folder), free_port_before(*distances), count, *OPTIONS) as made,
         ):
-            print(f"{count:9}  {measured(made, given.seconds, given.load)}", flush=True)
+            create_topic(made, count * SHARDS_EACH)
+            # How even it gets depends on where the copies lie, and is part of what is measured.
+            time.sleep(BALANCE_LOOKS * BALANCE_MS / 1000)
+            print(line_of(count, [measured(made, count, given.seconds) for _ in range(given.repeats)]), flush=True)
 
 
-def measured(made: Machine, seconds: int, load: int) -> str:
-    """What one number of processes bears; the cores are those used from the first to the last moment of the load."""
-    nodes = list(made.nodes.values()) or [psutil.Process(made.process.pid)]
-    begun_s, nodes_s, all_s = time.monotonic(), cpu_s(nodes), busy_s()
-    line = f"tallymq --server 127.0.0.1:{made.port} bench transactions -o json --in-flight 256"
-    ran = typed(f"{line} --duration {seconds}s --processes {load}", patience_s=seconds + 60)
+def create_topic(made: Machine, queues: int) -> None:
+    """Make the topic, or end the program with why it could not be made."""
+    ran = typed(f"tallymq --server 127.0.0.1:{made.port} topic create {TOPIC} --queues {queues}")
     if ran.returncode:
         raise SystemExit(ran.stderr)
-    found, lasted_s = json.loads(ran.stdout), time.monotonic() - begun_s
-    cores = (cpu_s(nodes) - nodes_s) / lasted_s, (busy_s() - all_s) / lasted_s
-    return f"{found['operations_per_s']:14,.0f}  {found['p99_ms']:6,.0f}  {cores[0]:12.2f}  {cores[1]:4.2f}"
 
 
-def cpu_s(processes: list[psutil.Process]) -> float:
-    return sum(each.cpu_times().user + each.cpu_times().system for each in processes)
+def measured(made: Machine, count: int, seconds: float) -> Figures:
+    """One run, with as many frames in flight for each node as the first row has for each of its three."""
+    nodes = list(made.nodes.values()) or [psutil.Process(made.process.pid)]
+    command = module(
+        "benchmarks.load", SMALL.kind, f"127.0.0.1:{made.port}", TOPIC, "--records", SMALL.records,
+        "--body-bytes", SMALL.body_bytes, "--in-flight", SMALL.in_flight * max(count, 3) // 3,
+        "--seconds", seconds, "--warm-up-s", 1,
+    )  # fmt: skip
+    return run_load(SMALL.name, command, nodes, timeout_s=30 * seconds + 120)
 
 
-def busy_s() -> float:
-    now = psutil.cpu_times()
-    return float(sum(now) - now.idle - now.iowait)
+def line_of(count: int, repeats: list[Figures]) -> str:
+    """The medians of these runs, under `HEAD`."""
+    figures = medians(repeats)
+    all_us = statistics.median(sum(each.cpu_us_servers) for each in repeats)
+    busiest_us = statistics.median(max(each.cpu_us_servers) for each in repeats)
+    return (
+        f"{count:9}  {figures.operations_per_s:14,.0f}  {figures.spread:6.0%}  {all_us:17.1f}  {busiest_us:11.2f}  "
+        f"{1e6 / busiest_us:25,.0f}  {figures.others_cores:6.2f}"
+    )
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ SECONDS = 60.0
 class Machine:
     """A supervisor with its nodes."""
 
-    def __init__(self, folder: Path, port: int, count: int) -> None:
+    def __init__(self, folder: Path, port: int, count: int, *options: str) -> None:
         # Other programs may have the default ports; where they are is said by the environment, not by an argument.
         ports = {"LISTEN": port, "LISTEN_PEERS": port + 1, "LISTEN_METRICS": port + 2}
         settings = {f"TALLYMQ_{key}": f"127.0.0.1:{value}" for key, value in ports.items()}
@@ -31,7 +31,7 @@ class Machine:
         self.log = folder / "log.txt"
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                [str(SCRIPTS / "tallymqd"), "--processes", str(count)],
+                [str(SCRIPTS / "tallymqd"), "--processes", str(count), *options],
                 stdout=subprocess.PIPE,
                 stderr=log,
                 text=True,
@@ -60,8 +60,8 @@ class Machine:
 
 
 @contextmanager
-def machine(folder: Path, port: int, count: int) -> Iterator[Machine]:
-    running = Machine(folder, port, count)
+def machine(folder: Path, port: int, count: int, *options: str) -> Iterator[Machine]:
+    running = Machine(folder, port, count, *options)
     try:
         yield running
     finally:
