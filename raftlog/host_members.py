@@ -155,6 +155,7 @@ class HostMembers:
             return False
         # A copy may be long out of date, and this very node lead it: of one that was added, with its directory, the
         # metadata shard alone is asked. Not so of a founder: a shard that it led may know it by an earlier disk.
+        # Where shards are on some of the nodes no copy is asked of anybody: it may be long out and not know.
         metadata = self._shards[METADATA_SHARD]
         place = metadata.configuration.place_on(greeting.node)
         was_added = place is not None and bool(place.directory) and incarnation_of(place.member) > 0

@@ -176,6 +176,11 @@ async def test_a_copy_that_is_out_of_date_turns_nobody_away_whom_the_metadata_kn
     assert members.is_former(Greeting("n2", FORMER, member="n2"))
 
 
+async def test_where_the_metadata_knows_no_disk_of_one_that_was_added_any_shard_may(tmp_path: Path) -> None:
+    members = knowing(tmp_path, ("n2+5", b""), ("n2+3", FORMER))
+    assert members.is_former(Greeting("n2", PRESENT, member="n2+5"))
+
+
 @pytest.mark.parametrize("in_the_metadata", [b"", PRESENT])
 async def test_a_founder_that_any_shard_knows_by_another_disk_is_turned_away(
     tmp_path: Path, in_the_metadata: bytes
