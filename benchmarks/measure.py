@@ -12,6 +12,7 @@ from typing import Any
 import psutil
 
 from benchmarks.sampling import Sample, Used
+from benchmarks.works import Work
 from tallymq.load.result import joined
 
 # A run during which others used more than this many cores is marked.
@@ -74,6 +75,19 @@ def medians(repeats: Sequence[Figures]) -> Figures:
 def module(name: str, *words: object) -> list[str]:
     """The command that runs a module of ours."""
     return [sys.executable, "-m", name, *(str(word) for word in words)]
+
+
+def generator(work: Work, address: str, topic: str, seconds: float, warm_up_s: float) -> list[str]:
+    """The command that offers this work in frames (`benchmarks.load`) to the node at `address`."""
+    return module(
+        "benchmarks.load", work.kind, address, topic, "--records", work.records, "--body-bytes", work.body_bytes,
+        "--in-flight", work.in_flight, "--rate", work.rate, "--seconds", seconds, "--warm-up-s", warm_up_s,
+    )  # fmt: skip
+
+
+def limit_s(seconds: float) -> float:
+    """After how long a run that is to measure for so many seconds is taken to hang."""
+    return 30 * seconds + 120
 
 
 def run_load(

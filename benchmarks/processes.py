@@ -12,12 +12,13 @@ import os
 import statistics
 import tempfile
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
 
-from benchmarks.measure import Figures, medians, module, run_load
-from benchmarks.runs import BALANCE_MS
+from benchmarks.measure import Figures, generator, limit_s, medians, run_load
+from benchmarks.runs import BALANCE_MS, NODES
 from benchmarks.works import SMALL
 from tallymq.raftlog.membership import NODES_MAX
 from tallymq.service.machine import SHARDS_EACH
@@ -61,12 +62,9 @@ def create_topic(made: Machine, queues: int) -> None:
 def measured(made: Machine, count: int, seconds: float) -> Figures:
     """One run, with as many frames in flight for each node as the first row has for each of its three."""
     nodes = list(made.nodes.values()) or [psutil.Process(made.process.pid)]
-    command = module(
-        "benchmarks.load", SMALL.kind, f"127.0.0.1:{made.port}", TOPIC, "--records", SMALL.records,
-        "--body-bytes", SMALL.body_bytes, "--in-flight", SMALL.in_flight * max(count, 3) // 3,
-        "--seconds", seconds, "--warm-up-s", 1,
-    )  # fmt: skip
-    return run_load(SMALL.name, command, nodes, timeout_s=30 * seconds + 120)
+    work = replace(SMALL, in_flight=SMALL.in_flight * max(count, NODES) // NODES)
+    command = generator(work, f"127.0.0.1:{made.port}", TOPIC, seconds, warm_up_s=1)
+    return run_load(work.name, command, nodes, limit_s(seconds))
 
 
 def line_of(count: int, repeats: list[Figures]) -> str:

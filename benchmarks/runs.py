@@ -16,7 +16,7 @@ from pathlib import Path
 from rich.console import Console
 
 from benchmarks.compiled import build_unary
-from benchmarks.measure import OTHERS_CORES_MAX, Figures, medians, module, run_load
+from benchmarks.measure import OTHERS_CORES_MAX, Figures, generator, limit_s, medians, module, run_load
 from benchmarks.sampling import Sample, Used
 from benchmarks.trial.run import run_trial
 from benchmarks.works import SHARDS, Work
@@ -229,24 +229,18 @@ class Runs:
             command += ["-in-flight", str(work.in_flight), "-body-bytes", str(work.body_bytes)]
             command += ["-seconds", str(options.seconds), "-warm-up-s", str(options.warm_up_s)]
         else:
-            records = work.stored if work.kind == "consume" else work.records
-            command = self._generator(cluster, work.kind, topic, records, work.body_bytes, work.in_flight)
-            command += ["--rate", str(work.rate)]
-        timeout_s = 30 * options.seconds + 120
-        return run_load(work.name, command, cluster.processes(), timeout_s, line, closed=work.rate == 0)
+            offered = replace(work, records=work.stored) if work.kind == "consume" else work
+            command = self._generator(cluster, offered, topic)
+        return run_load(work.name, command, cluster.processes(), limit_s(options.seconds), line, closed=work.rate == 0)
 
-    def _generator(
-        self, cluster: Cluster, kind: str, topic: str, records: int, body_bytes: int, in_flight: int
-    ) -> list[str]:
-        command = module("benchmarks.load", kind, cluster.nodes[0].client_address, topic, "--records", records)
-        command += ["--body-bytes", str(body_bytes), "--in-flight", str(in_flight)]
-        return [*command, "--seconds", str(self.options.seconds), "--warm-up-s", str(self.options.warm_up_s)]
+    def _generator(self, cluster: Cluster, work: Work, topic: str) -> list[str]:
+        return generator(work, cluster.nodes[0].client_address, topic, self.options.seconds, self.options.warm_up_s)
 
     def _fill(self, cluster: Cluster, work: Work, topic: str) -> float:
         """Lay down what is to be stored or in doubt; return the seconds it took."""
         kind, count = ("halves", work.in_doubt) if work.in_doubt else ("publish", work.stored)
         records = min(FILL_RECORDS, 262_144 // work.body_bytes)
-        command = self._generator(cluster, kind, topic, records, work.body_bytes, FILL_IN_FLIGHT)
+        command = self._generator(cluster, Work("fill", "fill", kind, records, work.body_bytes, FILL_IN_FLIGHT), topic)
         began = time.monotonic()
         for left in range(count, 0, -FILL_AT_ONCE):
             part = [*command, "--count", str(min(left, FILL_AT_ONCE))]

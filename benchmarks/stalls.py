@@ -23,9 +23,11 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
-from benchmarks.measure import module, run_load
+from benchmarks.measure import generator, limit_s, run_load
+from benchmarks.works import LARGE
 from tests.support.nodes import Cluster
 
 LIMIT_S = 0.050
@@ -35,6 +37,9 @@ LOOK_EVERY_S = 0.005
 STEPS_S = (0.005, 0.010, 0.020, 0.050, 0.100)
 KEPT_MAX = 200
 FRAMES_SHOWN = 12
+WARM_UP_S = 2.0
+TOP_RATE_S = 10.0
+"""For so long the rate is measured of which half is then offered."""
 OUT = "TALLYBENCH_STALLS"
 """Environment: the file that a node writes what it found to."""
 
@@ -131,14 +136,14 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, dict[str, ob
             one.wrapper = (sys.executable, "-m", "benchmarks.stalls", "--as-node")
         cluster.start()
         cluster.create_topic("stalls", options.queues)
-        shape = ("--records", 256, "--body-bytes", 1024, "--in-flight", 8, "--warm-up-s", 2)
-        command = module("benchmarks.load", "transactions", cluster.nodes[0].client_address, "stalls", *shape)
-        found = run_load("all", [*command, "--seconds", "10"], cluster.processes(), timeout_s=300)
-        rate = found.operations_per_s / 256 / 2
+        address = cluster.nodes[0].client_address
+        command = generator(LARGE, address, "stalls", TOP_RATE_S, WARM_UP_S)
+        found = run_load("all", command, cluster.processes(), limit_s(TOP_RATE_S))
+        rate = found.operations_per_s / LARGE.records / 2
         print(f"{found.operations_per_s:,.0f} transactions a second at most; {rate:.1f} frames a second for", end=" ")
         print(f"{options.seconds:.0f} s", flush=True)
-        command += ["--seconds", str(options.seconds), "--rate", str(rate)]
-        half = run_load("half", command, cluster.processes(), 3 * options.seconds + 300, closed=False)
+        command = generator(replace(LARGE, rate=rate), address, "stalls", options.seconds, WARM_UP_S)
+        half = run_load("half", command, cluster.processes(), limit_s(options.seconds), closed=False)
         print(f"{half.operations_per_s:,.0f}/s, p99 {half.p99_ms:.0f} ms, {half.others_cores:.1f} cores to others")
         for one in cluster.nodes:
             one.stop()
