@@ -1,5 +1,6 @@
 """A founder is known by its disk: with an empty one it is nobody, and told so. One that was away finds the others."""
 
+import asyncio
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -15,7 +16,7 @@ from tallymq.raftlog.host_members import HostMembers, PeerLinks
 from tallymq.raftlog.host_opening import close, open_node
 from tallymq.raftlog.links_hello import Greeting, Identity
 from tallymq.raftlog.membership import Bind, Configuration, Place
-from tallymq.raftlog.settings import HostSettings, Member, SettingsRefused
+from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member, SettingsRefused
 from tallymq.raftlog.starts import STARTS_FILE, Start
 from tallymq.raftlog.state_format import format_of
 from tests.raftlog.host.growing import NAMES, SHARDS, Growing, growing
@@ -65,6 +66,49 @@ async def test_a_founder_with_an_empty_disk_is_heard_by_nobody_and_says_what_to_
             await cluster.join(name)
             await cluster.reach(NAMES)
             await cluster.agree()
+
+
+async def test_a_founder_that_lost_its_first_disk_is_known_by_the_shard_it_led(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The metadata knows no disk of it at first, and then the new one."""
+    original = host_module.Host.directory_of
+    met = b""  # The disk of n3 that whoever leads the metadata has met.
+
+    def directory_of(host: host_module.Host, shard: int, node: str) -> bytes:
+        return met if (shard, node) == (METADATA_SHARD, "n3") else original(host, shard, node)
+
+    def known(shard: int) -> set[bytes]:
+        places = [cluster.hosts[name].shards[shard].configuration.place_on("n3") for name in ("n1", "n2")]
+        return {place.directory for place in places if place is not None}
+
+    def is_let_in() -> bool:
+        return any("n3" in cluster.hosts[name].connected_peers() for name in ("n1", "n2"))
+
+    async def turned_away() -> bytes:
+        await until(lambda: not is_let_in(), "the former connections to end")
+        empty = await cluster.start_one("n3", tmp_path)
+        await until(lambda: cluster.ears["n3"].reasons or is_let_in(), "n3 to be answered")
+        assert not is_let_in()
+        assert "run `tallymq node replace n3 n3`" in cluster.ears["n3"].reasons[0]
+        await cluster.stop("n3")
+        return empty._opened.start.directory
+
+    monkeypatch.setattr(host_module.Host, "directory_of", directory_of)
+    async with growing(tmp_path) as cluster:
+        async with asyncio.timeout(60):
+            while known(1) != {cluster.hosts["n3"]._opened.start.directory}:
+                await (await cluster.led(1)).transfer("n3")
+                await cluster.publish(1, 1)
+        await cluster.abort("n3")
+        shutil.rmtree(tmp_path / "n3")
+        assert known(METADATA_SHARD) == {b""}
+        met = await turned_away()
+        # As a leader of the metadata would that is behind in that shard, and has let the new disk in.
+        await cluster.stop("n1")
+        await cluster.start("n1")
+        await until(lambda: known(METADATA_SHARD) == {met}, "the metadata to take the new disk for the founder's")
+        await turned_away()
 
 
 async def test_a_cluster_that_exists_binds_its_founders_and_locks_nobody_out(
