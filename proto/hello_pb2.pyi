@@ -1,12 +1,14 @@
+from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Hello(_message.Message):
-    __slots__ = ("format_version", "cluster", "node", "shard_count", "software_version", "to_node", "directory", "start", "run", "rules_version", "member", "client_address", "peer_address", "takes_service", "admits", "copies", "founders")
+    __slots__ = ("format_version", "cluster", "node", "shard_count", "software_version", "to_node", "directory", "start", "run", "rules_version", "member", "client_address", "peer_address", "takes_service", "admits", "copies", "founders", "earlier_runs")
     FORMAT_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -24,6 +26,7 @@ class Hello(_message.Message):
     ADMITS_FIELD_NUMBER: _ClassVar[int]
     COPIES_FIELD_NUMBER: _ClassVar[int]
     FOUNDERS_FIELD_NUMBER: _ClassVar[int]
+    EARLIER_RUNS_FIELD_NUMBER: _ClassVar[int]
     format_version: int
     cluster: str
     node: str
@@ -41,7 +44,8 @@ class Hello(_message.Message):
     admits: bool
     copies: int
     founders: bytes
-    def __init__(self, format_version: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., shard_count: _Optional[int] = ..., software_version: _Optional[str] = ..., to_node: _Optional[str] = ..., directory: _Optional[bytes] = ..., start: _Optional[int] = ..., run: _Optional[bytes] = ..., rules_version: _Optional[int] = ..., member: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., takes_service: _Optional[bool] = ..., admits: _Optional[bool] = ..., copies: _Optional[int] = ..., founders: _Optional[bytes] = ...) -> None: ...
+    earlier_runs: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, format_version: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., shard_count: _Optional[int] = ..., software_version: _Optional[str] = ..., to_node: _Optional[str] = ..., directory: _Optional[bytes] = ..., start: _Optional[int] = ..., run: _Optional[bytes] = ..., rules_version: _Optional[int] = ..., member: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., takes_service: _Optional[bool] = ..., admits: _Optional[bool] = ..., copies: _Optional[int] = ..., founders: _Optional[bytes] = ..., earlier_runs: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class TurnedAway(_message.Message):
     __slots__ = ("reason",)
@@ -50,9 +54,11 @@ class TurnedAway(_message.Message):
         REASON_UNSPECIFIED: _ClassVar[TurnedAway.Reason]
         REASON_OTHER_DIRECTORY: _ClassVar[TurnedAway.Reason]
         REASON_OTHER_FOUNDERS: _ClassVar[TurnedAway.Reason]
+        REASON_OLD_COPY: _ClassVar[TurnedAway.Reason]
     REASON_UNSPECIFIED: TurnedAway.Reason
     REASON_OTHER_DIRECTORY: TurnedAway.Reason
     REASON_OTHER_FOUNDERS: TurnedAway.Reason
+    REASON_OLD_COPY: TurnedAway.Reason
     REASON_FIELD_NUMBER: _ClassVar[int]
     reason: TurnedAway.Reason
     def __init__(self, reason: _Optional[_Union[TurnedAway.Reason, str]] = ...) -> None: ...

@@ -12,6 +12,8 @@ that is known here: this node was away meanwhile, and learns who the members are
 Where clients have certificates of the nodes' authority, that of such a node must say that it is one. While this node
 knows who leads the metadata, the entry that is claimed must be one that this leader has spoken of, and that it lacks.
 Rule 7: a founder that names other founders is talked to where it is known by its directory, or nothing is known yet.
+Rule 8: a node that is told that its directory is an old copy ends, and notes it there: peers that are started again
+have forgotten what they knew it by.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from typing import Protocol
 
 from tallymq.proto.hello_pb2 import TurnedAway
 from tallymq.raftlog.consensus import Consensus
+from tallymq.raftlog.errors import DirectoryRefused
 from tallymq.raftlog.host_founding import Founding
 from tallymq.raftlog.links import Roster
 from tallymq.raftlog.links_dialler import Addresses
@@ -37,6 +40,7 @@ from tallymq.raftlog.membership import (
     node_of,
 )
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member
+from tallymq.raftlog.starts import note_old_copy, why_old_copy
 
 LOG = logging.getLogger(__name__)
 
@@ -208,11 +212,13 @@ class HostMembers:
         return True
 
     def turned_away(self, peer: str, reason: int) -> None:
-        """A peer knows this node by another data directory, or by none and names other founders."""
+        """A peer knows this node by another data directory or copy of it, or by none and names other founders."""
         if reason == TurnedAway.REASON_OTHER_FOUNDERS:
             self.founding.disagree(peer, has_data=self._has_data)
         elif reason == TurnedAway.REASON_OTHER_DIRECTORY:
             self._knows_another(peer)
+        elif reason == TurnedAway.REASON_OLD_COPY:
+            self._end_as_old_copy(peer)
 
     @property
     def _has_data(self) -> bool:
@@ -231,6 +237,15 @@ class HostMembers:
             LOG.warning("%s", reason)
         else:
             self._ended(reason)
+
+    def _end_as_old_copy(self, peer: str) -> None:
+        folder = self._settings.data_directory
+        try:
+            # It holds the loop up, as it should: this node has nothing more to say.
+            note_old_copy(folder, peer)
+        except DirectoryRefused as error:
+            LOG.error("it could not be noted that the data directory is an old copy: %s", error)
+        self._ended(why_old_copy(folder, self._settings.node, peer))
 
     def _is_belied(self, greeting: Greeting) -> bool:
         """Return whether the metadata has a leader, by whose word no entry that is missing here can have added it."""

@@ -94,7 +94,7 @@ def _open(settings: HostSettings) -> Opened:
         log = NodeLog.open(disk, store, log_settings)
         if directory.is_new:
             directory.mark_set_up()
-        start = count_start(settings.data_directory)
+        start = count_start(settings.data_directory, settings.node)
     except BaseException:
         if store is not None:
             store.close()
@@ -146,6 +146,7 @@ def identity_of(settings: HostSettings, software_version: str, start: Start) -> 
         directory=start.directory,
         start=start.number,
         run=start.run,
+        earlier_runs=start.earlier_runs,
         reached=settings.reached,
         admits=settings.admits,
         copies=settings.copies,

@@ -9,6 +9,7 @@ from google.protobuf.message import DecodeError
 
 from tallymq.proto.hello_pb2 import Hello, TurnedAway
 from tallymq.raftlog.membership import VOTERS_MAX
+from tallymq.raftlog.starts import EARLIER_RUNS_MAX
 from tallymq.txn.types import RULES_VERSION
 
 FORMAT_VERSION = 1
@@ -46,6 +47,15 @@ class OtherFounders(TurnedDown):
         super().__init__("it was first started with other `members`, and is not known to be of this cluster")
 
 
+class OldCopy(TurnedDown):
+    """The other end is a node of the cluster that was met with another copy of its data directory."""
+
+    reason = TurnedAway.REASON_OLD_COPY
+
+    def __init__(self, start: int) -> None:
+        super().__init__(f"it has an old copy of its data directory: another one was here, which had start {start} too")
+
+
 @dataclass(frozen=True, slots=True)
 class Greeting:
     """Who the other end is: its name, its data directory, and which start of that (see hello.proto).
@@ -53,6 +63,7 @@ class Greeting:
     `rules_version` is 0 where it did not tell; `member` is its id in the metadata shard, "" where it has none;
     `reached` is where clients and peers reach it, as it says; `admits`: it can let a machine in; `founders` is a digest
     of the founders' names, b"" where it tells none. `is_certified`: its certificate says that it is a node.
+    `earlier_runs` are those of the starts before this one, the latest first.
     """
 
     node: str
@@ -66,6 +77,7 @@ class Greeting:
     admits: bool = False
     founders: bytes = b""
     is_certified: bool = False
+    earlier_runs: tuple[bytes, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +96,7 @@ class Identity:
     admits: bool = False
     copies: int = VOTERS_MAX
     founders: bytes = b""
+    earlier_runs: tuple[bytes, ...] = ()
 
     def hello(self, to_node: str, member: str = "") -> bytes:
         """The payload of this node's hello to that one; `member` is this node's id in the metadata shard."""
@@ -105,6 +118,7 @@ class Identity:
             admits=self.admits,
             copies=0 if self.copies == VOTERS_MAX else self.copies,
             founders=self.founders,
+            earlier_runs=self.earlier_runs,
         ).SerializeToString()
 
     def check(self, payload: bytes, certified_name: str | None, expected: str | None) -> Greeting:
@@ -159,8 +173,10 @@ def reason_of(payload: bytes) -> int:
 
 
 def _greeting(hello: Hello) -> Greeting:
-    if max(map(len, (hello.directory, hello.run, hello.founders))) > ID_BYTES_MAX:
+    if max(map(len, (hello.directory, hello.run, hello.founders, *hello.earlier_runs))) > ID_BYTES_MAX:
         raise HelloRefused("its hello has an id that is too long")
+    if len(hello.earlier_runs) > EARLIER_RUNS_MAX:
+        raise HelloRefused("its hello has too many runs")
     reached = (hello.client_address, hello.peer_address)
     if max(map(len, reached)) > ADDRESS_LENGTH_MAX:
         raise HelloRefused("its hello has an address that is too long")
@@ -175,4 +191,5 @@ def _greeting(hello: Hello) -> Greeting:
         hello.takes_service,
         hello.admits,
         hello.founders,
+        earlier_runs=tuple(hello.earlier_runs),
     )

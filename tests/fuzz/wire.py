@@ -151,7 +151,7 @@ def hello_seeds() -> list[bytes]:
     return [
         Identity("tests", "node-2", 4, "1", ("node-1",)).hello("node-1"),
         Identity("tests", "node-9", 4, "1", ("node-1",)).hello("node-1"),
-        replace(FOUNDER, node="node-2", peers=("node-1",)).hello("node-1"),
+        replace(FOUNDER, node="node-2", peers=("node-1",), earlier_runs=(bytes(16),) * 2).hello("node-1"),
         Identity("others", "node-9", 8, "2", ("node-1",)).hello("node-1"),
     ]
 

@@ -11,15 +11,15 @@ from typing import cast
 import pytest
 
 from tallymq.raftlog.consensus import Consensus
-from tallymq.raftlog.errors import DirectoryFormatUnknown
+from tallymq.raftlog.errors import DirectoryFormatUnknown, DirectoryRefused
 from tallymq.raftlog.host import Host
 from tallymq.raftlog.host_members import HostMembers, PeerLinks
 from tallymq.raftlog.links_connection import PeerConnection
 from tallymq.raftlog.links_copies import Copies
-from tallymq.raftlog.links_hello import Greeting, HelloRefused, OtherDirectory
+from tallymq.raftlog.links_hello import Greeting, HelloRefused, OldCopy, OtherDirectory
 from tallymq.raftlog.membership import AddLearner, Configuration, Place, address
 from tallymq.raftlog.messages import TimeoutNow
-from tallymq.raftlog.starts import STARTS_FILE, count_start
+from tallymq.raftlog.starts import EARLIER_RUNS_MAX, STARTS_FILE, count_start
 from tests.raftlog.host.growing import NAMES, SHARDS, Growing, Load, growing
 from tests.raftlog.host.traffic import settings_for
 from tests.support.ports import free_port
@@ -47,7 +47,7 @@ def listen_for(cluster: Growing, *names: str) -> list[bytes]:
 async def told_off(cluster: Growing, folder: Path, name: str, *by: str, is_told: bool = False) -> None:
     """Start a node of that name on a copy: these refuse it, and hear nothing that it says.
 
-    `is_told`: that it has another directory, so that it ends.
+    `is_told`: that it has another directory or an old copy, so that it ends.
     """
     original = cluster.hosts.pop(name, None)
     for shard in SHARDS:
@@ -69,7 +69,10 @@ async def told_off(cluster: Growing, folder: Path, name: str, *by: str, is_told:
         cluster.hosts[name] = original
 
 
-async def test_a_second_process_on_a_copy_is_refused_while_the_node_runs(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_of_this_start", [False, True])
+async def test_a_second_process_on_a_copy_is_refused_while_the_node_runs(
+    tmp_path: Path, is_of_this_start: bool
+) -> None:
     async with growing(tmp_path) as cluster:
         load = Load(cluster)
         await load.more()
@@ -77,13 +80,18 @@ async def test_a_second_process_on_a_copy_is_refused_while_the_node_runs(tmp_pat
         shutil.copytree(tmp_path / "n1", tmp_path / "copy" / "n1")
         await cluster.start("n1")
         await until(lambda: cluster.hosts["n1"].connected_peers() == {"n2", "n3"})
-        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3")
+        if is_of_this_start:
+            # As a snapshot of its volume has it: to the peers it looks like the node's next start.
+            shutil.copy(tmp_path / "n1" / STARTS_FILE, tmp_path / "copy" / "n1")
+        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_told=not is_of_this_start)
         assert cluster.hosts["n1"].connected_peers() == {"n2", "n3"}
         await load.more()
         await load.end()
 
 
-async def test_an_old_copy_is_refused_also_when_the_node_is_away(tmp_path: Path) -> None:
+@pytest.mark.parametrize("starts_alone", [0, 1, 5])
+async def test_an_old_copy_is_refused_also_when_the_node_is_away(tmp_path: Path, starts_alone: int) -> None:
+    """Each start counts, also one that meets nobody: from the second on the copy has the higher number."""
     async with growing(tmp_path) as cluster:
         await cluster.stop("n1")
         shutil.copytree(tmp_path / "n1", tmp_path / "copy" / "n1")
@@ -91,7 +99,12 @@ async def test_an_old_copy_is_refused_also_when_the_node_is_away(tmp_path: Path)
         await until(lambda: cluster.hosts["n1"].connected_peers() == {"n2", "n3"})
         await cluster.abort("n1")
         await until(lambda: not any("n1" in host.connected_peers() for host in cluster.hosts.values()))
-        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3")
+        for _ in range(starts_alone):
+            count_start(tmp_path / "copy" / "n1", "n1")
+        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_told=True)
+        # Whatever the others remember by then.
+        with pytest.raises(DirectoryRefused, match=r"is an old copy: node n[23] has talked with n1 on another one"):
+            await cluster.start_one("n1", tmp_path / "copy")
         await cluster.start("n1")
         await until(lambda: cluster.hosts["n1"].connected_peers() == {"n2", "n3"})
         await cluster.agree()
@@ -210,8 +223,8 @@ async def test_what_is_meant_for_a_member_is_not_said_to_a_copy_under_its_name(t
     assert members.may_hear(0, "n2")
 
 
-def greeting(directory: bytes, start: int, run: bytes) -> Greeting:
-    return Greeting("n1", directory, start, run)
+def greeting(directory: bytes, start: int, run: bytes, *earlier_runs: bytes) -> Greeting:
+    return Greeting("n1", directory, start, run, earlier_runs=earlier_runs)
 
 
 def test_of_one_directory_the_newest_start_counts() -> None:
@@ -224,7 +237,7 @@ def test_of_one_directory_the_newest_start_counts() -> None:
     copies.check(Greeting("n1"), fifth)
     copies.check(Greeting("n2", b"d", 1, b"s"), None)
     for old in (greeting(b"d", 4, b"s"), greeting(b"d", 5, b"s")):
-        with pytest.raises(HelloRefused, match="old copy"):
+        with pytest.raises(HelloRefused, match="was here"):
             copies.check(old, None)
     for other in (greeting(b"d", 6, b"s"), greeting(b"e", 1, b"s")):
         with pytest.raises(HelloRefused, match="another process"):
@@ -233,16 +246,55 @@ def test_of_one_directory_the_newest_start_counts() -> None:
     copies.check(greeting(b"d", 4, b"s"), None)
 
 
+def test_a_later_start_counts_only_where_it_comes_after_the_one_that_was_met() -> None:
+    copies = Copies()
+    copies.accepted(greeting(b"d", 5, b"5", b"4", b"3"))
+    copies.check(greeting(b"d", 7, b"7", b"6", b"5", b"4"), None)
+    # It does not tell so far back.
+    copies.check(greeting(b"d", 7, b"7", b"6"), None)
+    for copy in (greeting(b"d", 7, b"z", b"y", b"x", b"4"), greeting(b"d", 5, b"x", b"4"), greeting(b"d", 4, b"x")):
+        with pytest.raises(OldCopy):
+            copies.check(copy, None)
+
+
+def test_a_node_that_still_runs_is_not_ended_by_one_who_met_a_copy_that_was_made_under_it() -> None:
+    """The others would let the copy in once it is gone."""
+    copies = Copies()
+    copies.accepted(greeting(b"d", 6, b"copy", b"node"))
+    with pytest.raises(HelloRefused) as refusal:
+        copies.check(greeting(b"d", 5, b"node"), None)
+    assert type(refusal.value) is HelloRefused
+
+
+def test_the_latest_runs_are_kept_from_where_an_earlier_version_left_off(tmp_path: Path) -> None:
+    """Decision 0050: that one writes the file anew, with these two keys alone, and reads no others."""
+    (tmp_path / STARTS_FILE).write_text(json.dumps({"directory": "ab" * 16, "starts": 7}))
+    first, *_, last = starts = [count_start(tmp_path, "n1") for _ in range(EARLIER_RUNS_MAX + 2)]
+    assert (first.directory, first.number, first.earlier_runs) == (b"\xab" * 16, 8, ())
+    assert last.earlier_runs == tuple(start.run for start in reversed(starts[1:-1]))
+    written = (tmp_path / STARTS_FILE).read_bytes()
+    assert json.loads(written[:4096]).items() >= {"directory": "ab" * 16, "starts": last.number}.items()
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"runs": 5}, {"runs": ["00"]}, {"runs": ["00" * 16] * (EARLIER_RUNS_MAX + 1)}, {"old_copy_by": None}]
+)
+def test_runs_or_a_note_that_cannot_be_are_refused(tmp_path: Path, wrong: dict[str, object]) -> None:
+    (tmp_path / STARTS_FILE).write_text(json.dumps({"directory": "ab" * 16, "starts": 7} | wrong))
+    with pytest.raises(DirectoryFormatUnknown, match="cannot be read"):
+        count_start(tmp_path, "n1")
+
+
 def test_starts_are_counted_and_a_count_that_cannot_be_read_is_refused(tmp_path: Path) -> None:
-    one, two = count_start(tmp_path), count_start(tmp_path)
+    one, two = count_start(tmp_path, "n1"), count_start(tmp_path, "n1")
     assert (one.number, two.number, one.directory) == (1, 2, two.directory)
     assert one.run != two.run
     for text in ("", "{}", "[]", '{"directory": "00", "starts": 1}', '{"directory": 5, "starts": 1}', "\0" * 99):
         (tmp_path / STARTS_FILE).write_text(text)
         with pytest.raises(DirectoryFormatUnknown, match="cannot be read"):
-            count_start(tmp_path)
+            count_start(tmp_path, "n1")
         assert (tmp_path / STARTS_FILE).read_text() == text
     for number in (0, -1, True, 1.5, 1 << 63):
         (tmp_path / STARTS_FILE).write_text(json.dumps({"directory": one.directory.hex(), "starts": number}))
         with pytest.raises(DirectoryFormatUnknown, match="cannot be read"):
-            count_start(tmp_path)
+            count_start(tmp_path, "n1")

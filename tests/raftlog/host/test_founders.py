@@ -117,7 +117,7 @@ async def test_a_cluster_that_exists_binds_its_founders_and_locks_nobody_out(
     original = host_module.identity_of
 
     def of_an_earlier_version(settings: HostSettings, software_version: str, start: Start) -> Identity:
-        silent = {"directory": b"", "start": 0, "run": b""}
+        silent = {"directory": b"", "start": 0, "run": b"", "earlier_runs": ()}
         return replace(original(settings, software_version, start), **silent)
 
     cluster = Growing(tmp_path)

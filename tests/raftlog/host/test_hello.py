@@ -7,10 +7,10 @@ import pytest
 
 from tallymq.proto.hello_pb2 import Hello
 from tallymq.raftlog.host_opening import identity_of
-from tallymq.raftlog.links_hello import HelloRefused, Identity
+from tallymq.raftlog.links_hello import HELLO_BYTES_MAX, HelloRefused, Identity
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.settings import Member
-from tallymq.raftlog.starts import Start
+from tallymq.raftlog.starts import EARLIER_RUNS_MAX, Start
 from tests.raftlog.host.traffic import settings_for
 
 
@@ -38,6 +38,20 @@ def test_nodes_hear_each_other_only_with_the_same_number_of_copies_and_an_earlie
     with pytest.raises(HelloRefused, match="it has 5 copies of each shard, this node 3"):
         identity("two", "one", copies=3).check(everywhere.hello("two"), "one", "one")
     assert not Hello.FromString(everywhere.hello("two")).copies, "the very bytes that an earlier version sends"
+
+
+def test_a_node_tells_the_runs_of_its_earlier_starts_and_an_earlier_version_none() -> None:
+    """Decision 0050."""
+    runs = tuple(bytes([number]) * 16 for number in range(EARLIER_RUNS_MAX))
+    one, two = replace(identity("one", "two"), earlier_runs=runs), identity("two", "one")
+    assert two.check(one.hello("two"), "one", "one").earlier_runs == runs
+    assert len(one.hello("two")) < HELLO_BYTES_MAX // 2, "an earlier version reads it, with names of any length"
+    earlier = Hello.FromString(one.hello("two"))
+    earlier.ClearField("earlier_runs")
+    assert identity("one", "two").hello("two") == earlier.SerializeToString(), "the very bytes that were sent before"
+    for wrong, why in (((*runs, bytes(16)), "too many runs"), ((bytes(17),), "an id that is too long")):
+        with pytest.raises(HelloRefused, match=why):
+            two.check(replace(one, earlier_runs=wrong).hello("two"), "one", "one")
 
 
 def test_a_founder_says_who_founded_the_cluster_where_shards_are_on_some_of_the_nodes(tmp_path: Path) -> None:
