@@ -2,7 +2,9 @@
 
 Nothing is known of the cluster but the fingerprint in the token. So the certificate of its authority is asked for
 first, of whoever answers, and is believed only if it has that fingerprint; the secret goes over connections alone whose
-other end shows a certificate of that authority, for the host that was dialled.
+other end shows a certificate of that authority, for the host that was dialled. Where clients are served without TLS
+the same question keeps the secret from another cluster and a mistyped token from being spent, but proves nothing:
+whoever is on the way can read the secret, or show the certificate, which is public.
 """
 
 from __future__ import annotations
@@ -116,6 +118,9 @@ def _ask_one(
     address: str, token: Token, files: ClientFiles, request: admin_pb2.JoinRequest, within_s: float = CALL_S
 ) -> admin_pb2.JoinReply:
     with _channel(address, _credentials(address, token, files, within_s)) as channel:
+        if token.authority:
+            # However the connection is trusted: an answer of another authority is refused when the token is spent.
+            _authority_at(address, channel, token, within_s)
         try:
             return admin_pb2_grpc.AdminStub(channel).Join(request, timeout=within_s)
         except grpc.RpcError as error:
@@ -149,11 +154,16 @@ def _pinned_authority(address: str, token: Token, files: ClientFiles, within_s: 
         raise _TryElsewhere(f"{address}: {error}") from None
     # Whoever it is, it is asked nothing but what everybody may know.
     with _channel(address, _trusting(shown.encode(), files)) as channel:
-        try:
-            stub = admin_pb2_grpc.AdminStub(channel)
-            found = stub.GetAuthority(admin_pb2.GetAuthorityRequest(), timeout=within_s).authority
-        except grpc.RpcError as error:
-            raise _failure(address, error) from None
+        return _authority_at(address, channel, token, within_s)
+
+
+def _authority_at(address: str, channel: grpc.Channel, token: Token, within_s: float) -> bytes:
+    """Ask for the authority that the token names, and return its certificate, PEM; raises JoinFailed for another."""
+    try:
+        stub = admin_pb2_grpc.AdminStub(channel)
+        found = stub.GetAuthority(admin_pb2.GetAuthorityRequest(), timeout=within_s).authority
+    except grpc.RpcError as error:
+        raise _failure(address, error) from None
     authority = find_pinned(found.encode(), token.authority)
     if authority is None:
         raise JoinFailed(

@@ -84,6 +84,18 @@ def test_another_cluster_is_never_told_the_secret(
         assert served.asked == []
 
 
+@pytest.mark.parametrize("is_tls", [False, True])
+def test_a_token_that_names_another_authority_is_not_spent_however_the_cluster_is_reached(
+    tmp_path: Path, made: certificates.Authority, ports: dict[str, str], is_tls: bool
+) -> None:
+    """In plain text, or by an authority that the command line gives; the token is mistyped, or of another cluster."""
+    token = token_of(certificates.Authority(tmp_path / "other"), tls=is_tls)
+    with door(made, tls=is_tls) as served:
+        with pytest.raises(JoinFailed, match="another authority; the token was not sent"):
+            run(tmp_path / "data", served.address, token, ports, ClientFiles(ca=made.path if is_tls else None))
+        assert served.asked == []
+
+
 def run_briefly(
     data: Path, address: str, token: Token, options: dict[str, str], files: ClientFiles | None = None
 ) -> Path:
