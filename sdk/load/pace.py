@@ -45,6 +45,10 @@ async def open_loop(rate: float, in_flight_max: int, one: One, wanted: Callable[
         while wanted():
             due = began + count / rate
             early = due - time.perf_counter()
+            if early > LOOK_S:
+                # At a low rate the next may be due long after the end.
+                await asyncio.sleep(LOOK_S)
+                continue
             if early > 0:
                 await asyncio.sleep(early)
                 if not wanted():
@@ -60,7 +64,7 @@ async def open_loop(rate: float, in_flight_max: int, one: One, wanted: Callable[
 
 
 LOOK_S = 0.05
-"""How often one who waits for room looks whether it is still wanted."""
+"""How often one who waits for room, or for the next to be due, looks whether it is still wanted."""
 
 
 async def _entered(room: asyncio.Semaphore, wanted: Callable[[], bool]) -> bool:

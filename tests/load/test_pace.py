@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 
 from tallymq.load.pace import UNSENT_STEPS_MAX, closed_loop, open_loop
-from tests.support.waiting import until
+from tests.support.waiting import DEADLINE_S, until
 
 
 async def test_a_caller_begins_when_its_last_operation_ended() -> None:
@@ -82,3 +82,15 @@ async def test_a_failure_ends_everything() -> None:
 
     with pytest.raises(ExceptionGroup):
         await closed_loop(2, one, lambda: True)
+
+
+@pytest.mark.parametrize("rate", [1e-6, 1e-320])
+async def test_the_end_does_not_wait_for_the_next_operation_to_be_due(rate: float) -> None:
+    began = asyncio.Event()
+
+    async def one(_due: float) -> None:
+        began.set()
+
+    # The second is due in days, or never: the deadline is only what makes that a failure.
+    async with asyncio.timeout(DEADLINE_S):
+        assert await open_loop(rate, 2, one, lambda: not began.is_set()) == []
