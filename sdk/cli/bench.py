@@ -14,6 +14,7 @@ import click
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone
+from tallymq.cli.interruption import terminated_as_interrupted
 from tallymq.cli.printer import Column, Item, show
 from tallymq.cli.values import duration, size
 from tallymq.load.offer import BODY_BYTES_MIN, GROUP, KINDS, Kind, Offer
@@ -133,7 +134,12 @@ def bench(
         ),
         processes,
     )
-    results, is_left = _measured(run, offers, repeats, queues, keep)
+    # Its processes have sessions of their own: nobody else would end them, nor delete the topic.
+    undo = terminated_as_interrupted()
+    try:
+        results, is_left = _measured(run, offers, repeats, queues, keep)
+    finally:
+        undo()
     item = _item(offers[0].topic, kind, body_bytes, in_flight, rate, processes, duration_ms, results)
     _print(run, item)
     failed = sum(result.failures.total() for result in results)
@@ -164,9 +170,9 @@ def _measured(run: Run, offers: Sequence[Offer], repeats: int, queues: int, keep
         ) from error
     topic = offers[0].topic
     run.write(lambda stubs: stubs.admin.CreateTopic, admin.CreateTopicRequest(name=topic, queue_count=queues))
-    run.printer.say(f"Measuring on topic {topic}.")
     is_left = False
     try:
+        run.printer.say(f"Measuring on topic {topic}.")
         results = [measure(offers) for _ in range(repeats)]
     finally:
         if keep:

@@ -16,6 +16,7 @@ from tallymq.cli.exits import Exit
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from types import FrameType
 
 
@@ -37,13 +38,27 @@ def ignored_at_the_end() -> None:
     atexit.register(_ignore)
 
 
+def terminated_as_interrupted() -> Callable[[], object]:
+    """Let the first SIGTERM be `KeyboardInterrupt`, for a command that has to clean up; return what undoes that."""
+    if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+        return lambda: None
+    _set(_interrupt, signal.SIGTERM)
+    return lambda: _set(signal.SIG_DFL, signal.SIGTERM)
+
+
+def _interrupt(_number: int, _frame: FrameType | None) -> None:
+    # `timeout` sends it twice, to the process and to its group: the second must not break off the cleaning up.
+    signal.signal(signal.SIGTERM, lambda _number, _frame: None)
+    raise KeyboardInterrupt
+
+
 def _ignore() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-def _set(handler: signal._HANDLER) -> None:
+def _set(handler: signal._HANDLER, number: int = signal.SIGINT) -> None:
     try:
-        signal.signal(signal.SIGINT, handler)
+        signal.signal(number, handler)
     except ValueError:
         # Only a program's first thread is ever interrupted; whoever calls from another one has its own ways.
         return

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
+import psutil
 import pytest
 
 from tallymq.cli.bench import _deleted
@@ -18,6 +19,7 @@ from tallymq.proto import messaging_pb2 as messaging
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tests.cli.conftest import Tallymq
 from tests.support.nodes import Cluster
+from tests.support.waiting import wait_for
 
 BRIEFLY = ("--duration", "1s", "--warm-up", "0s", "--size", "100")
 
@@ -103,6 +105,40 @@ def test_ctrl_c_ends_it_and_its_topic_goes(node: Tallymq, cluster: Cluster) -> N
     finally:
         rescue.cancel()
         running.kill()
+    assert (running.returncode, out, err) == (130, "", "Interrupted.\n")
+    assert topics(node) == before
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_ends_its_processes_and_its_topic_goes(node: Tallymq, cluster: Cluster, number: int) -> None:
+    before = topics(node)
+    words = ("--server", cluster.addresses, "bench", "publish", "--rate", "1e-320", "--duration", "1h")
+    running = subprocess.Popen(
+        (sys.executable, "-P", "-m", "tallymq.cli", *words), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE, text=True,
+    )  # fmt: skip
+    rescue = threading.Timer(120, running.kill)
+    rescue.start()
+    children: list[psutil.Process] = []
+    with running:
+        try:
+            assert running.stderr is not None
+            topic = running.stderr.readline().split()[-1].rstrip(".")
+            wait_for(
+                "the first message",
+                lambda: any(one["next_offset"] for one in node("topic", "show", topic).data["queues"]),
+            )
+            children = psutil.Process(running.pid).children()
+            running.send_signal(number)
+            running.wait()
+        finally:
+            rescue.cancel()
+            running.kill()
+            orphans = [child for child in children if child.is_running()]
+            for orphan in orphans:
+                orphan.kill()
+        out, err = running.communicate()
+    assert (len(children), orphans) == (1, [])
     assert (running.returncode, out, err) == (130, "", "Interrupted.\n")
     assert topics(node) == before
 
