@@ -5,6 +5,7 @@ run's trace; the whole trace goes to a file.
 """
 
 import argparse
+import math
 import os
 import sys
 import time
@@ -157,6 +158,12 @@ def main() -> int:
     parser.add_argument("--light", action="store_true", help="only seeds of small, unhurried clusters")
     parser.add_argument("--think-us", type=int, choices=THINK_US, help="only seeds whose clients pause for so long")
     options = parser.parse_args()
+    if not 0 < options.minutes < math.inf:
+        parser.error(f"--minutes is {options.minutes:g}: it must be a finite number above 0")
+    if options.processes < 1:
+        parser.error(f"--processes is {options.processes}: it must be 1 or more")
+    if options.judge < 0:
+        parser.error(f"--judge is {options.judge}: it must be 0 or more")
     if options.light and options.think_us == min(THINK_US):
         parser.error("no light run has the quickest clients")
     if options.seed is not None:

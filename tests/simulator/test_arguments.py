@@ -1,0 +1,21 @@
+"""A command line with which no seed would run is refused: it must not pass for a run that found nothing."""
+
+import sys
+
+import pytest
+
+from tests.simulator import __main__ as program
+
+
+@pytest.mark.parametrize(
+    "word", ["--minutes=-1", "--minutes=0", "--minutes=nan", "--minutes=inf", "--processes=0", "--judge=-1"]
+)
+def test_a_number_that_makes_no_sense_is_refused_by_name(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], word: str
+) -> None:
+    monkeypatch.setattr(sys, "argv", ["simulator", word])
+    monkeypatch.setattr(program, "run_many", lambda *_: pytest.fail("seeds were run"))
+    with pytest.raises(SystemExit) as left:
+        program.main()
+    assert left.value.code == 2
+    assert f"error: {word.partition('=')[0]} " in capsys.readouterr().err
