@@ -1,14 +1,18 @@
 """`make bench`: the figures of this machine. Prints a table and writes build/bench/<time>.json."""
 
 import argparse
+import math
+import os
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks import report
 from benchmarks.runs import Row, Runs
 from benchmarks.works import WORKS, choose
+from tallymq.service.validation import QUEUE_COUNT_MAX
 
 BUILD = Path(__file__).resolve().parent.parent / "build" / "bench"
 
@@ -28,7 +32,38 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--against", type=Path, default=None, help="a saved run to compare with")
     parser.add_argument("--out", type=Path, default=None, help="where to save this run (build/bench/TIME.json)")
     parser.set_defaults(build=BUILD)
-    return parser.parse_args()
+    options = parser.parse_args()
+    if found := list(objections(options)):
+        parser.error("; ".join(found))
+    return options
+
+
+def objections(options: argparse.Namespace) -> Iterator[str]:
+    """What speaks against a command line: found later, it would cost the minutes that were measured until then."""
+    for name, seconds in (("--seconds", options.seconds), ("--idle-s", options.idle_s)):
+        if not 0 < seconds < math.inf:
+            yield f"{name} is {seconds:g}: it must be a finite number above 0"
+    if not 0 <= options.warm_up_s < math.inf:
+        yield f"--warm-up-s is {options.warm_up_s:g}: it must be a finite number, 0 or more"
+    if options.repeats < 1:
+        yield f"--repeats is {options.repeats}: it must be 1 or more"
+    if not 1 <= options.queues <= QUEUE_COUNT_MAX:
+        yield f"--queues is {options.queues}: it must be 1 to {QUEUE_COUNT_MAX}"
+    if options.folder is not None and not takes_files(options.folder):
+        yield f"--folder is {options.folder}: it must be a folder that exists and can be written to"
+    if options.out is not None and not can_be_saved(options.out):
+        yield f"--out is {options.out}: no file can be written there"
+
+
+def takes_files(folder: Path) -> bool:
+    """Whether something can be made in it."""
+    return os.access(folder, os.W_OK | os.X_OK) and folder.is_dir()
+
+
+def can_be_saved(path: Path) -> bool:
+    """Whether a run can be written there; the folders that are missing are made then."""
+    nearest = next(place for place in (path, *path.absolute().parents) if os.access(place, os.F_OK))
+    return os.access(path, os.W_OK) and not path.is_dir() if nearest == path else takes_files(nearest)
 
 
 def main() -> int:
