@@ -20,6 +20,7 @@ from benchmarks.runs import Row
 FORMAT = 2
 FORMATS_READ = (1, 2)
 """The first had one run of each row, and no facts: what is compared stood where it stands now."""
+COMPARED = ("operations_per_s", "p99_ms", "cpu_us")
 # In a file or a pipe there is no width to fit into.
 COLUMNS_MIN = 210
 Run = Mapping[str, Any]
@@ -83,7 +84,20 @@ def load(path: Path) -> dict[str, Any]:
     run = json.loads(path.read_text(encoding="utf-8"))
     if not isinstance(run, dict) or run.get("format") not in FORMATS_READ:
         raise ValueError(f"{path} is not a run of benchmarks of format {FORMATS_READ[-1]} or before")
+    if not (isinstance(run.get("machine"), dict) and isinstance(run.get("rows"), list) and "commit" in run):
+        raise ValueError(f"{path} is not a run of benchmarks: it lacks its commit, its machine or its rows")
+    for number, row in enumerate(run["rows"], 1):
+        if not is_row(row):
+            raise ValueError(f"{path} is not a run of benchmarks: row {number} lacks its name or its numbers")
     return run
+
+
+def is_row(row: object) -> bool:
+    """Whether it has what a comparison reads: a name, all of the figures or no rate, and facts that are numbers."""
+    if not (isinstance(row, dict) and isinstance(row.get("name"), str) and isinstance(row.get("facts", {}), dict)):
+        return False
+    figures = [row.get(key) for key in COMPARED] if "cpu_us" in row else []
+    return all(isinstance(value, int | float) for value in (*figures, *row.get("facts", {}).values()))
 
 
 COLUMNS = (
@@ -150,7 +164,7 @@ def print_comparison(old: Run, new: Run, console: Console) -> None:
         # What has facts alone, as idle nodes have, has no rate.
         if "cpu_us" in row and "cpu_us" in before.get(row["name"], {}):
             cells = []
-            for key in ("operations_per_s", "p99_ms", "cpu_us"):
+            for key in COMPARED:
                 first, second = before[row["name"]][key], row[key]
                 change = f"{(second / first - 1) * 100:+.0f} %" if first else ""
                 cells += [f"{first:,.1f} -> {second:,.1f}", change]
