@@ -47,8 +47,21 @@ def shards_text(shards: Collection[int]) -> str:
 class Refused(Exception):
     """A request was refused. `name` is of the table; `detail` says what exactly, for a person, never with a body."""
 
-    def __init__(self, name: str, detail: str = "", leader_address: str = "", time_ms: int = 0) -> None:
-        self.row: Refusal = BY_NAME[name]
+    def __init__(
+        self,
+        name: str,
+        detail: str = "",
+        leader_address: str = "",
+        time_ms: int = 0,
+        *,
+        message: str = "",
+        hint: str = "",
+    ) -> None:
+        """`message` and `hint` stand for those of the table, where these would mislead."""
+        row = BY_NAME[name]
+        self.row: Refusal = (
+            row._replace(message=message or row.message, hint=hint or row.hint) if message or hint else row
+        )
         self.detail = detail
         self.leader_address = leader_address
         self.time_ms = time_ms

@@ -51,7 +51,14 @@ def check_node_name(name: str, field: str) -> None:
     if not name:
         raise Refused("MISSING_FIELD", field)
     if len(name) > NODE_BYTES_MAX or _NODE.fullmatch(name) is None:
-        raise Refused("ILLEGAL_NAME", field)
+        # The table tells the rule for topics and groups, which allows what is refused here.
+        raise Refused(
+            "ILLEGAL_NAME",
+            field,
+            message=f"A node's name is 1 to {NODE_BYTES_MAX} characters with no slash: letters, digits, dot, "
+            "underscore and hyphen, the first a letter or a digit.",
+            hint="Use a name such as `node-4`.",
+        )
 
 
 def check_range(value: int, low: int, high: int, field: str, zero: bool = False) -> None:

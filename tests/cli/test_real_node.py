@@ -221,6 +221,14 @@ def test_a_name_that_is_illegal_is_refused(node: Tallymq) -> None:
     assert (refused.code, refused.error["name"]) == (4, "ILLEGAL_NAME")
 
 
+@pytest.mark.parametrize("name", ["tenant/x", "n" * 70])
+def test_an_illegal_name_of_a_node_is_told_the_rule_for_nodes(node: Tallymq, name: str) -> None:
+    refused = node("node", "add", name, "--dry-run")
+    assert (refused.code, refused.error["name"]) == (4, "ILLEGAL_NAME")
+    assert "1 to 63 characters with no slash" in refused.error["message"]
+    assert "node-4" in refused.error["hint"]
+
+
 def test_the_status_is_that_of_the_node(node: Tallymq, cluster: Cluster) -> None:
     status = node("cluster", "status").data
     assert (status["cluster"], status["node"]) == ("tests", "node-1")
