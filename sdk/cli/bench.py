@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import secrets
 import statistics
 import time
@@ -118,6 +119,9 @@ def bench(
         raise click.UsageError("end-to-end is measured by one process: its messages come back to it.")
     if in_flight < processes:
         raise click.UsageError("--in-flight is shared by --processes: it cannot be less.")
+    # No comparison with nan is true, so it passes the range; and a share of 0 would mean a closed loop, at full load.
+    if rate is not None and (math.isnan(rate) or rate / processes == 0):
+        raise click.UsageError(f"--rate is {rate}: it must be a number above 0, for each of --processes.")
     offers = _shared_out(
         Offer(
             url=f"tally://{','.join(run.servers)}",

@@ -177,6 +177,9 @@ def test_what_a_load_left_in_doubt_is_rolled_back_with_its_topic(node: Tallymq, 
         (("--duration", "2h"), "between 1s and 3600s"),
         (("--size", "2MiB"), "between 16 bytes and 1MiB"),
         (("--rate", "0"), "--rate"),
+        (("--rate", "nan"), "--rate"),
+        (("--rate", "inf"), "--rate"),
+        (("--rate", "5e-324", "--processes", "2", *BRIEFLY), "--rate"),
     ],
 )
 def test_what_cannot_be_measured_is_a_usage_error(node: Tallymq, words: tuple[str, ...], said: str) -> None:
