@@ -54,11 +54,11 @@ class TurnedAway(_message.Message):
         REASON_UNSPECIFIED: _ClassVar[TurnedAway.Reason]
         REASON_OTHER_DIRECTORY: _ClassVar[TurnedAway.Reason]
         REASON_OTHER_FOUNDERS: _ClassVar[TurnedAway.Reason]
-        REASON_OLD_COPY: _ClassVar[TurnedAway.Reason]
+        REASON_OTHER_COPY: _ClassVar[TurnedAway.Reason]
     REASON_UNSPECIFIED: TurnedAway.Reason
     REASON_OTHER_DIRECTORY: TurnedAway.Reason
     REASON_OTHER_FOUNDERS: TurnedAway.Reason
-    REASON_OLD_COPY: TurnedAway.Reason
+    REASON_OTHER_COPY: TurnedAway.Reason
     REASON_FIELD_NUMBER: _ClassVar[int]
     reason: TurnedAway.Reason
     def __init__(self, reason: _Optional[_Union[TurnedAway.Reason, str]] = ...) -> None: ...

@@ -105,3 +105,11 @@ class DirectoryDamaged(DirectoryFormatUnknown):
 
 class DirectoryFull(DirectoryRefused):
     """The disk has too little room for a node to start."""
+
+
+def how_to_replace(node: str) -> str:
+    """Return the end of a sentence that says how a node goes on whose data directory is of no more use."""
+    return (
+        f"run `tallymq node replace {node} {node}`, and start it anew with the command that this prints, with an empty "
+        "data directory"
+    )

@@ -12,8 +12,8 @@ that is known here: this node was away meanwhile, and learns who the members are
 Where clients have certificates of the nodes' authority, that of such a node must say that it is one. While this node
 knows who leads the metadata, the entry that is claimed must be one that this leader has spoken of, and that it lacks.
 Rule 7: a founder that names other founders is talked to where it is known by its directory, or nothing is known yet.
-Rule 8: a node that is told that its directory is an old copy ends, and notes it there: peers that are started again
-have forgotten what they knew it by.
+Rule 8: a node that a member tells of another copy of its directory ends, and notes it there: peers that are started
+again have forgotten whom they met.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from typing import Protocol
 
 from tallymq.proto.hello_pb2 import TurnedAway
 from tallymq.raftlog.consensus import Consensus
-from tallymq.raftlog.errors import DirectoryRefused
+from tallymq.raftlog.errors import DirectoryRefused, how_to_replace
 from tallymq.raftlog.host_founding import Founding
 from tallymq.raftlog.links import Roster
 from tallymq.raftlog.links_dialler import Addresses
@@ -40,7 +40,7 @@ from tallymq.raftlog.membership import (
     node_of,
 )
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member
-from tallymq.raftlog.starts import note_old_copy, why_old_copy
+from tallymq.raftlog.starts import note_other_copy, why_other_copy
 
 LOG = logging.getLogger(__name__)
 
@@ -212,13 +212,13 @@ class HostMembers:
         return True
 
     def turned_away(self, peer: str, reason: int) -> None:
-        """A peer knows this node by another data directory or copy of it, or by none and names other founders."""
+        """Act on why a peer does not talk with this node (`TurnedAway.Reason`)."""
         if reason == TurnedAway.REASON_OTHER_FOUNDERS:
             self.founding.disagree(peer, has_data=self._has_data)
         elif reason == TurnedAway.REASON_OTHER_DIRECTORY:
             self._knows_another(peer)
-        elif reason == TurnedAway.REASON_OLD_COPY:
-            self._end_as_old_copy(peer)
+        elif reason == TurnedAway.REASON_OTHER_COPY:
+            self._knows_another_copy(peer)
 
     @property
     def _has_data(self) -> bool:
@@ -229,8 +229,7 @@ class HostMembers:
         node = self._settings.node
         reason = (
             f"node {peer} knows {node} by another data directory than {self._settings.data_directory}; what {node} "
-            f"promised is not known here, and nobody hears this node: run `tallymq node replace {node} {node}`, and "
-            "start it anew with the command that this prints, with an empty data directory"
+            f"promised is not known here, and nobody hears this node: {how_to_replace(node)}"
         )
         if self._settings.joins:
             # Of a node that was just added a peer that was away may not know yet.
@@ -238,14 +237,17 @@ class HostMembers:
         else:
             self._ended(reason)
 
-    def _end_as_old_copy(self, peer: str) -> None:
+    def _knows_another_copy(self, peer: str) -> None:
+        if self._shards[METADATA_SHARD].configuration.place_on(peer) is None:
+            # It may be a machine that was removed, and kept its key: it must not end a node for good.
+            return
         folder = self._settings.data_directory
         try:
             # It holds the loop up, as it should: this node has nothing more to say.
-            note_old_copy(folder, peer)
+            note_other_copy(folder, peer)
         except DirectoryRefused as error:
-            LOG.error("it could not be noted that the data directory is an old copy: %s", error)
-        self._ended(why_old_copy(folder, self._settings.node, peer))
+            LOG.error("the other copy of the data directory could not be noted: %s", error)
+        self._ended(why_other_copy(folder, self._settings.node, peer))
 
     def _is_belied(self, greeting: Greeting) -> bool:
         """Return whether the metadata has a leader, by whose word no entry that is missing here can have added it."""

@@ -9,7 +9,7 @@ from functools import partial
 
 from tallymq.raftlog.data_directory import DataDirectory
 from tallymq.raftlog.disk import Disk, RealDisk
-from tallymq.raftlog.errors import DirectoryDamaged, LogDamaged, RaftLogError, StoreFailed
+from tallymq.raftlog.errors import DirectoryDamaged, LogDamaged, RaftLogError, StoreFailed, how_to_replace
 from tallymq.raftlog.host_founding import digest_of_founders
 from tallymq.raftlog.host_space import Ballast, make_way
 from tallymq.raftlog.keys import GENERATION_MAX, INDEX_MAX, configuration_key
@@ -19,7 +19,7 @@ from tallymq.raftlog.membership import NODES_MAX, VOTERS_MAX, decode_configurati
 from tallymq.raftlog.recovery import SMALL_SHARE
 from tallymq.raftlog.rocks import RocksStore
 from tallymq.raftlog.settings import HostSettings, SettingsRefused
-from tallymq.raftlog.starts import Start, count_start
+from tallymq.raftlog.starts import Start, check_only_copy, count_start
 from tallymq.raftlog.state_format import MORE_NODES_FORMAT, STATE_FORMAT, bring_up_to_date
 from tallymq.raftlog.store import Store
 
@@ -56,7 +56,7 @@ def open_node(settings: HostSettings) -> Opened:
 def _remedy(settings: HostSettings) -> str:
     """Say how a node goes on that lost what it had: not with an old copy, which lacks what it promised since."""
     node = settings.node
-    replace = f"run `tallymq node replace {node} {node}`, and start it with an empty data directory, as that prints"
+    replace = how_to_replace(node)
     if settings.founders == (node,):
         return (
             "If this node was always alone, put back a copy of its whole data directory; in a cluster never do that: "
@@ -77,6 +77,7 @@ def _open(settings: HostSettings) -> Opened:
     )
     store: Store | None = None
     try:
+        check_only_copy(settings.data_directory, settings.node)
         if directory.is_new and len(settings.founders) > nodes_max(settings.copies):
             raise SettingsRefused(_too_many(settings))
         disk = RealDisk(directory.log_folder)
@@ -94,7 +95,7 @@ def _open(settings: HostSettings) -> Opened:
         log = NodeLog.open(disk, store, log_settings)
         if directory.is_new:
             directory.mark_set_up()
-        start = count_start(settings.data_directory, settings.node)
+        start = count_start(settings.data_directory)
     except BaseException:
         if store is not None:
             store.close()

@@ -1,7 +1,7 @@
 """Tells a copy of a node's data directory from the node: two of one name must never both be heard.
 
 Rule 1: as long as a node's process is connected, no other process of that name is.
-Rule 2: of one directory the line of starts counts that was met first. Who had another run at one of them has an old
+Rule 2: of one directory the line of starts counts that was met first. Who had another run at one of them has another
 copy, however often it was started since, and is told so.
 Rule 3: of one line the newest start counts. An earlier one is told nothing: it may be the node itself, still running,
 and the newest one a copy that was made under it.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from tallymq.raftlog.links_hello import Greeting, HelloRefused, OldCopy
+from tallymq.raftlog.links_hello import Greeting, HelloRefused, OtherCopy
 
 
 class Copies:
@@ -24,7 +24,7 @@ class Copies:
     def check(self, greeting: Greeting, present: Greeting | None) -> None:
         """Raise HelloRefused if another process, and not this one, is the node; `present` is connected now."""
         newest = self._newest.get(greeting.node)
-        # A version before this one says nothing of itself.
+        # The earliest versions say nothing of their runs.
         if newest is None or not (greeting.run and newest.run) or greeting.run == newest.run:
             return
         if greeting.directory == newest.directory:
@@ -49,7 +49,7 @@ def _check_line(greeting: Greeting, newest: Greeting) -> None:
     shared = min(greeting.start, newest.start)
     own, met = _run_of(greeting, shared), _run_of(newest, shared)
     if own and met and own != met:
-        raise OldCopy(shared)
+        raise OtherCopy(shared)
     if greeting.start <= newest.start:
         raise HelloRefused(
             f"it is start {greeting.start} of {greeting.node!r}, and start {newest.start} was here before: one of them "

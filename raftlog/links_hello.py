@@ -47,13 +47,15 @@ class OtherFounders(TurnedDown):
         super().__init__("it was first started with other `members`, and is not known to be of this cluster")
 
 
-class OldCopy(TurnedDown):
+class OtherCopy(TurnedDown):
     """The other end is a node of the cluster that was met with another copy of its data directory."""
 
-    reason = TurnedAway.REASON_OLD_COPY
+    reason = TurnedAway.REASON_OTHER_COPY
 
     def __init__(self, start: int) -> None:
-        super().__init__(f"it has an old copy of its data directory: another one was here, which had start {start} too")
+        super().__init__(
+            f"its data directory was copied: start {start} of it was another process than the one met here"
+        )
 
 
 @dataclass(frozen=True, slots=True)

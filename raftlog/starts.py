@@ -1,7 +1,7 @@
 """How often a process was started with a data directory: by it the peers tell a copy from the one it was made of.
 
 starts.json   an id, drawn when the file is made, the number of the last start, and what the last starts drew (their
-              runs); rewritten before anyone is talked to. `old_copy_by` is the node that found it to be an old copy
+              runs); rewritten before anyone is talked to. `other_copy_met_by`: a peer that has met another copy
 
 A directory is used by one process at a time, so no two starts have the same number, unless it was copied. A copy counts
 on by itself, and soon has the higher number: it is the runs that tell the two apart (decision 0050).
@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tallymq.raftlog.disk import synchronize_folder
-from tallymq.raftlog.errors import DirectoryDamaged, DirectoryRefused
+from tallymq.raftlog.errors import DirectoryDamaged, DirectoryRefused, how_to_replace
 
 STARTS_FILE = "starts.json"
 ID_BYTES = 16
@@ -29,7 +29,7 @@ _NUMBER_MAX = (1 << 63) - 1
 class Start:
     """The directory's id, which start of it this is, what this process alone has drawn, and those before it did.
 
-    `earlier_runs` has the latest first, and none of before a start by a version that did not keep them.
+    `earlier_runs` has the latest first. A version that does not keep them leaves none.
     """
 
     directory: bytes
@@ -43,42 +43,44 @@ class _Record:
     directory: bytes
     starts: int = 0
     runs: tuple[bytes, ...] = ()
-    old_copy_by: str = ""
+    other_copy_met_by: str = ""
 
 
-def count_start(folder: Path, node: str) -> Start:
+def count_start(folder: Path) -> Start:
     """Note durably that a process starts with this directory, which must be locked; blocking.
 
-    Raises DirectoryDamaged where the file is not one of ours, DirectoryRefused where it cannot be written, or the
-    directory is known to be an old copy.
+    Raises DirectoryDamaged where the file is not one of ours, DirectoryRefused where it cannot be written.
     """
     last = _read(folder / STARTS_FILE)
-    if last.old_copy_by:
-        raise DirectoryRefused(why_old_copy(folder, node, last.old_copy_by))
     start = Start(last.directory, last.starts + 1, secrets.token_bytes(ID_BYTES), last.runs)
     _write(folder, _Record(start.directory, start.number, (start.run, *last.runs)[:EARLIER_RUNS_MAX]))
     return start
 
 
-def note_old_copy(folder: Path, peer: str) -> None:
-    """Note durably that nobody starts with this directory again; blocking. Raises DirectoryRefused where it cannot."""
-    _write(folder, replace(_read(folder / STARTS_FILE), old_copy_by=peer))
+def note_other_copy(folder: Path, peer: str) -> None:
+    """Note durably that a peer has met another copy; blocking. Raises DirectoryRefused where it cannot."""
+    _write(folder, replace(_read(folder / STARTS_FILE), other_copy_met_by=peer))
 
 
-def why_old_copy(folder: Path, node: str, peer: str) -> str:
-    """Return why a node does not run with this directory, and what to do."""
+def check_only_copy(folder: Path, node: str) -> None:
+    """Raise DirectoryRefused where another copy was noted, or the file cannot be read; blocking."""
+    if peer := _read(folder / STARTS_FILE).other_copy_met_by:
+        raise DirectoryRefused(why_other_copy(folder, node, peer))
+
+
+def why_other_copy(folder: Path, node: str, peer: str) -> str:
+    """Return why a node does not run with this directory, and what to do. Which is the original nobody can tell."""
     return (
-        f"The data directory {folder} is an old copy: node {peer} has talked with {node} on another one, and what was "
-        f"promised there is not known here. Start {node} with that other directory; where it is lost, run `tallymq "
-        f"node replace {node} {node}`, and start it anew with the command that this prints, with an empty data "
-        "directory."
+        f"The data directory {folder} is one of two copies that {node} has run with: node {peer} has met the other, "
+        f"and what was promised there is not known here. Unless {node} still has the original, and that is not this "
+        f"one, {how_to_replace(node)}."
     )
 
 
 def _write(folder: Path, record: _Record) -> None:
     written = {"directory": record.directory.hex(), "starts": record.starts, "runs": [run.hex() for run in record.runs]}
-    if record.old_copy_by:
-        written["old_copy_by"] = record.old_copy_by
+    if record.other_copy_met_by:
+        written["other_copy_met_by"] = record.other_copy_met_by
     draft = folder / f"{STARTS_FILE}.draft"
     try:
         with draft.open("wb") as file:
@@ -96,7 +98,7 @@ def _read(path: Path) -> _Record:
         with path.open("rb") as file:
             found = json.loads(file.read(_BYTES_MAX))
         directory, number = bytes.fromhex(found["directory"]), found["starts"]
-        runs, old_copy_by = tuple(map(bytes.fromhex, found.get("runs", ()))), found.get("old_copy_by", "")
+        runs, other_copy_met_by = tuple(map(bytes.fromhex, found.get("runs", ()))), found.get("other_copy_met_by", "")
     except FileNotFoundError:
         return _Record(secrets.token_bytes(ID_BYTES))
     except OSError as error:
@@ -104,11 +106,11 @@ def _read(path: Path) -> _Record:
         raise DirectoryRefused(f"The file {path} cannot be read: {error.strerror}.") from error
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         raise _unknown(path) from error
-    if type(number) is not int or not 0 < number < _NUMBER_MAX or type(old_copy_by) is not str:
+    if type(number) is not int or not 0 < number < _NUMBER_MAX or type(other_copy_met_by) is not str:
         raise _unknown(path)
     if len(runs) > EARLIER_RUNS_MAX or any(len(drawn) != ID_BYTES for drawn in (directory, *runs)):
         raise _unknown(path)
-    return _Record(directory, number, runs, old_copy_by)
+    return _Record(directory, number, runs, other_copy_met_by)
 
 
 def _unknown(path: Path) -> DirectoryDamaged:

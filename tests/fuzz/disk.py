@@ -26,7 +26,7 @@ from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.scrubbing import Scrubbing
 from tallymq.raftlog.segments import segment_name
 from tallymq.raftlog.snapshot_stage import Stage, decode_stage, encode_stage
-from tallymq.raftlog.starts import STARTS_FILE, count_start, note_old_copy
+from tallymq.raftlog.starts import STARTS_FILE, count_start, note_other_copy
 from tallymq.raftlog.state_format import bring_up_to_date
 from tallymq.raftlog.store import MemoryStore
 from tallymq.txn import draft, state
@@ -319,7 +319,7 @@ def read_starts(data: bytes) -> None:
     folder = _folder().parent
     (folder / STARTS_FILE).write_bytes(data)
     try:
-        assert count_start(folder, "node-1").number > 1
+        assert count_start(folder).number > 1
     except DirectoryRefused:
         assert (folder / STARTS_FILE).read_bytes() == data
 
@@ -328,9 +328,9 @@ def start_seeds() -> list[bytes]:
     """What the second start finds, the last one there can be, and one on an old copy."""
     folder = _folder().parent
     (folder / STARTS_FILE).unlink(missing_ok=True)
-    count_start(folder, "node-1")
+    count_start(folder)
     first = (folder / STARTS_FILE).read_bytes()
-    note_old_copy(folder, "node-2")
+    note_other_copy(folder, "node-2")
     return [first, first.replace(b": 1", b": %d" % ((1 << 63) - 2)), (folder / STARTS_FILE).read_bytes()]
 
 

@@ -10,13 +10,14 @@ from typing import cast
 
 import pytest
 
+from tallymq.proto.hello_pb2 import TurnedAway
 from tallymq.raftlog.consensus import Consensus
 from tallymq.raftlog.errors import DirectoryFormatUnknown, DirectoryRefused
 from tallymq.raftlog.host import Host
 from tallymq.raftlog.host_members import HostMembers, PeerLinks
 from tallymq.raftlog.links_connection import PeerConnection
 from tallymq.raftlog.links_copies import Copies
-from tallymq.raftlog.links_hello import Greeting, HelloRefused, OldCopy, OtherDirectory
+from tallymq.raftlog.links_hello import Greeting, HelloRefused, OtherCopy, OtherDirectory
 from tallymq.raftlog.membership import AddLearner, Configuration, Place, address
 from tallymq.raftlog.messages import TimeoutNow
 from tallymq.raftlog.starts import EARLIER_RUNS_MAX, STARTS_FILE, count_start
@@ -100,14 +101,37 @@ async def test_an_old_copy_is_refused_also_when_the_node_is_away(tmp_path: Path,
         await cluster.abort("n1")
         await until(lambda: not any("n1" in host.connected_peers() for host in cluster.hosts.values()))
         for _ in range(starts_alone):
-            count_start(tmp_path / "copy" / "n1", "n1")
+            count_start(tmp_path / "copy" / "n1")
         await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_told=True)
         # Whatever the others remember by then.
-        with pytest.raises(DirectoryRefused, match=r"is an old copy: node n[23] has talked with n1 on another one"):
+        with pytest.raises(DirectoryRefused, match=r"two copies that n1 has run with: node n[23] has met the other"):
             await cluster.start_one("n1", tmp_path / "copy")
         await cluster.start("n1")
         await until(lambda: cluster.hosts["n1"].connected_peers() == {"n2", "n3"})
         await cluster.agree()
+
+
+async def test_a_copy_that_is_dialled_is_told_too_and_ends_where_it_cannot_note_it(tmp_path: Path) -> None:
+    async with growing(tmp_path) as cluster:
+        await cluster.stop("n3")
+        shutil.copytree(tmp_path / "n3", tmp_path / "copy" / "n3")
+        await cluster.start("n3")
+        await until(lambda: all("n3" in cluster.hosts[name].connected_peers() for name in ("n1", "n2")))
+        await cluster.abort("n3")
+        heard = listen_for(cluster, "n1", "n2")
+        copy = await cluster.start_one("n3", tmp_path / "copy")
+        (tmp_path / "copy" / "n3" / f"{STARTS_FILE}.draft").mkdir()
+        await until(lambda: cluster.ears["n3"].reasons, "the copy to end")
+        assert "is one of two copies that n3 has run with" in cluster.ears["n3"].reasons[0]
+        assert copy._opened.start.run not in heard
+
+
+async def test_only_a_member_is_believed_that_it_has_met_another_copy(tmp_path: Path) -> None:
+    async with growing(tmp_path) as cluster:
+        before = (tmp_path / "n1" / STARTS_FILE).read_bytes()
+        cluster.hosts["n1"]._links.turned_away("n9", TurnedAway.REASON_OTHER_COPY)
+        assert not cluster.ears["n1"].reasons
+        assert (tmp_path / "n1" / STARTS_FILE).read_bytes() == before
 
 
 async def test_a_copy_of_before_the_node_was_added_again_is_refused(tmp_path: Path) -> None:
@@ -237,7 +261,7 @@ def test_of_one_directory_the_newest_start_counts() -> None:
     copies.check(Greeting("n1"), fifth)
     copies.check(Greeting("n2", b"d", 1, b"s"), None)
     for old in (greeting(b"d", 4, b"s"), greeting(b"d", 5, b"s")):
-        with pytest.raises(HelloRefused, match="was here"):
+        with pytest.raises(HelloRefused, match="copied"):
             copies.check(old, None)
     for other in (greeting(b"d", 6, b"s"), greeting(b"e", 1, b"s")):
         with pytest.raises(HelloRefused, match="another process"):
@@ -253,7 +277,7 @@ def test_a_later_start_counts_only_where_it_comes_after_the_one_that_was_met() -
     # It does not tell so far back.
     copies.check(greeting(b"d", 7, b"7", b"6"), None)
     for copy in (greeting(b"d", 7, b"z", b"y", b"x", b"4"), greeting(b"d", 5, b"x", b"4"), greeting(b"d", 4, b"x")):
-        with pytest.raises(OldCopy):
+        with pytest.raises(OtherCopy):
             copies.check(copy, None)
 
 
@@ -269,7 +293,7 @@ def test_a_node_that_still_runs_is_not_ended_by_one_who_met_a_copy_that_was_made
 def test_the_latest_runs_are_kept_from_where_an_earlier_version_left_off(tmp_path: Path) -> None:
     """Decision 0050: that one writes the file anew, with these two keys alone, and reads no others."""
     (tmp_path / STARTS_FILE).write_text(json.dumps({"directory": "ab" * 16, "starts": 7}))
-    first, *_, last = starts = [count_start(tmp_path, "n1") for _ in range(EARLIER_RUNS_MAX + 2)]
+    first, *_, last = starts = [count_start(tmp_path) for _ in range(EARLIER_RUNS_MAX + 2)]
     assert (first.directory, first.number, first.earlier_runs) == (b"\xab" * 16, 8, ())
     assert last.earlier_runs == tuple(start.run for start in reversed(starts[1:-1]))
     written = (tmp_path / STARTS_FILE).read_bytes()
@@ -277,24 +301,25 @@ def test_the_latest_runs_are_kept_from_where_an_earlier_version_left_off(tmp_pat
 
 
 @pytest.mark.parametrize(
-    "wrong", [{"runs": 5}, {"runs": ["00"]}, {"runs": ["00" * 16] * (EARLIER_RUNS_MAX + 1)}, {"old_copy_by": None}]
+    "wrong",
+    [{"runs": 5}, {"runs": ["00"]}, {"runs": ["00" * 16] * (EARLIER_RUNS_MAX + 1)}, {"other_copy_met_by": None}],
 )
 def test_runs_or_a_note_that_cannot_be_are_refused(tmp_path: Path, wrong: dict[str, object]) -> None:
     (tmp_path / STARTS_FILE).write_text(json.dumps({"directory": "ab" * 16, "starts": 7} | wrong))
     with pytest.raises(DirectoryFormatUnknown, match="cannot be read"):
-        count_start(tmp_path, "n1")
+        count_start(tmp_path)
 
 
 def test_starts_are_counted_and_a_count_that_cannot_be_read_is_refused(tmp_path: Path) -> None:
-    one, two = count_start(tmp_path, "n1"), count_start(tmp_path, "n1")
+    one, two = count_start(tmp_path), count_start(tmp_path)
     assert (one.number, two.number, one.directory) == (1, 2, two.directory)
     assert one.run != two.run
     for text in ("", "{}", "[]", '{"directory": "00", "starts": 1}', '{"directory": 5, "starts": 1}', "\0" * 99):
         (tmp_path / STARTS_FILE).write_text(text)
         with pytest.raises(DirectoryFormatUnknown, match="cannot be read"):
-            count_start(tmp_path, "n1")
+            count_start(tmp_path)
         assert (tmp_path / STARTS_FILE).read_text() == text
     for number in (0, -1, True, 1.5, 1 << 63):
         (tmp_path / STARTS_FILE).write_text(json.dumps({"directory": one.directory.hex(), "starts": number}))
         with pytest.raises(DirectoryFormatUnknown, match="cannot be read"):
-            count_start(tmp_path, "n1")
+            count_start(tmp_path)

@@ -14,7 +14,7 @@ from tallymq.raftlog.settings import HostSettings, Member
 from tests.raftlog.host.traffic import settings_for
 
 MEMBERS = tuple(Member(f"n{number}", "127.0.0.1", 7070 + number) for number in range(1, 4))
-REPLACED = "`tallymq node replace n1 n1`, and start it with an empty data directory"
+REPLACED = "`tallymq node replace n1 n1`, and start it anew with the command that this prints"
 
 
 def no_store(data: Path) -> None:
