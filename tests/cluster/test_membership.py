@@ -287,17 +287,23 @@ def test_a_copied_and_an_emptied_data_directory_are_heard_by_nobody(operated: Op
         assert ours in text
         text = text.replace(ours, theirs)
     (copy.folder / "node.toml").write_text(text, encoding="utf-8")
+    said_bytes = {node.log: node.log.stat().st_size for node in others}
     original.start()
+    # Whoever has not met this start of the original would take the copy for it.
+    for log, size in said_bytes.items():
+        wait_for(
+            "node-1 to be met", lambda log=log, size=size: b"connected with node node-1" in log.read_bytes()[size:]
+        )
     original.wait_ready()
     before = operated.voters()
-    copy.start()
-    for node in others:
-        wait_for(
-            f"{node.name} to refuse the copy", lambda node=node: "old copy of its data" in node.log.read_text(), END_S
-        )
-    assert copy.is_running
-    assert not copy.is_ready(), "it leads nothing, and knows of no leader"
-    copy.kill()
+    # It is told, and ends; the second time it refuses its directory before it runs.
+    for how in ("the node stopped: The data directory", "tallymqd: The data directory"):
+        copy.start()
+        assert copy.process is not None
+        assert copy.process.wait(END_S) == 1
+        last = copy.log.read_text().splitlines()[-1]
+        assert how in last
+        assert "is one of two copies that node-1 has run with" in last
     assert operated.voters() == before == {("node-1", "node-2", "node-3")}
     assert original.is_ready()
     emptied = others[1]
