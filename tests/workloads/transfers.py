@@ -33,6 +33,8 @@ IN_FLIGHT_MIN = 20
 PROMISED_S = 60.0
 """After the last fault nothing is in doubt any more."""
 PROGRESS_S = 300.0
+SPARE_SHARE = 10
+"""One in so many transfers is kept back: those meant for a kill may be done before anybody saw them in flight."""
 
 
 @dataclass
@@ -105,8 +107,8 @@ class Bank:
 
     def allow(self, transfers: int) -> None:
         """Lets the first bank make all transfers up to this number."""
-        self.allowed = transfers
-        self._producer.tell(str(transfers))
+        self.allowed = max(self.allowed, min(transfers, self.transfers))
+        self._producer.tell(str(self.allowed))
 
     def end(self) -> None:
         """Ends both programs."""
@@ -151,10 +153,16 @@ class Bank:
         self.made = max(self.made, sent)
         return begun + sent - credited if min(sent, credited) >= 0 else 0
 
-    def kill_when_busy(self, part: str) -> Callable[[], None]:
-        """kill -9 of this part while enough transfers are in flight; returns what starts it again."""
+    def kill_when_busy(self, part: str, allowed: int) -> Callable[[], None]:
+        """Allow so many transfers, and kill -9 this part while enough are in flight; returns what starts it again."""
+        # First, for to find out who leads may take longer than the transfers do.
         kill, restart = self._mortal(part)
-        busy = wait_for(f"{IN_FLIGHT_MIN} transfers in flight", self._busy, PROGRESS_S)
+        self.allow(allowed)
+        try:
+            busy = wait_for(f"{IN_FLIGHT_MIN} transfers in flight", self._busy, PROGRESS_S)
+        except TimeoutError as error:
+            error.add_note(f"{self.allowed} allowed, {self.sent()} made, {self.credited()} credited")
+            raise
         kill()
         self.in_flight_min = min(self.in_flight_min, busy)
         self.kills[part] += 1
@@ -179,7 +187,11 @@ class Bank:
 
     def _busy(self) -> int | None:
         count = self.in_flight()
-        return count if count >= IN_FLIGHT_MIN else None
+        if count >= IN_FLIGHT_MIN:
+            return count
+        if self.made >= self.allowed:
+            self.allow(self.allowed + 2 * WORKERS)
+        return None
 
     def _node(self, leader: bool) -> Node:
         """Return the node that leads most shards, or the one that leads fewest."""
@@ -259,13 +271,13 @@ def run(
         try:
             bank.set_up()
             say(f"three nodes, PostgreSQL and MariaDB; {transfers} transfers of 100 yuan by {WORKERS} workers")
-            bank.allow(transfers // (len(parts) + 1))
+            planned = transfers - transfers // SPARE_SHARE
+            bank.allow(planned // (len(parts) + 1))
             for number, part in enumerate(parts, start=1):
-                before, after = (transfers * at // (len(parts) + 1) for at in (number, number + 1))
+                before, after = (planned * at // (len(parts) + 1) for at in (number, number + 1))
                 # What is allowed ends behind the kill, however long the parts take to come back.
                 wait_for(f"{before} transfers", lambda before=before: bank.sent() >= before, PROGRESS_S)
-                bank.allow(after)
-                restart = bank.kill_when_busy(part)
+                restart = bank.kill_when_busy(part, after)
                 say(f"kill -9 no. {number}: {part}, at {bank.made} of {transfers} made")
                 restart()
             bank.allow(transfers)
