@@ -26,7 +26,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from benchmarks.measure import generator, limit_s, run_load
+from benchmarks.measure import generator, run_load
 from benchmarks.works import LARGE
 from tests.support.nodes import Cluster
 
@@ -138,12 +138,12 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, dict[str, ob
         cluster.create_topic("stalls", options.queues)
         address = cluster.nodes[0].client_address
         command = generator(LARGE, address, "stalls", TOP_RATE_S, WARM_UP_S)
-        found = run_load("all", command, cluster.processes(), limit_s(TOP_RATE_S))
+        found = run_load("all", command, cluster.processes(), timeout_s=300)
         rate = found.operations_per_s / LARGE.records / 2
         print(f"{found.operations_per_s:,.0f} transactions a second at most; {rate:.1f} frames a second for", end=" ")
         print(f"{options.seconds:.0f} s", flush=True)
         command = generator(replace(LARGE, rate=rate), address, "stalls", options.seconds, WARM_UP_S)
-        half = run_load("half", command, cluster.processes(), limit_s(options.seconds), closed=False)
+        half = run_load("half", command, cluster.processes(), 3 * options.seconds + 300, closed=False)
         print(f"{half.operations_per_s:,.0f}/s, p99 {half.p99_ms:.0f} ms, {half.others_cores:.1f} cores to others")
         for one in cluster.nodes:
             one.stop()
