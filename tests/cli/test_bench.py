@@ -4,7 +4,6 @@ import secrets
 import signal
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from tallymq.load.offer import GROUP
 from tallymq.proto import messaging_pb2 as messaging
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tests.cli.conftest import Tallymq
+from tests.cli.started import started
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -90,21 +90,12 @@ def test_people_get_a_line_a_run(bare: Tallymq, cluster: Cluster) -> None:
 def test_ctrl_c_ends_it_and_its_topic_goes(node: Tallymq, cluster: Cluster) -> None:
     before = topics(node)
     words = ("--server", cluster.addresses, "bench", "--duration", "1h", "--in-flight", "4")
-    running = subprocess.Popen(
-        (sys.executable, "-P", "-m", "tallymq.cli", *words), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE, text=True,
-    )  # fmt: skip
-    rescue = threading.Timer(120, running.kill)
-    rescue.start()
-    try:
+    with started(*words, limit_s=120) as running:
         assert running.stderr is not None
         topic = running.stderr.readline().split()[-1].rstrip(".")
         assert topic in topics(node)
         running.send_signal(signal.SIGINT)
         out, err = running.communicate()
-    finally:
-        rescue.cancel()
-        running.kill()
     assert (running.returncode, out, err) == (130, "", "Interrupted.\n")
     assert topics(node) == before
 
@@ -113,14 +104,8 @@ def test_ctrl_c_ends_it_and_its_topic_goes(node: Tallymq, cluster: Cluster) -> N
 def test_a_signal_ends_its_processes_and_its_topic_goes(node: Tallymq, cluster: Cluster, number: int) -> None:
     before = topics(node)
     words = ("--server", cluster.addresses, "bench", "publish", "--rate", "1e-320", "--duration", "1h")
-    running = subprocess.Popen(
-        (sys.executable, "-P", "-m", "tallymq.cli", *words), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE, text=True,
-    )  # fmt: skip
-    rescue = threading.Timer(120, running.kill)
-    rescue.start()
     children: list[psutil.Process] = []
-    with running:
+    with started(*words, limit_s=120) as running:
         try:
             assert running.stderr is not None
             topic = running.stderr.readline().split()[-1].rstrip(".")
@@ -132,8 +117,6 @@ def test_a_signal_ends_its_processes_and_its_topic_goes(node: Tallymq, cluster: 
             running.send_signal(number)
             running.wait()
         finally:
-            rescue.cancel()
-            running.kill()
             orphans = [child for child in children if child.is_running()]
             for orphan in orphans:
                 orphan.kill()
@@ -207,20 +190,11 @@ def test_a_node_that_dies_is_told_of(bare: Tallymq, tmp_path: Path) -> None:
     with Cluster.create(tmp_path, node_count=1) as mortal:
         mortal.start()
         words = ("--server", mortal.addresses, "--timeout", "1s", "bench", "--duration", "1h", "--in-flight", "100")
-        running = subprocess.Popen(
-            (sys.executable, "-P", "-m", "tallymq.cli", *words, "-o", "json"), stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        )  # fmt: skip
-        rescue = threading.Timer(120, running.kill)
-        rescue.start()
-        try:
+        with started(*words, "-o", "json", limit_s=120) as running:
             assert running.stderr is not None
             said = running.stderr.readline()
             mortal.nodes[0].kill()
             out, err = running.communicate()
-        finally:
-            rescue.cancel()
-            running.kill()
     assert (running.returncode, out) == (5, ""), err
     assert "is left" in err
     assert said.split()[-1].rstrip(".") in err

@@ -2,8 +2,6 @@
 
 import secrets
 import signal
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -17,6 +15,7 @@ from tallymq import Tally
 from tallymq.proto import messaging_pb2 as messaging
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tests.cli.conftest import Outcome, Tallymq
+from tests.cli.started import started
 from tests.support.nodes import Cluster
 
 GROUP = "bank"
@@ -116,14 +115,7 @@ def test_tail_shows_the_last_ones_only(node: Tallymq, topic: str) -> None:
 def test_tail_follows_what_comes_until_ctrl_c(node: Tallymq, cluster: Cluster, topic: str) -> None:
     assert node("message", "publish", topic, "before").code == 0
     words = ("--server", cluster.addresses, "-o", "json", "message", "tail", topic, "-n", "1", "-f")
-    following = subprocess.Popen(
-        (sys.executable, "-P", "-m", "tallymq.cli", *words), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE, text=True,
-    )  # fmt: skip
-    # A test that hangs here would tell nothing: whatever happens, the reading below ends.
-    rescue = threading.Timer(60, following.kill)
-    rescue.start()
-    try:
+    with started(*words, limit_s=60) as following:
         assert following.stdout is not None
         assert Outcome(0, following.stdout.readline(), "").data["body"] == "before"
         for number in range(8):
@@ -134,9 +126,6 @@ def test_tail_follows_what_comes_until_ctrl_c(node: Tallymq, cluster: Cluster, t
         assert Outcome(0, following.stdout.readline(), "").data["body"] == "last", "nothing is printed twice"
         following.send_signal(signal.SIGINT)
         out, err = following.communicate(timeout=60)
-    finally:
-        rescue.cancel()
-        following.kill()
     assert (following.returncode, out, err) == (130, "", "Interrupted.\n")
 
 
