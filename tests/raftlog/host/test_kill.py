@@ -14,13 +14,14 @@ NAMES = ("n1", "n2", "n3")
 
 
 class Load:
-    """Publishers that never give up, and what they were told."""
+    """Publishers that never give up, and what they were told. Each rests for `pause_s` after a message."""
 
     def __init__(self, nodes: Mapping[str, Process], shards: int = 4) -> None:
         self._nodes = nodes
         self._shards = shards
         self._numbers = itertools.count()
         self._ending = False
+        self.pause_s = 0.0
         self.acknowledged: dict[int, tuple[int, int]] = {}
 
     async def run(self, publishers: int) -> None:
@@ -35,6 +36,7 @@ class Load:
             shard = number % self._shards
             offset = await self._publish(shard, number)
             self.acknowledged[number] = (shard, offset)
+            await asyncio.sleep(self.pause_s)
 
     async def _publish(self, shard: int, number: int) -> int:
         async with asyncio.timeout(120):

@@ -8,6 +8,12 @@ import pytest
 from tests.raftlog.host.processes import Process, processes
 from tests.raftlog.host.test_kill import NAMES, Load, check_nothing_lost, leader_of, make_queues
 
+BYTES_PER_S = 150_000
+"""Of snapshots: slow enough for one to be met in the middle."""
+PUBLISHERS = 8
+PAUSE_S = 0.25
+"""So at most 32 messages of up to 3 kB come a second. A snapshot does not catch up with more than it may send."""
+
 
 async def collects(node: Process, shard: int, index: int) -> None:
     """Wait until a snapshot comes in, or came in."""
@@ -30,20 +36,20 @@ async def is_applied(node: Process, shard: int, index: int) -> None:
 @pytest.mark.parametrize("victim", ["follower", "leader"])
 @pytest.mark.long
 async def test_kill_in_the_middle_of_a_snapshot_under_load_loses_nothing(tmp_path: Path, victim: str) -> None:
-    # Slow enough to be met in the middle.
-    async with processes(tmp_path, NAMES, snapshot_bytes_per_second=150_000) as nodes:
+    async with processes(tmp_path, NAMES, snapshot_bytes_per_second=BYTES_PER_S) as nodes:
         await make_queues(nodes)
         others = {name: nodes[name] for name in ("n1", "n2")}
         load = Load(nodes)
-        running = asyncio.create_task(load.run(8))
+        running = asyncio.create_task(load.run(PUBLISHERS))
         # While it is away, so that it never had what the others forget.
         await nodes["n3"].kill()
-        await load.reaches(300)
+        await load.reaches(1500)
+        load.pause_s = PAUSE_S
         last = {shard: await node.ask("forget", shard) for shard in range(4) for node in others.values()}
         for moment in range(3):
             await nodes["n3"].start()
             await collects(nodes["n3"], moment, last[moment])
-            killed = nodes["n3"] if victim == "follower" else await leader_of(others, moment)
+            killed = nodes["n3"] if victim == "follower" else await leader_of(nodes, moment)
             await asyncio.sleep(0.1 * moment)
             await killed.kill()
             if victim == "leader":
