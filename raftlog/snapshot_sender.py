@@ -9,9 +9,9 @@ Rule 4: the bodies may take days, the pairs do not. So the view of the store, an
 minute; if the bodies take longer, a new view is taken once they are there. The follower keeps them, and lacks few.
 Rule 5: a view in which too much was deleted at one place would hold the loop there. It is given up, and the
 tombstones are swept for the next one (`snapshot_tombstones`).
-Rule 6: nothing begins anew for ever. Where a view was given up the next one may last, or pass over, twice as much. And
-the log is kept for who is sent entries, too, until the disk fills up: after a snapshot a follower lacks what was logged
-while that came.
+Rule 6: nothing begins anew for ever, unless the shard is written twice as fast as it is sent. Where a view was given up
+the next one may last, or pass over, twice as much. And the log is kept for who is sent entries, too, until the disk
+fills up: after a snapshot a follower lacks what was logged while that came.
 """
 
 from __future__ import annotations

@@ -144,7 +144,14 @@ SETTINGS: tuple[Setting, ...] = (
     Setting(
         "rebuild_damaged", "flag", True, "", "A shard whose log is damaged is rebuilt from the others; else: no start."
     ),
-    _integer("snapshot_bytes_per_second", 64 << 20, "bytes/s", 64 << 10, 16 << 30, "Snapshots sent so at most."),
+    _integer(
+        "snapshot_bytes_per_second",
+        64 << 20,
+        "bytes/s",
+        64 << 10,
+        16 << 30,
+        "Snapshots sent so at most. Keep it above what is published to a shard, or a copy may never catch up.",
+    ),
     _integer("drain_ms_max", 20_000, "ms", 0, 600_000, "Time for calls to finish when the node is told to stop."),
     Setting("log_level", "choice", "info", "", "How much is logged.", choices=("debug", "info", "warning", "error")),
 )
