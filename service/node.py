@@ -21,6 +21,7 @@ from tallymq.raftlog.host import Host, HostListener
 from tallymq.raftlog.settings import HostSettings, Member, TlsFiles
 from tallymq.raftlog.tls import check_own
 from tallymq.service import admin, messaging
+from tallymq.service.accepting import make_server
 from tallymq.service.authority import Authority, AuthorityUnusable, open_authority, signs_clients
 from tallymq.service.cluster import Cluster, NodeAddress
 from tallymq.service.config import is_loopback
@@ -79,7 +80,7 @@ class Node:
         spared = "Objects of the start, which the garbage collector passes over"
         self._metrics.gauge("tallymq_collector_spared_objects", spared, lambda: [({}, gc.get_freeze_count())])
         self._standard = Standard((messaging.SERVICE, admin.SERVICE))
-        self._server = grpc.aio.server(options=(*GRPC_OPTIONS, _connections(settings.connections_max)))
+        self._server = make_server((*GRPC_OPTIONS, _connections(settings.connections_max)))
         self._pages = Pages(self._metrics.page, self._report)
         self._is_draining = False
 
