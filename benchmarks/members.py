@@ -1,21 +1,24 @@
-"""What callers notice while nodes come and go: `python -m benchmarks.members [--seconds 15]`.
+"""What callers notice while nodes come and go: `python -m benchmarks.members [--seconds 15] [--repeats 5]`.
 
 Three nodes become five and three again, through the command line, under a load that does not wait for its answers:
 messages are offered at a quarter of the rate that the cluster was measured to bear, whatever became of those before,
 and each is timed from the moment it was due until it was acknowledged, with every retry in it. One process offers them,
-on the machine of the nodes. Prints one line of JSON a phase; those "after" begin once every shard's members are as
-wished.
+on the machine of the nodes. Prints one line of JSON a phase, with how much of all processors was left idle, and how
+much the host of a virtual machine took; those "after" begin once every shard's members are as wished.
 """
 
 import argparse
 import asyncio
 import json
 import os
+import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Awaitable
 from pathlib import Path
+
+import psutil
 
 from benchmarks.latency import percentile
 from tests.support.operating import TOPIC, Operated, operating
@@ -112,9 +115,11 @@ async def run(operated: Operated, seconds: float) -> list[dict[str, object]]:
     found: list[dict[str, object]] = []
 
     async def phase(name: str, until: Awaitable[object]) -> None:
-        before = os.getloadavg()[0]
+        psutil.cpu_times_percent()
         figures = await offering.offer(rate, until)
-        found.append({"phase": name, "maximum_per_s": round(maximum, 1), **figures, "load_average": round(before, 1)})
+        shares = psutil.cpu_times_percent()
+        figures |= {"idle_percent": round(shares.idle + shares.iowait, 1), "stolen_percent": shares.steal}
+        found.append({"phase": name, "maximum_per_s": round(maximum, 1), **figures})
         print(json.dumps(found[-1]), flush=True)
 
     await phase("before", asyncio.sleep(seconds))
@@ -126,17 +131,23 @@ async def run(operated: Operated, seconds: float) -> list[dict[str, object]]:
     return found
 
 
+def share_of_bound(seconds: float) -> float:
+    """Run it once, on new nodes; return p99 once five are up over its bound: twice its value before, or 50 ms."""
+    with tempfile.TemporaryDirectory() as folder, operating(Path(folder)) as operated:
+        found = asyncio.run(run(operated, seconds))
+    p99_ms = {str(each["phase"]): float(str(each["p99_ms"])) for each in found}
+    return p99_ms["after adding"] / max(2 * p99_ms["before"], 50.0)
+
+
 def main() -> int:
-    """Run it; 1 where p99 once the new nodes are up is over twice its value before and over 50 ms."""
+    """Run it; 1 where the median of the repeats is over the bound."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.members", description=__doc__)
     parser.add_argument("--seconds", type=float, default=15.0, help="of each phase that ends by the clock")
+    parser.add_argument("--repeats", type=int, default=5, choices=range(1, 100), metavar="N", help="the median counts")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder, operating(Path(folder)) as operated:
-        found = asyncio.run(run(operated, options.seconds))
-    p99 = {str(each["phase"]): float(str(each["p99_ms"])) for each in found}
-    bound_ms = max(2 * p99["before"], 50.0)
-    within = p99["after adding"] <= bound_ms
-    print(json.dumps({"p99_ms_bound": bound_ms, "p99_ms_after_adding": p99["after adding"], "within": within}))
+    shares = [share_of_bound(options.seconds) for _ in range(options.repeats)]
+    within = statistics.median(shares) <= 1
+    print(json.dumps({"p99_over_its_bound": [round(share, 2) for share in shares], "within": within}))
     return 0 if within else 1
 
 
