@@ -118,7 +118,9 @@ async def run(operated: Operated, seconds: float) -> list[dict[str, object]]:
         psutil.cpu_times_percent()
         figures = await offering.offer(rate, until)
         shares = psutil.cpu_times_percent()
-        figures |= {"idle_percent": round(shares.idle + shares.iowait, 1), "stolen_percent": shares.steal}
+        # Only Linux tells these two.
+        waiting, stolen = getattr(shares, "iowait", 0.0), getattr(shares, "steal", 0.0)
+        figures |= {"idle_percent": round(shares.idle + waiting, 1), "stolen_percent": stolen}
         found.append({"phase": name, "maximum_per_s": round(maximum, 1), **figures})
         print(json.dumps(found[-1]), flush=True)
 

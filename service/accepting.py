@@ -21,7 +21,10 @@ CALLS_AHEAD = 32
 
 
 def make_server(options: Sequence[tuple[str, int]]) -> grpc.aio.Server:
-    """Return a server of `grpc.aio` with these channel options, not started, that asks for `CALLS_AHEAD` calls."""
+    """Return a server of `grpc.aio` with these channel options, not started, that asks for `CALLS_AHEAD` calls.
+
+    It takes generic handlers only.
+    """
     # There is no argument for it, and the class is looked up only here.
     stock, cygrpc.AioServer = cygrpc.AioServer, _Server
     try:
@@ -42,48 +45,47 @@ class NextCall(asyncio.Future[Any]):
 
 
 class _Server(cygrpc.AioServer):  # type: ignore[misc]
-    """Under a grpcio that calls these methods no more it is the server as it comes."""
+    """Feeds grpcio's own loop, which takes one call after the other, from many requests."""
 
     def __init__(self, *arguments: object) -> None:
         super().__init__(*arguments)
         self._asked: set[asyncio.Future[Any]] = set()
-        self._come: deque[asyncio.Future[Any]] = deque()
+        self._arrived: deque[asyncio.Future[Any]] = deque()
         self._next: asyncio.Future[Any] | None = None
 
     async def _server_main_loop(self, *arguments: object) -> None:
         try:
             await super()._server_main_loop(*arguments)
         finally:
-            # Else each request that the stop fails would be logged as an error that nobody looked at.
+            # A call that is held here would keep the server from stopping; a failed request would be logged.
             for request in self._asked:
                 request.cancel()
-            await asyncio.gather(*self._asked, *self._come, return_exceptions=True)
-            self._come.clear()
+            await asyncio.gather(*self._asked, *self._arrived, return_exceptions=True)
+            # Since Python 3.12 that takes no turn where all are done, and some may still be on their way to the queue.
+            await asyncio.sleep(0)
+            self._arrived.clear()
 
-    def _make_request_call_future(self, *arguments: object) -> asyncio.Future[Any]:
-        """Return the next call of a generic handler: whichever comes first, for gRPC promises no order."""
-        request: asyncio.Future[Any]
-        if arguments != (None,):
-            request = super()._make_request_call_future(*arguments)
-            return request
-        for _ in range(CALLS_AHEAD - len(self._asked) - len(self._come)):
+    def _make_request_call_future(self, method: bytes | None) -> asyncio.Future[Any]:
+        """Return the next call: whichever arrives first, for gRPC promises no order."""
+        assert method is None, "all handlers are generic ones, no method is registered"
+        for _ in range(CALLS_AHEAD - len(self._asked) - len(self._arrived)):
             request = super()._make_request_call_future(None)
-            request.add_done_callback(self._came)
+            request.add_done_callback(self._note_arrival)
             self._asked.add(request)
-        self._next = following = NextCall()
-        if self._come:
-            self._hand_over(self._come.popleft())
-        return following
+        self._next = call = NextCall()
+        if self._arrived:
+            self._maybe_hand_over(self._arrived.popleft())
+        return call
 
-    def _came(self, request: asyncio.Future[Any]) -> None:
+    def _note_arrival(self, request: asyncio.Future[Any]) -> None:
         self._asked.remove(request)
-        self._hand_over(request)
+        self._maybe_hand_over(request)
 
-    def _hand_over(self, request: asyncio.Future[Any]) -> None:
-        waiting, self._next = self._next, None
-        if waiting is None or waiting.done() or request.cancelled():
-            self._come.append(request)
+    def _maybe_hand_over(self, request: asyncio.Future[Any]) -> None:
+        call, self._next = self._next, None
+        if call is None or call.done() or request.cancelled():
+            self._arrived.append(request)
         elif error := request.exception():
-            waiting.set_exception(error)
+            call.set_exception(error)
         else:
-            waiting.set_result(request.result())
+            call.set_result(request.result())

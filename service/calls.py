@@ -18,6 +18,7 @@ from tallymq.proto import CLUSTER_KEY
 from tallymq.service.errors import Refused, abort, from_exception
 from tallymq.service.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
 from tallymq.service.metrics import Metrics
+from tallymq.service.pace import SharedTurns
 
 Context = grpc.aio.ServicerContext[Any, Any]
 GenericHandler = Any
@@ -27,6 +28,8 @@ END: Any = grpc.aio.EOF  # type: ignore[attr-defined]
 WRITE_S = 1.0
 FIRST_MESSAGE_S = 30.0
 """How long a stream of somebody who is to be counted may say nothing."""
+SMALL_REQUEST_BYTES = 4 << 10
+"""However many calls begin together, requests of so many are soon parsed; larger ones take turns."""
 _Request = TypeVar("_Request", bound=Message)
 
 log = structlog.get_logger("tallymq.service")
@@ -145,6 +148,7 @@ class Calls:
         self._concurrent_calls_max = concurrent_calls_max or {}
         self._concurrent_calls: Counter[str] = Counter()
         self._methods: dict[str, Any] = {}
+        self._parsing = SharedTurns()
 
     def unary(
         self,
@@ -160,6 +164,8 @@ class Calls:
             try:
                 check_cluster(context, self._cluster)
                 with self._draining.call(), self._counted(name):
+                    if len(raw) > SMALL_REQUEST_BYTES:
+                        await self._parsing.pause()
                     reply = await handle(decode(request_type, raw, singles, bytes_max), principal_of(context))
             except Exception as error:
                 await self._fail(name, context, error)

@@ -5,42 +5,65 @@ import gc
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
 
-from tallymq.service.accepting import CALLS_AHEAD, NextCall, make_server
+from tallymq.service import node
+from tallymq.service.accepting import CALLS_AHEAD, make_server
+from tests.service.running import SECONDS, running
+from tests.service.test_turns import most_in_one_turn
 
 # A call that comes before it is asked for is dropped, instead of waiting: so it can be told from one that was.
 NONE_WAITS = ("grpc.server_max_unrequested_time_in_server", 0)
-DEADLINE_S = 60
 
 
-async def echo(request: bytes, _context: object) -> bytes:
-    return request
+class Echo(grpc.GenericRpcHandler):
+    """Answers with what it is asked, and counts the calls that began."""
+
+    def __init__(self) -> None:
+        self.begun: list[int] = []
+
+    def service(self, _details: object) -> Any:
+        self.begun.append(1)
+        return grpc.unary_unary_rpc_method_handler(self._answer)
+
+    async def _answer(self, request: bytes, _context: object) -> bytes:
+        return request
 
 
 @asynccontextmanager
-async def serving(*options: tuple[str, int]) -> AsyncIterator[tuple[grpc.aio.Server, Any]]:
-    """A server, and how it is called without the loop."""
-    server = make_server(options)
-    methods = {"Echo": grpc.unary_unary_rpc_method_handler(echo)}
-    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test.Echo", methods)])
+async def calling(address: str, method: str) -> AsyncIterator[Any]:
+    """How a method is called without the loop, over a connection that is made."""
+    # A server that has just started asks for its calls in the next turn.
+    await asyncio.sleep(0)
+    with grpc.insecure_channel(address) as channel:
+        call = channel.unary_unary(method)
+        await asyncio.to_thread(call, b"", timeout=SECONDS)
+        yield call
+
+
+@asynccontextmanager
+async def serving(echo: Echo) -> AsyncIterator[tuple[grpc.aio.Server, Any]]:
+    server = make_server(())
+    server.add_generic_rpc_handlers([echo])
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
-    with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
-        call = channel.unary_unary("/test.Echo/Echo")
-        await asyncio.to_thread(call, b"first", timeout=DEADLINE_S)
-        yield server, call
-    await server.stop(0)
+    try:
+        async with calling(f"127.0.0.1:{port}", "/test.Echo/Echo") as call:
+            yield server, call
+    finally:
+        async with asyncio.timeout(SECONDS):
+            await server.stop(0)
 
 
-def while_the_loop_is_held(call: Any) -> list[Any]:
-    """Begin as many calls as are asked for, and return them once they have reached the server."""
-    calls = [call.future(b"", timeout=DEADLINE_S) for _ in range(CALLS_AHEAD)]
+def while_the_loop_is_held(call: Any, count: int = CALLS_AHEAD) -> list[Any]:
+    """Begin so many calls, and return them once they have reached the server."""
+    calls = [call.future(b"", timeout=SECONDS) for _ in range(count)]
     # It follows them on their connection, and gRPC refuses it without the loop.
-    last = call.future(b"", timeout=DEADLINE_S, metadata=[("too-long", "x" * 100_000)])
+    last = call.future(b"", timeout=SECONDS, metadata=[("too-long", "x" * 100_000)])
     assert last.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
     return calls
 
@@ -49,40 +72,49 @@ async def codes_of(calls: list[Any]) -> Counter[grpc.StatusCode]:
     return await asyncio.to_thread(lambda: Counter(each.code() for each in calls))
 
 
-async def test_so_many_calls_are_taken_while_the_loop_is_held_again_and_again() -> None:
-    async with serving(NONE_WAITS) as (_, call):
+async def test_a_node_takes_so_many_calls_while_its_loop_is_held_again_and_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node, "GRPC_OPTIONS", (*node.GRPC_OPTIONS, NONE_WAITS))
+    async with (
+        running(tmp_path, instant=True) as started,
+        calling(str(started.node.address), "/tallymq.v1.Messaging/Route") as call,
+    ):
         for _ in range(3):
             assert await codes_of(while_the_loop_is_held(call)) == {grpc.StatusCode.OK: CALLS_AHEAD}
 
 
-async def test_who_waits_for_a_call_that_is_there_loses_no_turn_of_the_loop() -> None:
-    call, turns = NextCall(), []
-    call.set_result(None)
-    asyncio.get_running_loop().call_soon(turns.append, "another")
-    await asyncio.wait([call], return_when=asyncio.FIRST_COMPLETED)
-    assert turns == []
+async def test_calls_that_have_arrived_begin_in_the_same_turn() -> None:
+    echo = Echo()
+    async with serving(echo) as (_, call):
+        # gRPC's thread may pass them on one by one for a while; a server that takes a turn for each never gets out.
+        async with asyncio.timeout(SECONDS):
+            while await most_in_one_turn(echo.begun, codes_of(while_the_loop_is_held(call))) == 1:
+                pass
 
 
 async def test_each_of_many_more_calls_at_once_gets_its_own_answer() -> None:
-    async with serving() as (_, call):
+    async with serving(Echo()) as (_, call):
         bodies = [b"%d" % number for number in range(20 * CALLS_AHEAD)]
-        calls = [call.future(body, timeout=DEADLINE_S) for body in bodies]
+        calls = [call.future(body, timeout=SECONDS) for body in bodies]
         assert await asyncio.to_thread(lambda: [each.result() for each in calls]) == bodies
 
 
-@pytest.mark.parametrize("turns", range(8))
-async def test_a_server_stops_with_calls_that_never_began_and_none_is_left_waiting(turns: int) -> None:
-    async with serving() as (server, call):
-        calls = while_the_loop_is_held(call)
+@pytest.mark.parametrize("count", [1, CALLS_AHEAD])
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_server_stops_with_calls_that_never_began_and_none_is_left_waiting(count: int, turns: int) -> None:
+    async with serving(Echo()) as (server, call):
+        calls = while_the_loop_is_held(call, count)
         for _ in range(turns):
             await asyncio.sleep(0)
-        async with asyncio.timeout(DEADLINE_S):
+        calls += while_the_loop_is_held(call, count)
+        async with asyncio.timeout(SECONDS):
             await server.stop(0)
         assert grpc.StatusCode.DEADLINE_EXCEEDED not in await codes_of(calls)
 
 
 async def test_a_server_that_has_stopped_leaves_no_error_to_be_logged(caplog: pytest.LogCaptureFixture) -> None:
-    async with serving():
+    async with serving(Echo()):
         pass
     gc.collect()
     assert "never retrieved" not in caplog.text

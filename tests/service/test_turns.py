@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, relay_pb2
 from tallymq.proto import messaging_pb2 as M  # noqa: N812
-from tallymq.service import admin, copies, delivery, group_lags, member, pace, reconcile
+from tallymq.service import admin, calls, copies, delivery, group_lags, member, pace, reconcile
 from tallymq.service.retention import ShardRetention
 from tallymq.txn import queries, trimming
 from tallymq.txn.commands import Lease
@@ -47,14 +47,14 @@ def looked(monkeypatch: pytest.MonkeyPatch) -> Looked:
     monkeypatch.setattr(pace, "TURN_S", 0)
 
     def count(module: ModuleType, name: str) -> list[int]:
-        calls, question = list[int](), getattr(module, name)
+        asked, question = list[int](), getattr(module, name)
 
         def counted(*arguments: Any) -> Any:
-            calls.append(1)
+            asked.append(1)
             return question(*arguments)
 
         monkeypatch.setattr(module, name, counted)
-        return calls
+        return asked
 
     return count
 
@@ -69,6 +69,13 @@ async def test_where_a_group_stands_is_looked_up_a_few_queues_at_a_time(
     asking = instant.admin.GetGroup(admin_pb2.GetGroupRequest(name="bank-b"), timeout=SECONDS)
     assert await most_in_one_turn(places, asking) == 4
     assert len(places) == 40
+
+
+async def test_large_requests_that_begin_together_are_parsed_one_at_a_time(instant: Running, looked: Looked) -> None:
+    parsed = looked(calls, "decode")
+    request = M.RouteRequest(topics=[f"{number:0100}" for number in range(calls.SMALL_REQUEST_BYTES // 50)])
+    asked = asyncio.gather(*[instant.messaging.Route(request, timeout=SECONDS) for _ in range(64)])
+    assert await most_in_one_turn(parsed, asked) == 1
 
 
 async def test_groups_are_compared_on_one_shard_at_a_time(instant: Running, looked: Looked) -> None:
