@@ -87,10 +87,12 @@ async def test_a_node_takes_so_many_calls_while_its_loop_is_held_again_and_again
 async def test_calls_that_have_arrived_begin_in_the_same_turn() -> None:
     echo = Echo()
     async with serving(echo) as (_, call):
-        # gRPC's thread may pass them on one by one for a while; a server that takes a turn for each never gets out.
-        async with asyncio.timeout(SECONDS):
-            while await most_in_one_turn(echo.begun, codes_of(while_the_loop_is_held(call))) == 1:
-                pass
+        # gRPC's thread may pass on one burst call by call; a server that takes a turn for each does so with all.
+        for _ in range(20):
+            together = await most_in_one_turn(echo.begun, codes_of(while_the_loop_is_held(call)))
+            if together > 1:
+                break
+    assert together > 1
 
 
 async def test_each_of_many_more_calls_at_once_gets_its_own_answer() -> None:
