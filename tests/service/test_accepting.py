@@ -14,7 +14,7 @@ import pytest
 from tallymq.service import node
 from tallymq.service.accepting import CALLS_AHEAD, make_server
 from tests.service.running import SECONDS, running
-from tests.service.test_turns import most_in_one_turn
+from tests.support.turns import most_in_one_turn
 
 # A call that comes before it is asked for is dropped, instead of waiting: so it can be told from one that was.
 NONE_WAITS = ("grpc.server_max_unrequested_time_in_server", 0)

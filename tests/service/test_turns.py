@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
@@ -22,23 +22,13 @@ from tests.service.running import SECONDS, Running
 from tests.service.test_checks import prepare
 from tests.service.test_consuming import Subscriber, fetch, publish
 from tests.support.other_node import OtherNode
+from tests.support.turns import most_in_one_turn
 from tests.support.waiting import until
 
 GROUP = PutGroup("bank-b", 3, 30_000, 1_000, 2_000)
 GROUPS = 5
 
 Looked = Callable[[ModuleType, str], list[int]]
-
-
-async def most_in_one_turn(looked: list[int], work: Awaitable[object]) -> int:
-    """The most that is looked at between two turns of others while `work` goes on."""
-    working, most = asyncio.ensure_future(work), 0
-    while not working.done():
-        before = len(looked)
-        await asyncio.sleep(0)
-        most = max(most, len(looked) - before)
-    await working
-    return most
 
 
 @pytest.fixture
