@@ -9,6 +9,7 @@ whoever is on the way can read the secret, or show the certificate, which is pub
 
 from __future__ import annotations
 
+import math
 import ssl
 import threading
 import time
@@ -83,15 +84,8 @@ def check_still_a_node(
     Where nobody can say, it is as if it was: a node must be able to start while the others do not run.
     """
     end_s = time.monotonic() + ASK_AGAIN_S_MAX
-
-    def ask_one(address: str) -> admin_pb2.JoinReply:
-        left_s = end_s - time.monotonic()
-        if left_s <= 0:
-            raise _TryElsewhere("there is no more time")
-        return _ask_one(address, token, files, request, left_s)
-
     try:
-        _round(addresses, ask_one)
+        _round(addresses, lambda address: _ask_one(address, token, files, request, end_s))
     except _TryElsewhere:
         return
     except JoinFailed as failure:
@@ -115,25 +109,33 @@ def _round(addresses: tuple[Address, ...], ask_one: Callable[[str], admin_pb2.Jo
 
 
 def _ask_one(
-    address: str, token: Token, files: ClientFiles, request: admin_pb2.JoinRequest, within_s: float = CALL_S
+    address: str, token: Token, files: ClientFiles, request: admin_pb2.JoinRequest, end_s: float = math.inf
 ) -> admin_pb2.JoinReply:
-    with _channel(address, _credentials(address, token, files, within_s)) as channel:
+    with _channel(address, _credentials(address, token, files, end_s)) as channel:
         if token.authority:
             # However the connection is trusted: an answer of another authority is refused when the token is spent.
-            _authority_at(address, channel, token, within_s)
+            _authority_at(address, channel, token, end_s)
         try:
-            return admin_pb2_grpc.AdminStub(channel).Join(request, timeout=within_s)
+            return admin_pb2_grpc.AdminStub(channel).Join(request, timeout=_timeout_s(end_s))
         except grpc.RpcError as error:
             raise _failure(address, error) from None
 
 
-def _credentials(address: str, token: Token, files: ClientFiles, within_s: float) -> grpc.ChannelCredentials | None:
+def _timeout_s(end_s: float) -> float:
+    """Return how long the next question may take, where all are to be answered by `end_s` of the monotonic clock."""
+    left_s = end_s - time.monotonic()
+    if left_s <= 0:
+        raise _TryElsewhere("there is no more time")
+    return min(CALL_S, left_s)
+
+
+def _credentials(address: str, token: Token, files: ClientFiles, end_s: float) -> grpc.ChannelCredentials | None:
     """Return by what the cluster is known, None where clients are served without TLS."""
     if files.ca is not None:
         return _trusting(files.ca.read_bytes(), files)
     if not token.is_tls:
         return None
-    return _trusting(_pinned_authority(address, token, files, within_s), files)
+    return _trusting(_pinned_authority(address, token, files, end_s), files)
 
 
 def _trusting(roots: bytes, files: ClientFiles) -> grpc.ChannelCredentials:
@@ -143,25 +145,25 @@ def _trusting(roots: bytes, files: ClientFiles) -> grpc.ChannelCredentials:
     return grpc.ssl_channel_credentials(roots, key, certificate)
 
 
-def _pinned_authority(address: str, token: Token, files: ClientFiles, within_s: float) -> bytes:
+def _pinned_authority(address: str, token: Token, files: ClientFiles, end_s: float) -> bytes:
     """Return the certificate of the authority that the token names, PEM, as whoever answers at `address` has it."""
     host, _, port = address.rpartition(":")
     try:
-        shown = ssl.get_server_certificate((host.strip("[]"), int(port)), timeout=min(CONNECT_S, within_s))
+        shown = ssl.get_server_certificate((host.strip("[]"), int(port)), timeout=min(CONNECT_S, _timeout_s(end_s)))
     except ssl.SSLError:
         raise JoinFailed(f"{address} does not speak TLS, and the token says that the cluster does") from None
     except OSError as error:
         raise _TryElsewhere(f"{address}: {error}") from None
     # Whoever it is, it is asked nothing but what everybody may know.
     with _channel(address, _trusting(shown.encode(), files)) as channel:
-        return _authority_at(address, channel, token, within_s)
+        return _authority_at(address, channel, token, end_s)
 
 
-def _authority_at(address: str, channel: grpc.Channel, token: Token, within_s: float) -> bytes:
+def _authority_at(address: str, channel: grpc.Channel, token: Token, end_s: float) -> bytes:
     """Ask for the authority that the token names, and return its certificate, PEM; raises JoinFailed for another."""
     try:
         stub = admin_pb2_grpc.AdminStub(channel)
-        found = stub.GetAuthority(admin_pb2.GetAuthorityRequest(), timeout=within_s).authority
+        found = stub.GetAuthority(admin_pb2.GetAuthorityRequest(), timeout=_timeout_s(end_s)).authority
     except grpc.RpcError as error:
         raise _failure(address, error) from None
     authority = find_pinned(found.encode(), token.authority)

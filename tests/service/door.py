@@ -32,8 +32,10 @@ class Door(AdminServicer):
     asked: list[admin_pb2.JoinRequest] = field(default_factory=list)
     spoil: Callable[[admin_pb2.JoinReply], None] = lambda reply: None
     address: str = ""
+    authority_questions: int = 0
 
     def GetAuthority(self, request, context):
+        self.authority_questions += 1
         return admin_pb2.GetAuthorityReply(authority=self.authority.pem.decode() if self.authority else "")
 
     def Join(self, request, context):

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc
 import pytest
 
+from tallymq.service import joining_calls
 from tallymq.service.__main__ import read_settings
 from tallymq.service.authority import SigningRequest
 from tallymq.service.config import SettingsError
@@ -62,6 +64,19 @@ def test_a_machine_that_joined_starts_also_where_nobody_answers(
             with pytest.raises(SettingsError, match="in the cluster bank, the token is of another cluster"):
                 run(tmp_path / "data", served.address, foreign, ports)
         assert (len(served.asked), content(tmp_path / "data")) == (1, before)
+
+
+def test_the_time_for_asking_again_is_for_all_its_questions_together(
+    tmp_path: Path, made: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with door(made) as served:
+        file = run(tmp_path / "data", served.address, token_of(made), ports)
+        served.authority_questions = 0
+        # By this clock the first answer takes all the time that there is.
+        clock = SimpleNamespace(monotonic=lambda: served.authority_questions * joining_calls.ASK_AGAIN_S_MAX)
+        monkeypatch.setattr(joining_calls, "time", clock)
+        assert run(tmp_path / "data", served.address, token_of(made), ports) == file
+        assert (served.authority_questions, len(served.asked)) == (1, 1)
 
 
 def test_where_joining_was_not_ended_no_cluster_of_its_own_is_made(
