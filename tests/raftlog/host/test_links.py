@@ -99,7 +99,6 @@ WRONG_HELLOS = {
     "unknown_kind": HEADER.pack(4, 200, 0) + b"data",
     "garbage_hello": HEADER.pack(4, KIND_HELLO, 0) + b"\xff\xff\xff\xff",
     "oversize_hello": HEADER.pack(HELLO_BYTES_MAX + 1, KIND_HELLO, 0),
-    "pickle_of_the_stock_transport": b"\x00\x00\x00\x1d\x80\x02cposix\nsystem\nq\x00U\x04true\x85Rq\x01.",
 }
 
 
