@@ -1,5 +1,6 @@
 """Every byte of a log of one MiB, flipped: found, or of no meaning; what it said is never believed."""
 
+from collections.abc import Iterator
 from random import Random
 
 import pytest
@@ -47,38 +48,59 @@ class OneMib:
         return content, Segments(MemoryDisk({self.name: content}), 4)
 
 
-def check(step: int) -> tuple[int, int]:
-    """Flip every `step`-th byte and read what it belongs to; return how many were found, and how many say nothing."""
-    log, found = OneMib(), 0
-    covered = range(0)
-    silent = 0
+def flip_in_records(log: OneMib, step: int) -> int:
+    """Flip every `step`-th byte that is of a record: the reader ends before it. Returns how many there were."""
+    flipped = 0
     for start, end, round_number in log.places:
         # What is behind the record can be seen, too: it must not be read as if nothing were.
         content, segments = log.until(round_up(end) + BLOCK_BYTES)
-        first = -(-start // step) * step
-        silent += len(range(-(-covered.stop // step) * step, start, step))
-        covered = range(start, end)
-        for offset in range(first, end, step):
-            content.data[offset] ^= 1 << offset % 8
-            last = max(
-                (seen.record.offset for seen in LogReader(segments, log.marks[round_number]).records()), default=-1
-            )
+        mark = log.marks[round_number]
+        assert start in offsets_read(segments, mark), "while it is sound it is read"
+        for offset in each_flipped(content, start, end, step):
+            last = max(offsets_read(segments, mark), default=-1)
             assert last < start, f"byte {offset} of a record was flipped, and it was believed"
-            content.data[offset] ^= 1 << offset % 8
-            found += 1
-    return found, silent + len(range(-(-covered.stop // step) * step, LOG_BYTES, step))
+            flipped += 1
+    return flipped
+
+
+def flip_between_rounds(log: OneMib, step: int) -> int:
+    """Flip every `step`-th byte that fills a block up: all is read as it was. Returns how many there were."""
+    flipped = 0
+    following = [start for start, _, _ in log.places[1:]] + [LOG_BYTES]
+    for (_, end, round_number), until in zip(log.places, following, strict=True):
+        if end < until:
+            content, segments = log.until(until + BLOCK_BYTES)
+            mark = log.marks[round_number]
+            sound = list(LogReader(segments, mark).records())
+            assert until == LOG_BYTES or sound[-1].record.offset >= until, "the next round is read, too"
+            for offset in each_flipped(content, end, until, step):
+                assert list(LogReader(segments, mark).records()) == sound, f"byte {offset} of no record meant something"
+                flipped += 1
+    return flipped
+
+
+def offsets_read(segments: Segments, mark: LogMark) -> list[int]:
+    return [seen.record.offset for seen in LogReader(segments, mark).records()]
+
+
+def each_flipped(content: Content, start: int, end: int, step: int) -> Iterator[int]:
+    """Yields each multiple of `step` from `start` to before `end`, while the byte there has a bit flipped."""
+    for offset in range(-(-start // step) * step, end, step):
+        content.data[offset] ^= 1 << offset % 8
+        yield offset
+        content.data[offset] ^= 1 << offset % 8
 
 
 def test_a_flipped_byte_is_found_by_the_reader() -> None:
-    found, silent = check(499)
-    assert found > 1_000
-    assert silent > 10
+    log = OneMib()
+    assert flip_in_records(log, 499) > 1_000
+    assert flip_between_rounds(log, 499) > 100
 
 
 @pytest.mark.long
 def test_every_flipped_byte_is_found_by_the_reader() -> None:
-    found, silent = check(1)
-    assert found + silent == LOG_BYTES
+    log = OneMib()
+    assert flip_in_records(log, 1) + flip_between_rounds(log, 1) == LOG_BYTES
 
 
 def restarted(step: int) -> tuple[int, int, int]:
