@@ -96,15 +96,25 @@ def test_a_machine_joins_also_while_a_node_leads_that_cannot_sign_its_certificat
 
 
 @pytest.mark.parametrize("words", [("add", "node-4"), ("replace", "node-3", "node-4")], ids=lambda words: words[0])
-def test_whoever_is_killed_on_the_way_a_new_node_comes_to_count(operated: Operated, words: tuple[str, ...]) -> None:
+async def test_whoever_is_killed_on_the_way_a_new_node_comes_to_count(
+    operated: Operated, words: tuple[str, ...]
+) -> None:
+    port = free_port()
+    async with load(operated, port):
+        await asyncio.to_thread(join_among_kills, operated, words, port)
+
+
+def join_among_kills(operated: Operated, words: tuple[str, ...], port: int) -> None:
     operation, joining = operated.begin(*words)
     kill_the_leader(operated)
-    node = operated.machine("node-4", joining)
+    node = operated.machine("node-4", joining, client_port=port)
     operated.cluster.nodes.append(node)
-    for mark in (node.data / "certificates" / "node-key.pem", node.data / "node.toml", node.data / "node.json"):
-        node.start()
-        wait_for(f"{mark.name} of node-4", lambda mark=mark: has_come_to(node, mark), END_S)
-        node.kill()
+    kill_at(node, "certificates/node-key.pem")
+    kill_at(node, "node.toml")
+    # It has joined and is away, so its copies wait: this kill cannot come too late, as those below may.
+    kill_the_leader(operated)
+    assert operated.ask("operation", "show", str(operation))["stage"] == "running"
+    kill_at(node, "node.json")
     node.start()
     watching = watch(operated, operation)
     wait_for("node-4 to listen or count", lambda: has_copies(operated, "node-4"), END_S)
@@ -132,7 +142,12 @@ def test_what_a_program_began_that_was_killed_with_its_token_can_be_cancelled(
 
 
 @pytest.mark.parametrize("step", ["begun", "leaving"])
-def test_whoever_is_killed_on_the_way_a_node_that_is_removed_goes(operated: Operated, step: str) -> None:
+async def test_whoever_is_killed_on_the_way_a_node_that_is_removed_goes(operated: Operated, step: str) -> None:
+    async with load(operated):
+        await asyncio.to_thread(remove_among_kills, operated, step)
+
+
+def remove_among_kills(operated: Operated, step: str) -> None:
     """The program that asks is killed as soon as it was heard; then a leader, and the node that is to go."""
     operation = kill_who_asks(operated, "remove", "node-3")
     if step == "begun":
@@ -155,6 +170,13 @@ def kill_who_asks(operated: Operated, *words: str) -> int:
     found = wait_for("the operation", lambda: operated.ask("operation", "list"), END_S)
     end(asking, signal.SIGKILL)
     return int(found[0]["operation"])
+
+
+def kill_at(node: Node, file: str) -> None:
+    """Starts a machine that joins; kill -9 once it has written this file of its data directory."""
+    node.start()
+    wait_for(f"{file} of {node.name}", lambda: has_come_to(node, node.data / file), END_S)
+    node.kill()
 
 
 def kill_the_leader(operated: Operated) -> None:
