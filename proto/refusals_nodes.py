@@ -93,7 +93,7 @@ FACE = (
     ),
     refusal(
         "SERVICE-017 NOT_CAUGHT_UP UNAVAILABLE",
-        "The node's copy lacks too much to lead the shard.",
+        "The node's copy lacks too much, or has too much still to apply, to lead the shard.",
         "Try again once it has caught up; `tallymq shard show SHARD` says how far it is.",
         retryable=True,
     ),

@@ -105,6 +105,7 @@ def encode_message(shard: int, message: Message, from_member: str = "", to_membe
         reply.lost_memory = message.lost_memory
         reply.lacks_space = message.lacks_space
         reply.refuses_copies = message.refuses_copies
+        reply.has_backlog = message.has_backlog
         reply.SetInParent()
     elif isinstance(message, RequestVote):
         header.request_vote.CopyFrom(raft_pb2.RequestVote(**msgspec.structs.asdict(message)))
@@ -225,6 +226,7 @@ def _append_reply(reply: raft_pb2.AppendReply) -> AppendReply:
         reply.lost_memory,
         reply.lacks_space,
         reply.refuses_copies,
+        reply.has_backlog,
     )
 
 

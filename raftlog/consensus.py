@@ -349,6 +349,7 @@ class Consensus:
                 item.waiting,
                 item.lacks_space,
                 item.refuses_copies,
+                item.has_backlog,
             )
             for peer, item in sorted(self._shard.progress.items())
         )

@@ -45,8 +45,9 @@ class ConsensusSettings:
     heard from a majority for election_ms_max steps down. A follower is told how far it may apply by what is sent to it
     anyhow, and by a message of its own where nothing told it for `spread_ms`. `append_bytes_max` bounds the entries of
     one message (a larger entry travels alone), `in_flight_bytes_max` what is on its way to one follower,
-    `unapplied_bytes_max` what callers wait for, `apply_entries_max` what is applied in one go. `awaits_room`: no new
-    copy gets entries on a disk that is too full to lead.
+    `unapplied_bytes_max` what callers wait for, `apply_entries_max` what is applied in one go, `backlog_entries_max`
+    what a node may have still to apply and be fit to lead. `awaits_room`: no new copy gets entries on a disk that is
+    too full to lead.
     """
 
     apply_ms_max: int = 50
@@ -58,6 +59,7 @@ class ConsensusSettings:
     in_flight_bytes_max: int = 8 << 20
     unapplied_bytes_max: int = 64 << 20
     apply_entries_max: int = 256
+    backlog_entries_max: int = 64
     awaits_room: bool = True
 
     def __post_init__(self) -> None:
@@ -66,7 +68,7 @@ class ConsensusSettings:
         if not 0 <= self.spread_ms <= self.heartbeat_ms:
             raise ValueError("spread_ms at most heartbeat_ms")
         limits = (self.append_bytes_max, self.in_flight_bytes_max, self.unapplied_bytes_max)
-        if min(*limits, self.apply_entries_max, self.apply_ms_max) < 1:
+        if min(*limits, self.apply_entries_max, self.backlog_entries_max, self.apply_ms_max) < 1:
             raise ValueError("limits are at least 1")
 
 
@@ -136,6 +138,11 @@ class Member(Engine):
         self.applied_index = applied_index
         self.majority_index = applied_index
         self.outbox = Outbox(journal, self)
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether much of the log is still to be applied here: a new leader serves nobody before it has applied all."""
+        return self.journal.last_index - self.applied_index > self.settings.backlog_entries_max
 
     def pass_on_as(self, member: str, peer: str, message: Message) -> None:
         """Hand on a message under the id that this node went by when it was said."""

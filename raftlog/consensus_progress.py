@@ -27,6 +27,7 @@ class PeerCopy:
     """What a leader knows of another member's copy: up to where it is durable, and how long nothing was heard, ms.
 
     `lacks_space`: the disk there is too full for it to lead, or hangs. `refuses_copies`: copies wait for room there.
+    `has_backlog`: much of the log is still to be applied there.
     """
 
     member: str
@@ -35,6 +36,7 @@ class PeerCopy:
     waits_for_snapshot: bool
     lacks_space: bool = False
     refuses_copies: bool = False
+    has_backlog: bool = False
 
 
 class Progress:
@@ -55,7 +57,7 @@ class Progress:
         self.clock_ahead_ms: int | None = None
         self.waiting = False
         self.answered_sequence = 0
-        self.lacks_space = self.refuses_copies = False
+        self.lacks_space = self.refuses_copies = self.has_backlog = False
         # An applied entry that this follower is to get next and that the leader cannot read; 0: there is none.
         self.unreadable_index = 0
         self._snapshot_wanted_ms: int | None = None

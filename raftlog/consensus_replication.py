@@ -195,6 +195,7 @@ class Replicating(Configured):
         progress.heard_ms = now_ms = self.now_ms()
         progress.has_answered = True
         progress.lacks_space, progress.refuses_copies = reply.lacks_space, reply.refuses_copies
+        progress.has_backlog = reply.has_backlog
         if reply.clock_ms:
             progress.clock_ahead_ms = reply.clock_ms - now_ms
         if progress.waiting:
@@ -326,6 +327,7 @@ class Replicating(Configured):
             self.clock_ms(),
             lacks_space=self.space is not Space.ENOUGH,
             refuses_copies=self.refuses_copies,
+            has_backlog=self.has_backlog,
         )
         self.outbox.post(peer, reply)
 

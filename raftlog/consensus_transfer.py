@@ -8,6 +8,8 @@ Rule 3: what does not come about within an election time-out is given up, and th
 Rule 4: a leader that a configuration leaves out goes once that entry is applied, and names the one to follow it.
 Rule 5: a leader whose own disk has no room, or hangs, may never store, and so never apply, what the others have: it
 waits for that no longer than half the time, and the callers hear that it is not known how their entries end.
+Rule 6: a successor that has much still to apply is waited for: it would lead, and serve nobody until it has. A new
+leader that has as much does not wait for itself: it has had no callers.
 """
 
 from __future__ import annotations
@@ -55,15 +57,15 @@ class Transferring(Electing):
     def best_successor(self) -> str:
         """Return the voter that has most of the log durably among those that can be reached, "" if there is none.
 
-        One that has nearly all of it, and room on its disk, goes before one that has no room.
+        Of those that have nearly all of it, one without a backlog goes first, then one with room on its disk.
         """
         found = [peer for peer in self.peers if peer in self.voters and self.is_connected(peer)]
         return max(found, key=self._worth, default="")
 
-    def _worth(self, peer: str) -> tuple[bool, int]:
+    def _worth(self, peer: str) -> tuple[bool, bool, int]:
         progress = self.progress[peer]
-        has_room = progress.has_nearly(self.journal.last_index) and not progress.lacks_space
-        return has_room, progress.synced_index
+        has_nearly = progress.has_nearly(self.journal.last_index)
+        return has_nearly and not progress.has_backlog, has_nearly and not progress.lacks_space, progress.synced_index
 
     def maybe_hand_over(self) -> None:
         """Tell the successor, if it has everything; say so again at each heartbeat, for messages get lost."""
@@ -75,14 +77,20 @@ class Transferring(Electing):
             self._give_up_transfer()
         elif (
             progress.synced_index == self.journal.last_index
+            and not progress.has_backlog
             and self._has_waited_for_itself(now_ms)
             and now_ms >= self._told_successor_ms + self.settings.heartbeat_ms
         ):
             self._told_successor_ms = now_ms
             self.outbox.post(self.successor, TimeoutNow(self.term))
 
+    @property
+    def is_far_from_ready(self) -> bool:
+        """On the leader: whether it has a backlog to apply before it can serve anybody."""
+        return self.has_backlog and self.applied_index < (self.first_own_index or 0)
+
     def _has_waited_for_itself(self, now_ms: int) -> bool:
-        if self.applied_index == self.journal.last_index:
+        if self.applied_index == self.journal.last_index or self.is_far_from_ready:
             return True
         return self.space is Space.SCARCE and now_ms >= self._transfer_due_ms - self.settings.election_ms_max // 2
 

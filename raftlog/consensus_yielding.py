@@ -7,6 +7,7 @@ Rule 3: where nobody has room the leader goes on, and serves reads.
 Rule 4: a disk that hangs is one without room: it gives no error, so its node looks how long a sync takes
 (`host_space`).
 Rule 5: what did not come about is tried again, not at once: while it hands over, a leader appends nothing.
+Rule 6: elections go by the log, not by what is applied: who won with much still to apply gives way to one that has not.
 """
 
 from __future__ import annotations
@@ -20,13 +21,14 @@ PAUSE_ELECTIONS = 5
 
 
 class Yielding(Transferring):
-    """Gives leadership away where the disk takes nothing new."""
+    """Gives leadership away where another would serve callers better."""
 
     _yield_due_ms = 0
 
     def maybe_yield(self, now_ms: int) -> None:
-        """Hand over, if this node's disk takes nothing new and another voter does not say the same of its own."""
-        if self.space is not Space.SCARCE or self.successor or now_ms < self._yield_due_ms:
+        """Hand over, if this node takes nothing new, for its disk or its backlog, and another voter has neither."""
+        is_unfit = self.space is Space.SCARCE or self.is_far_from_ready
+        if not is_unfit or self.successor or now_ms < self._yield_due_ms:
             return
         able = [peer for peer in self.peers if peer in self.voters and self._can_follow(peer, now_ms)]
         if able:
@@ -37,7 +39,8 @@ class Yielding(Transferring):
     def _can_follow(self, peer: str, now_ms: int) -> bool:
         progress = self.progress[peer]
         is_heard = self.is_connected(peer) and now_ms - progress.heard_ms <= self.settings.election_ms_min
-        return is_heard and not progress.lacks_space and progress.has_nearly(self.journal.last_index)
+        is_fit = not progress.lacks_space and not progress.has_backlog
+        return is_heard and is_fit and progress.has_nearly(self.journal.last_index)
 
 
 def _nobody(refusal: Refusal | None) -> None:

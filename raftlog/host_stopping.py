@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
+from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.host_rounds import Rounds
 from tallymq.raftlog.host_shard import ShardHandle
 from tallymq.raftlog.placement import successors
@@ -16,7 +17,9 @@ async def hand_over(shards: Mapping[int, ShardHandle], reachable: Collection[str
     leading = Counter(shard.leader for shard in shards.values() if not shard.is_leader)
     led = {number: shard for number, shard in shards.items() if shard.is_leader}
     able = {
-        number: with_space(shard, [node for node in shard.voters if node in reachable and shard.has_caught_up(node)])
+        number: fittest(
+            shard.peer_copies(), [node for node in shard.voters if node in reachable and shard.has_caught_up(node)]
+        )
         for number, shard in led.items()
     }
     chosen = successors(able, leading)
@@ -25,10 +28,10 @@ async def hand_over(shards: Mapping[int, ShardHandle], reachable: Collection[str
         await asyncio.wait(transfers, timeout=within_s)
 
 
-def with_space(shard: ShardHandle, nodes: Sequence[str]) -> Sequence[str]:
-    """Return those of the nodes whose disks have room, or all of them where none has."""
-    full = {copy.member for copy in shard.peer_copies() if copy.lacks_space}
-    return [node for node in nodes if node not in full] or nodes
+def fittest(copies: Sequence[PeerCopy], nodes: Sequence[str]) -> Sequence[str]:
+    """Return those of the nodes that have no backlog, and of these those whose disks have room, if there are any."""
+    flaws = {copy.member: (copy.has_backlog, copy.lacks_space) for copy in copies if copy.member in nodes}
+    return [node for node, flaw in flaws.items() if flaw == min(flaws.values())]
 
 
 async def drain(shards: Mapping[int, ShardHandle], rounds: Rounds, within_s: float) -> None:

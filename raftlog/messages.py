@@ -40,7 +40,7 @@ class AppendReply(Struct, frozen=True):
     `reset_index` other than 0: the message did not fit, send from there. `clock_ms`: the follower's wall clock in Unix
     milliseconds, 0 if it does not say. `lost_memory` other than 0: no answer, but a plea to be added anew for that
     memory, in term 0, for its sender lost what it had said. `lacks_space`: whose disk is too full to lead;
-    `refuses_copies`: on which a copy of whatever shard waits for room.
+    `refuses_copies`: on which a copy of whatever shard waits for room. `has_backlog`: it has much still to apply.
     """
 
     term: int
@@ -52,6 +52,7 @@ class AppendReply(Struct, frozen=True):
     lost_memory: int = 0
     lacks_space: bool = False
     refuses_copies: bool = False
+    has_backlog: bool = False
 
 
 class RequestVote(Struct, frozen=True):

@@ -91,13 +91,14 @@ class AdminJoining:
         metadata, host = self._cluster.metadata, self._cluster.host
         full = {copy.member for copy in metadata.peer_copies() if copy.lacks_space}
         able = [node for node in metadata.voters if host.admits(node) and metadata.has_caught_up(node)]
-        for node in sorted(able, key=lambda node: (node in full, node)):
+        applying = {copy.member for copy in metadata.peer_copies() if copy.has_backlog}.intersection(able)
+        for node in sorted(set(able) - applying, key=lambda node: (node in full, node)):
             refusal = await metadata.transfer(node)
             if refusal is None:
                 log.info("handed over to a node that can let a machine in", node=node)
                 return Refused("NOT_LEADER", f"{node} can let it in", self._cluster.client_address(node))
             log.info("not handed over to a node that can let a machine in", node=node, refusal=refusal.value)
-        return Refused("NO_AUTHORITY", self._cluster.node)
+        return Refused("NOT_CAUGHT_UP", min(applying)) if applying else Refused("NO_AUTHORITY", self._cluster.node)
 
     def _still_a_node(self, name: str, key_digest: bytes) -> admin_pb2.JoinReply:
         """Say whether a machine that joined is the node of its name; only who has its key can ask."""

@@ -167,8 +167,9 @@ class AdminOperations:
             raise Refused("NOT_A_VOTER", f"{request.node} in shard {request.shard}")
         if request.node not in self._reachable():
             raise Refused("NODE_UNREACHABLE", request.node)
-        if any(copy.member == request.node and copy.lacks_space for copy in shard.peer_copies()):
-            raise Refused("DISK_FULL", request.node)
+        for copy in shard.peer_copies():
+            if copy.member == request.node and (copy.lacks_space or copy.has_backlog):
+                raise Refused("DISK_FULL" if copy.lacks_space else "NOT_CAUGHT_UP", request.node)
         steps = plans.to_transfer(request.node, _copies_of(shard, members(shard)))
         if steps and not request.dry_run:
             await self._transfer(shard, request.node)

@@ -107,14 +107,15 @@ class Balancing:
             leading[to_node] += 1
 
     def _able(self, shard: Shard, nodes: frozenset[str]) -> list[str]:
-        """Return those of the nodes that would lead as well: they answer, have a vote, nearly all the log, room."""
+        """Return those of the nodes that would lead as well: they answer, vote, are up to date, have room."""
         copies = shard.peer_copies()
         for copy in copies:
             if copy.lacks_space:
                 # It may have room again in a moment, and none the moment after.
                 self._doubt(copy.member)
         silent = {copy.member for copy in copies if copy.silent_ms > self._silent_ms_max}
-        fit = (self._steady & nodes) - self._doubted.keys() - silent
+        applying = {copy.member for copy in copies if copy.has_backlog}
+        fit = (self._steady & nodes) - self._doubted.keys() - applying - silent
         return [each for each in shard.voters if each in fit and shard.has_caught_up(each)]
 
     def _doubt(self, node: str) -> None:

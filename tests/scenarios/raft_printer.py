@@ -129,7 +129,8 @@ def message_text(message: Message | Envelope) -> str:
         known = f"proven {message.proven_index} synced {message.synced_index}"
         reset = f" reset {message.reset_index}" if message.reset_index else ""
         space = ", no room" if message.lacks_space else ""
-        return f"reply #{message.sequence} term {message.term} {known}{reset}{space}"
+        backlog = ", much to apply" if message.has_backlog else ""
+        return f"reply #{message.sequence} term {message.term} {known}{reset}{space}{backlog}"
     if isinstance(message, RequestVote):
         asked = "trial" if message.trial else "vote"
         return f"{asked} term {message.term} log {message.last_index}@{message.last_term}"

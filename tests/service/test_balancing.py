@@ -112,6 +112,18 @@ async def test_who_is_connected_and_silent_gets_nothing(leading: Running, monkey
     assert await look(leading) == {"node-1": 2, "node-3": 2}
 
 
+async def test_who_has_much_still_to_apply_gets_nothing_until_it_has(
+    leading: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is new, or was away, and has the log by now: a shard that was handed to it would stand still."""
+    copies = [PeerCopy("node-2", 0, 0, False, has_backlog=True)]
+    for shard in leading.host.shards.values():
+        monkeypatch.setattr(shard, "peer_copies", lambda: copies)
+    assert await look(leading) == {"node-1": 2, "node-3": 2}
+    copies.clear()
+    assert (await look(leading))["node-2"] == 1
+
+
 async def test_a_shard_that_comes_back_at_once_is_kept_for_a_while(leading: Running) -> None:
     """Who was given it may be too busy to lead for long: nobody leads it each time until one is elected."""
     await look(leading)

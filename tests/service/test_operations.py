@@ -12,6 +12,7 @@ import pytest
 import structlog
 
 from tallymq.proto import admin_pb2
+from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.membership import Refusal
 from tallymq.service import tokens
 from tallymq.service.errors import Refused
@@ -338,6 +339,15 @@ async def test_a_shard_goes_to_none_that_cannot_lead_it(instant: Running) -> Non
     assert await refused(node.admin.TransferShard(A.TransferShardRequest(shard=2, node="node-9"))) == "NOT_A_VOTER"
     assert await refused(node.admin.TransferShard(A.TransferShardRequest(shard=2, node="node-3"))) == "NODE_UNREACHABLE"
     assert node.host.shards[2].leader == "node-1"
+
+
+@pytest.mark.parametrize(("flaw", "name"), [("has_backlog", "NOT_CAUGHT_UP"), ("lacks_space", "DISK_FULL")])
+async def test_a_plan_says_already_that_a_node_is_not_fit_to_lead(
+    instant: Running, monkeypatch: pytest.MonkeyPatch, flaw: str, name: str
+) -> None:
+    node = await of_three(instant)
+    monkeypatch.setattr(node.host.shards[2], "peer_copies", lambda: [PeerCopy("node-2", 9, 0, False, **{flaw: True})])
+    assert await refused(node.admin.TransferShard(A.TransferShardRequest(shard=2, node="node-2", dry_run=True))) == name
 
 
 async def test_a_list_of_nodes_says_what_the_registry_has_of_them(instant: Running) -> None:

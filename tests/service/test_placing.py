@@ -335,6 +335,11 @@ async def test_the_authority_signs_and_a_node_without_its_key_says_so(tmp_path: 
         node.host.connected = frozenset({"node-3"})
         assert await refusal_of(node) == "NO_AUTHORITY"
         node.host.shards[0].caught_up = {"node-2", "node-3"}
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(
+                node.host.shards[0], "peer_copies", lambda: [PeerCopy("node-3", 9, 0, False, has_backlog=True)]
+            )
+            assert await refusal_of(node) == "NOT_CAUGHT_UP", "which passes, so the machine asks again"
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await join(node)
         info = error_info(caught.value)

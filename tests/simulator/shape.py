@@ -132,7 +132,9 @@ def draw_shape(seed: int) -> Shape:
         election_ms_max=election_ms_min * chance.choice((15, 20, 30)) // 10,
         append_bytes_max=chance.choice((1, 2_000, 1 << 20)),
         in_flight_bytes_max=chance.choice((2_000, 8 << 20)),
-        apply_entries_max=chance.choice((1, 8, 256)),
+        apply_entries_max=(at_once := chance.choice((1, 8, 256))),
+        # Few entries come about here, so few are a backlog.
+        backlog_entries_max=min(4 * at_once, 64),
     )
     shape = Shape(
         nodes=chance.choice((3, 3, 3, 5)),

@@ -38,6 +38,7 @@ MESSAGES = [
     AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000),
     AppendReply(3, 4, 0, 0, 7),
     AppendReply(3, 4, 9, 8, lacks_space=True, refuses_copies=True),
+    AppendReply(3, 4, 9, 8, has_backlog=True),
     RequestVote(4, 5, 3, trial=True),
     RequestVote((1 << 63) - 1, (1 << 63) - 1, 3),
     VoteReply(3, granted=True, trial=True),

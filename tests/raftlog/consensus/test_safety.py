@@ -72,7 +72,12 @@ def recover(world: World) -> None:
         if not node.alive:
             node.start()
     world.heal()
-    assert world.run(HEALED_MS_MAX, lambda: world.leader() is not None), f"seed {world.seed}: no leader"
+
+    def is_led() -> bool:
+        # One that was elected with a backlog may be giving way.
+        return (leader := world.leader()) is not None and not leader.consensus.is_transferring
+
+    assert world.run(HEALED_MS_MAX, is_led), f"seed {world.seed}: no leader"
     leader = world.leader()
     assert leader is not None
     outcomes = world.propose(leader, b"the end")

@@ -1,0 +1,61 @@
+"""How long callers wait when a node comes back that has missed many entries: `python -m benchmarks.returning`.
+
+Its log is up to date in a moment, applying takes far longer, and the others want to give it its share of the shards
+meanwhile (decision 0052).
+"""
+
+import argparse
+import asyncio
+import tempfile
+import time
+from itertools import pairwise
+from pathlib import Path
+
+from benchmarks.runs import NODES
+from tests.support.nodes import Cluster
+from tests.workloads.publishing import Publishing
+
+TOPIC = "returning"
+BALANCE_MS = 300
+"""A hundredth of the usual, so that a minute away stands for a hundred."""
+CALLERS = 16
+"""Each goes round the queues: one that stalls stops all."""
+AFTERWARDS = 500
+MISSING_S_MAX = 1_800.0
+
+
+async def measure(cluster: Cluster, messages: int) -> tuple[float, float]:
+    """Return the seconds until each node leads its share again, and the longest in which nothing was acknowledged."""
+    away = cluster.nodes[-1]
+    away.stop()
+    publishing = Publishing([node.client_address for node in cluster.nodes], TOPIC, CALLERS)
+    await publishing.start()
+    try:
+        await publishing.until(messages, MISSING_S_MAX)
+        began = time.monotonic()
+        away.start()
+        await asyncio.to_thread(away.wait_ready)
+        await asyncio.to_thread(cluster.wait_balanced)
+        balanced_s = time.monotonic() - began
+        await publishing.until(AFTERWARDS)
+    finally:
+        await publishing.stop()
+    times = [one.at for one in publishing.acknowledged if one.at >= began]
+    return balanced_s, max(later - earlier for earlier, later in pairwise(times))
+
+
+def main() -> None:
+    """Print both figures."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.returning")
+    parser.add_argument("--messages", type=int, default=200_000, help="published while the node is away (200,000)")
+    messages = parser.parse_args().messages
+    settings = {"balance_interval_ms": BALANCE_MS}
+    with tempfile.TemporaryDirectory() as folder, Cluster.create(Path(folder), NODES, settings) as cluster:
+        cluster.start()
+        cluster.create_topic(TOPIC)
+        balanced_s, silence_s = asyncio.run(measure(cluster, messages))
+    print(f"{messages:,} messages missed: shares even after {balanced_s:.1f} s, longest silence {silence_s:.2f} s")
+
+
+if __name__ == "__main__":
+    main()
