@@ -8,24 +8,22 @@ import argparse
 import asyncio
 import tempfile
 import time
-from itertools import pairwise
 from pathlib import Path
 
 from benchmarks.runs import NODES
 from tests.support.nodes import Cluster
-from tests.workloads.publishing import Publishing
+from tests.workloads.publishing import Publishing, longest_silence
 
 TOPIC = "returning"
 BALANCE_MS = 300
 """A hundredth of the usual, so that a minute away stands for a hundred."""
 CALLERS = 16
-"""Each goes round the queues: one that stalls stops all."""
 AFTERWARDS = 500
 MISSING_S_MAX = 1_800.0
 
 
 async def measure(cluster: Cluster, messages: int) -> tuple[float, float]:
-    """Return the seconds until each node leads its share again, and the longest in which nothing was acknowledged."""
+    """Return the seconds until each node leads its share again, and the longest that a queue had no answer."""
     away = cluster.nodes[-1]
     away.stop()
     publishing = Publishing([node.client_address for node in cluster.nodes], TOPIC, CALLERS)
@@ -40,8 +38,7 @@ async def measure(cluster: Cluster, messages: int) -> tuple[float, float]:
         await publishing.until(AFTERWARDS)
     finally:
         await publishing.stop()
-    times = [one.at for one in publishing.acknowledged if one.at >= began]
-    return balanced_s, max(later - earlier for earlier, later in pairwise(times))
+    return balanced_s, longest_silence(publishing.acknowledged, began)
 
 
 def main() -> None:
