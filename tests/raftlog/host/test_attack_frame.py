@@ -31,6 +31,7 @@ def test_stock_runs_what_the_frame_says(tmp_path: Path) -> None:
         TcpConnection(poller, socket=port)
         stranger.sendall(frame_that_makes(made))
         wait_for("the folder", lambda: poller.poll(0) or made.exists())
+    assert made.is_dir()
 
 
 @pytest.mark.parametrize("way", ["with_a_members_certificate", "plain_to_tls", "where_nodes_have_no_tls"])
