@@ -78,7 +78,7 @@ def test_who_is_elected_with_a_backlog_gives_way_to_one_without() -> None:
     assert elected.consensus.applied_index < MISSED
 
 
-def test_where_all_have_a_backlog_who_is_elected_stays() -> None:
+def test_where_all_have_a_backlog_who_is_elected_stays_until_another_has_none() -> None:
     """As after a power cut of all, when each applies again what its store had not flushed."""
     world, leader = led_while_c_is_away()
     bring_back_c(world, leader)
@@ -87,6 +87,23 @@ def test_where_all_have_a_backlog_who_is_elected_stays() -> None:
     elected = elect_c(world)
     beat(world, elected, 2)
     assert (elected.consensus.is_leader, elected.consensus.is_transferring) == (True, False)
+    for _ in range(MISSED):
+        world.nodes["b"].consensus.tick()
+    beat(world, elected, 2)
+    settle(world)
+    assert world.nodes["b"].consensus.is_ready
+
+
+def test_a_leader_that_serves_stays_however_much_its_callers_wait_for() -> None:
+    """To give way would leave all of them without knowing how their entries end."""
+    world = World("abc", settings=SLOWLY, manual=True)
+    leader = world.elect("a")
+    beat(world, leader, 1)
+    for number in range(SETTINGS.backlog_entries_max + 1):
+        world.propose(leader, b"%d" % number)
+    world.now += SETTINGS.heartbeat_ms
+    leader.consensus.tick()
+    assert (leader.consensus.is_ready, leader.consensus.is_transferring) == (True, False)
 
 
 def test_an_answer_of_an_earlier_build_says_that_there_is_none() -> None:
