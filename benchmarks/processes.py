@@ -1,8 +1,9 @@
 """What more processes on one machine bring: `python -m benchmarks.processes [--processes 1 2 3 4 6 8]`.
 
 For each number it starts `tallymqd --processes N` in a new directory, and offers the first row of `make bench` to a
-queue in every shard. It prints the rate, the CPU that a transaction takes of all nodes and of the busiest one, and at
-which rate that one would fill a core. With fewer cores than processes only this last figure can grow.
+queue in every shard. Nodes and load get one core, two, four and so on up to all there are, in turn. It prints the rate
+and its growth, the CPU that a transaction takes of all nodes and of the busiest one, and at which rate that one would
+fill a core: the model for more cores than there are.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ import os
 import statistics
 import tempfile
 import time
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -30,7 +33,11 @@ OPTIONS = ("--set", f"balance_interval_ms={BALANCE_MS}")
 BALANCE_LOOKS = 4
 """So often each node has looked whether it leads more than its share, before the load begins."""
 PROCESSES = (1, 2, 3, 4, 6, 8)
-HEAD = "processes  transactions/s  spread  CPU us: all nodes  the busiest  with a core each, at most  others"
+CORES = sorted(os.sched_getaffinity(0))
+HEAD = (
+    "processes  cores  transactions/s  spread  growth  "
+    "CPU us: all nodes  the busiest  with a core each, at most  others"
+)
 
 
 def main() -> None:
@@ -39,7 +46,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5.0, help="measured time of each run (5)")
     parser.add_argument("--repeats", type=int, default=5, help="of which the medians count (5)")
     given = parser.parse_args()
-    print(f"{os.cpu_count()} cores; {SMALL.name}; medians of {given.repeats} runs of {given.seconds:g} s\n{HEAD}")
+    print(f"{len(CORES)} cores; {SMALL.name}; medians of {given.repeats} runs of {given.seconds:g} s\n{HEAD}")
     for count in given.processes:
         distances = [100 * place + own for place in range(count) for own in (0, 1, 2, 3)][1:]
         with (
@@ -49,7 +56,25 @@ def main() -> None:
             create_topic(made, count * SHARDS_EACH)
             # How even it gets depends on where the copies lie, and is part of what is measured.
             time.sleep(BALANCE_LOOKS * BALANCE_MS / 1000)
-            print(line_of(count, [measured(made, count, given.seconds) for _ in range(given.repeats)]), flush=True)
+            runs: dict[int, list[Figures]] = {cores: [] for cores in doubling_to(len(CORES))}
+            for _ in range(given.repeats):
+                for cores, repeats in runs.items():
+                    repeats.append(measured(made, count, cores, given.seconds))
+            for cores, repeats in runs.items():
+                print(line_of(count, cores, repeats, runs[1]), flush=True)
+
+
+def doubling_to(last: int) -> list[int]:
+    """1, 2, 4 and so on, and `last` at the end."""
+    return [*(2**power for power in range((last - 1).bit_length())), last]
+
+
+def confine(processes: Sequence[psutil.Process], cores: Sequence[int]) -> None:
+    """Keep all threads of these processes on these cores, and with that whatever they start."""
+    for process in processes:
+        for thread in process.threads():
+            with suppress(ProcessLookupError):  # It has ended since it was listed.
+                os.sched_setaffinity(thread.id, cores)
 
 
 def create_topic(made: Machine, queues: int) -> None:
@@ -59,22 +84,25 @@ def create_topic(made: Machine, queues: int) -> None:
         raise SystemExit(ran.stderr)
 
 
-def measured(made: Machine, count: int, seconds: float) -> Figures:
-    """One run, with as many frames in flight for each node as the first row has for each of its three."""
+def measured(made: Machine, count: int, cores: int, seconds: float) -> Figures:
+    """One run on so many cores, with as many frames in flight for each node as the first row has for each of three."""
     nodes = list(made.nodes.values()) or [psutil.Process(made.process.pid)]
+    confine([psutil.Process(), *nodes], CORES[:cores])
     work = replace(SMALL, in_flight=SMALL.in_flight * max(count, NODES) // NODES)
     command = generator(work, f"127.0.0.1:{made.port}", TOPIC, seconds, warm_up_s=1)
     return run_load(work.name, command, nodes, limit_s(seconds))
 
 
-def line_of(count: int, repeats: list[Figures]) -> str:
-    """The medians of these runs, under `HEAD`."""
+def line_of(count: int, cores: int, repeats: list[Figures], on_one_core: list[Figures]) -> str:
+    """The medians of these runs, under `HEAD`. Growth is of each run against that on one core just before it."""
     figures = medians(repeats)
+    pairs = zip(repeats, on_one_core, strict=True)
+    growth = statistics.median(each.operations_per_s / before.operations_per_s for each, before in pairs)
     all_us = statistics.median(sum(each.cpu_us_servers) for each in repeats)
     busiest_us = statistics.median(max(each.cpu_us_servers) for each in repeats)
     return (
-        f"{count:9}  {figures.operations_per_s:14,.0f}  {figures.spread:6.0%}  {all_us:17.1f}  {busiest_us:11.2f}  "
-        f"{1e6 / busiest_us:25,.0f}  {figures.others_cores:6.2f}"
+        f"{count:9}  {cores:5}  {figures.operations_per_s:14,.0f}  {figures.spread:6.0%}  {growth:6.2f}  "
+        f"{all_us:17.1f}  {busiest_us:11.2f}  {1e6 / busiest_us:25,.0f}  {figures.others_cores:6.2f}"
     )
 
 
