@@ -103,8 +103,12 @@ class Server(ABC):
             )
 
     def wait_ready(self) -> None:
-        """Waits until it can be asked."""
-        wait_for(f"{self.user_name} ready", self.is_ready, READY_S)
+        """Waits until it can be asked. What is raised has the end of the server's log as a note."""
+        try:
+            wait_for(f"{self.user_name} ready", self.is_ready, READY_S)
+        except (TimeoutError, RuntimeError) as error:
+            error.add_note((self.folder / "log.txt").read_text(errors="replace")[-4000:])
+            raise
 
     def kill(self) -> None:
         """kill -9."""
@@ -166,13 +170,10 @@ class MariaDb(Server):
 
     def set_up(self) -> None:
         """Makes an empty database."""
-        options = ["--no-defaults", f"--datadir={self.folder / 'data'}", "--skip-test-db"]
+        script = self.folder / "bank.sql"
+        script.write_text("CREATE DATABASE bank;\n")
+        options = ["--no-defaults", f"--datadir={self.folder / 'data'}", "--skip-test-db", f"--extra-file={script}"]
         self.run([self.program("mariadb-install-db"), *options, "--auth-root-authentication-method=normal"])
-        self.start()
-        self.wait_ready()
-        with self.connect("mysql") as connection, connection.cursor() as cursor:
-            cursor.execute("CREATE DATABASE bank")
-        self.kill()
 
     def command(self) -> list[str]:
         """What runs it."""
@@ -187,9 +188,11 @@ class MariaDb(Server):
         )
 
     def is_ready(self) -> bool:
-        """True if it can be asked."""
+        """True if it can be asked. Raises RuntimeError where it has ended."""
+        if self._process is not None and self._process.poll() is not None:
+            raise RuntimeError(f"mariadbd ended with {self._process.returncode}")
         try:
-            with self.connect("mysql") as connection, connection.cursor() as cursor:
+            with self.connect() as connection, connection.cursor() as cursor:
                 cursor.execute("SELECT 1")
         except (pymysql.Error, OSError):
             return False

@@ -1,0 +1,18 @@
+"""A database server of the tests that does not come up says why: its folder, with its log, is gone afterwards."""
+
+import socket
+
+import pytest
+
+from tests.support.servers import MariaDb
+
+pytestmark = pytest.mark.needs_mariadb
+
+
+def test_one_that_ends_is_not_waited_for_and_its_last_words_are_told() -> None:
+    server = MariaDb()
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", server.port))
+        with pytest.raises(RuntimeError, match="mariadbd ended with 1") as failed, server:
+            pass
+    assert "Address already in use" in failed.value.__notes__[0]
