@@ -198,13 +198,9 @@ class Relay:
     def heard(self, node: str, news: relay_pb2.News) -> None:
         """Take note of sessions that a connected node has, or has no more."""
         peer = self._peers[node]
-        gone = (
-            list(peer.sessions.values())
-            if news.anew
-            else [peer.sessions[number] for number in news.closed if number in peer.sessions]
-        )
-        for session in gone:
-            self._forget(peer, session)
+        for number in list(peer.sessions) if news.anew else news.closed:
+            if number in peer.sessions:
+                self._forget(peer, peer.sessions[number])
         for opened in news.opened:
             if opened.session not in peer.sessions and len(peer.sessions) < REMOTE_MAX:
                 peer.sessions[opened.session] = session = RemoteSession(node, opened, self)

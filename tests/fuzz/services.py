@@ -184,7 +184,10 @@ def service_seeds() -> list[bytes]:
         relay_pb2.Relay(query=relay_pb2.Query(query=9, shard=HERE, question=name, arguments=arguments))
         for name, arguments in asked
     ]
-    return [each.SerializeToString() for each in said]
+    once = [each.SerializeToString() for each in said]
+    # Merged with itself a message has each item of its lists twice, which mutations seldom bring about.
+    twice = [relay_pb2.Relay.FromString(each + each).SerializeToString() for each in once]
+    return list(dict.fromkeys(once + twice))
 
 
 def read_question(data: bytes) -> None:

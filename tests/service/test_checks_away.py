@@ -172,6 +172,15 @@ async def test_what_a_peer_says_that_makes_no_sense_changes_nothing(instant: Run
     await until(lambda: node.node.parts.checks.producers.has(("bank-a", "")))
 
 
+async def test_a_session_that_is_said_twice_to_be_closed_is_closed_and_the_rest_is_heard(instant: Running) -> None:
+    elsewhere = OtherNode(instant)
+    elsewhere.opens(session=5, instance=7)
+    opened = relay_pb2.Opened(session=6, producer_group="bank-x", instance=8)
+    elsewhere.says(relay_pb2.Relay(news=relay_pb2.News(closed=[5, 5], opened=[opened])))
+    producers = instant.node.parts.checks.producers
+    assert (producers.has(("bank-a", "")), producers.has(("bank-x", ""))) == (False, True)
+
+
 async def test_a_peer_that_tells_of_more_sessions_than_any_frame_has_is_not_heard(instant: Running) -> None:
     """Millions of them fit into one, and each would take many times the room it has there."""
     elsewhere = OtherNode(instant)
