@@ -29,8 +29,8 @@ help: ## This list
 # The development install is a farm of links, one for each file: made anew when a file comes or goes, and only then.
 build/rooms.txt: FORCE
 	@mkdir -p build
-	@find $(ROOMS) -type f -not -path '*/__pycache__/*' | LC_ALL=C sort > $@.new
-	@cmp -s $@.new $@ && rm $@.new || mv $@.new $@
+	@new=$@.$$$$; find $(ROOMS) -type f -not -path '*/__pycache__/*' | LC_ALL=C sort > $$new; \
+	cmp -s $$new $@ && rm $$new || mv $$new $@
 
 .venv/bin/pip:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
