@@ -181,10 +181,10 @@ class MariaDb(Server):
         places += [f"--pid-file={self.folder / 'pid'}", "--bind-address=127.0.0.1"]
         return [self.program("mariadbd"), "--no-defaults", *places, "--max-connections=200", "--skip-log-bin"]
 
-    def connect(self, database: str = "bank") -> "pymysql.Connection[pymysql.cursors.Cursor]":
+    def connect(self) -> "pymysql.Connection[pymysql.cursors.Cursor]":
         """A connection that commits each statement."""
         return pymysql.connect(
-            host="127.0.0.1", port=self.port, user="root", database=database, autocommit=True, connect_timeout=5
+            host="127.0.0.1", port=self.port, user="root", database="bank", autocommit=True, connect_timeout=5
         )
 
     def is_ready(self) -> bool:
