@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import struct
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Any, TypeVar, cast, get_type_hints
@@ -206,6 +207,9 @@ class Elsewhere:
             return msgspec.json.encode(await answer_of(question.function(shard, *arguments)))
         except Refused:
             raise
+        except (OverflowError, struct.error) as error:
+            # Numbers of JSON have any size and sign; those of keys do not.
+            raise Refused("MALFORMED_REQUEST", f"a number is out of range: {error}") from None
         except Exception as error:
             log.exception("question failed", question=query.question, shard=shard.number)
             raise from_exception(error) from error

@@ -191,12 +191,16 @@ def service_seeds() -> list[bytes]:
 
 
 def read_question(data: bytes) -> None:
-    """Arguments and answer of the question that the first byte names: values of the right kinds, or refused."""
+    """Arguments and answer of the question that the first byte names: refused, or of the right kinds and put to use."""
     question = QUESTIONS[data[0] % len(QUESTIONS) if data else 0]
     with suppress(Refused):
-        question.decode_arguments(data[1:])
-    with suppress(Refused):
         question.decode_answer(PEER, data[1:])
+    try:
+        question.decode_arguments(data[1:])
+    except Refused:
+        return
+    query = relay_pb2.Query(query=9, shard=HERE, question=question.function.__name__, arguments=data[1:])
+    read_service(relay_pb2.Relay(query=query).SerializeToString())
 
 
 def question_seeds() -> list[bytes]:

@@ -191,7 +191,8 @@ async def test_a_leader_answers_what_is_asked_of_its_shard_and_refuses_what_make
     assert (await answer(other, AWAY, "members")).refusal == "NOT_LEADER"
     assert (await answer(other, 1, "of_a_later_version")).refusal == "NOT_LEADER"
     malformed = ((99, "members", ()), (1, "members", (1,)), (1, "knows", 5), (1, "halves", ("NO_SUCH", 0, 0)))
-    for shard, question, arguments in malformed:
+    out_of_range = ((1, "halves", ("ALL", -1, 0)), (1, "decisions", (1, 1 << 32, 0)))
+    for shard, question, arguments in (*malformed, *out_of_range):
         assert (await answer(other, shard, question, arguments)).refusal == "MALFORMED_REQUEST"
 
 
