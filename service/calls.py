@@ -19,6 +19,7 @@ from tallymq.service.errors import Refused, abort, from_exception
 from tallymq.service.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
 from tallymq.service.metrics import Metrics
 from tallymq.service.pace import SharedTurns
+from tallymq.service.validation import PRINCIPAL_BYTES_MAX, check_text
 
 Context = grpc.aio.ServicerContext[Any, Any]
 GenericHandler = Any
@@ -66,9 +67,13 @@ class Draining:
 
 
 def principal_of(context: Context) -> str:
-    """Return the common name of the client's certificate, "" without one."""
+    """Return the common name of the client's certificate, "" without one; raises Refused."""
     names = list(context.auth_context().get("x509_common_name", ()))
-    return names[0].decode("utf-8", "replace") if names else ""
+    if not names:
+        return ""
+    principal = names[0].decode("utf-8", "replace")
+    check_text(principal, 0, PRINCIPAL_BYTES_MAX, "the common name of the client's certificate")
+    return principal
 
 
 def check_cluster(context: Context, cluster: str) -> None:

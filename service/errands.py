@@ -22,6 +22,7 @@ from tallymq.service.joint_words import (
     errand_message,
     errand_of,
     is_refused,
+    makes_sense,
     outcomes_of,
     parts_said,
 )
@@ -119,7 +120,11 @@ class Errands:
         self._asking.hear(lambda: self._report(node, said.errand, shard, errand_of(said)))
 
     async def _report(self, node: str, number: int, shard: Shard, errand: Errand) -> None:
-        report = relay_pb2.Report(errand=number, shard=shard.number, outcomes=await self._do(shard, errand))
+        report = relay_pb2.Report(errand=number, shard=shard.number)
+        if makes_sense(errand, shard.number):
+            report.outcomes.extend(await self._do(shard, errand) or ())
+        else:
+            log.warning("an errand of another node makes no sense", node=node, shard=shard.number)
         self._cluster.host.tell(node, relay_pb2.Relay(report=report).SerializeToString())
 
     def was_answered(self, node: str, report: relay_pb2.Report) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tallymq.proto import messaging_pb2, relay_pb2
+from tallymq.service.validation import PRINCIPAL_BYTES_MAX
 from tallymq.txn.commands import Inquire, Question, Resolution, Resolve
 from tallymq.txn.outcomes import Answers, Refusal, Resolved
 from tallymq.txn.types import Coordinator, Participant, TransactionState
@@ -32,6 +33,17 @@ def parts(errand: Errand) -> int:
 def parts_said(said: relay_pb2.Errand) -> int:
     """Return of how many the errand is that a message is of, before any of them is looked at."""
     return len(said.inquire.questions) if said.WhichOneof("what") == "inquire" else len(said.resolve.resolutions)
+
+
+def makes_sense(errand: Errand, shard: int) -> bool:
+    """Return whether a node may have this errand for a shard.
+
+    The rules cannot tell: they do not know their shard's number, and fence and roll back whatever they do not know.
+    """
+    return isinstance(errand, Resolve) or all(
+        each.coordinator.shard == shard and len(each.principal.encode()) <= PRINCIPAL_BYTES_MAX
+        for each in errand.questions
+    )
 
 
 def answers_it(errand: Errand, outcomes: Sequence[int]) -> bool:

@@ -9,6 +9,8 @@ from tallymq.proto import messaging_pb2
 from tallymq.service.errors import Refused
 
 NAME_BYTES_MAX = 255
+PRINCIPAL_BYTES_MAX = 256
+"""A common name has 64 characters at most (RFC 5280), of four bytes at most. It becomes part of keys."""
 RECORDS_MAX = 16_384
 QUEUE_COUNT_MAX = 1_024
 LIMIT_DEFAULT, LIMIT_MAX = 100, 1_000

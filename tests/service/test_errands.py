@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from tallymq.proto import relay_pb2
 from tallymq.raftlog.errors import Overloaded
@@ -14,6 +15,7 @@ from tallymq.service.cluster import Cluster
 from tallymq.service.errands import ASKED_MAX, PARTS_MAX, Errands
 from tallymq.service.joint_words import Errand, errand_message
 from tallymq.service.metrics import Metrics
+from tallymq.service.validation import PRINCIPAL_BYTES_MAX
 from tallymq.txn.commands import Inquire, Question, Resolution, Resolve
 from tallymq.txn.types import Coordinator, Participant
 from tests.support.instant_host import InstantHost
@@ -141,6 +143,26 @@ async def test_who_does_not_do_an_errand_says_so_at_once_and_others_need_not_wai
     async with asker.asks(errands, INQUIRE) as (told, waiting):
         assert await is_taken(errands, "node-2", relay_pb2.Report(errand=told.errand, shard=AWAY), waiting)
         assert waiting.result() is None
+
+
+@pytest.mark.parametrize(
+    ("changed", "outcomes"),
+    [
+        ({"principal": "p" * PRINCIPAL_BYTES_MAX}, [ROLLED_BACK] * 2),
+        ({"principal": "é" * PRINCIPAL_BYTES_MAX}, []),
+        ({"coordinator": replace(NAMED, shard=2)}, []),
+    ],
+    ids=["the longest principal", "a principal that no client has", "a coordinator of another shard"],
+)
+async def test_a_question_that_no_node_asks_is_not_answered_and_stores_nothing(
+    changed: dict[str, object], outcomes: list[int]
+) -> None:
+    asker = Asker()
+    sound = INQUIRE.questions[0]
+    asker.process().was_asked("node-2", errand_message(7, 0, Inquire((sound, replace(sound, **changed)))))
+    await until(lambda: asker.heard, "an answer")
+    assert list(relay_pb2.Relay.FromString(asker.heard.pop()).report.outcomes) == outcomes
+    assert bool(asker.host.shards[0].commands) is bool(outcomes)
 
 
 def test_no_number_of_an_outcome_means_two_things() -> None:

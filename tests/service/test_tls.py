@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import grpc
 import pytest
+from cryptography import x509
 
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
+from tallymq.service.validation import PRINCIPAL_BYTES_MAX
 from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.certificates import Authority
 
@@ -66,6 +69,26 @@ async def test_a_required_client_certificate_is_required_and_its_name_owns_the_h
             assert error_info(caught.value).reason == "FOREIGN_HANDLE"
         async with secure(folder, node.node.address, "bank-a") as channel:
             await messaging_pb2_grpc.MessagingStub(channel).Commit(commit, timeout=SECONDS)
+
+
+@pytest.mark.filterwarnings("ignore:Attribute's length")
+async def test_a_name_that_is_longer_than_a_certificate_may_have_owns_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It would become part of keys, and a snapshot carries none of any length."""
+    authority = Authority(folder := tmp_path / "certs")
+    authority.issue("node-1")
+    monkeypatch.setattr(x509, "NameAttribute", partial(x509.NameAttribute, _validate=False))
+    authority.issue("p" * PRINCIPAL_BYTES_MAX, "longest")
+    authority.issue("p" * (PRINCIPAL_BYTES_MAX + 1), "too-long")
+    required = options(folder, client_ca=str(folder / "ca.pem"), client_certificate_required="true")
+    async with running(tmp_path / "node", instant=True, **required) as node:
+        async with secure(folder, node.node.address, "longest") as channel:
+            await messaging_pb2_grpc.MessagingStub(channel).Route(M.RouteRequest(), timeout=SECONDS)
+        async with secure(folder, node.node.address, "too-long") as channel:
+            with pytest.raises(grpc.aio.AioRpcError) as caught:
+                await prepare(messaging_pb2_grpc.MessagingStub(channel))
+    assert error_info(caught.value).reason == "TEXT_TOO_LONG"
 
 
 async def prepare(stub: messaging_pb2_grpc.MessagingStub) -> messaging_pb2.HalfBatch:
