@@ -209,6 +209,7 @@ class Elsewhere:
             raise
         except (OverflowError, struct.error) as error:
             # Numbers of JSON have any size and sign; those of keys do not.
+            log.warning("a number is out of range", question=query.question, shard=shard.number, error=str(error))
             raise Refused("MALFORMED_REQUEST", f"a number is out of range: {error}") from None
         except Exception as error:
             log.exception("question failed", question=query.question, shard=shard.number)
