@@ -39,6 +39,7 @@ def makes_sense(errand: Errand, shard: int) -> bool:
     """Return whether a node may have this errand for a shard.
 
     The rules cannot tell: they do not know their shard's number, and fence and roll back whatever they do not know.
+    The key of a fence has the principal in it.
     """
     return isinstance(errand, Resolve) or all(
         each.coordinator.shard == shard and len(each.principal.encode()) <= PRINCIPAL_BYTES_MAX

@@ -354,7 +354,7 @@ def configuration_page() -> str:
         "cancel operations, and decide transactions by hand. Where it is empty, whoever may connect may; but where",
         "nodes have `peer_certificate` and clients come from beyond loopback, nobody may change the nodes without a",
         "certificate of `client_ca`. Clients are asked for one only where `client_certificate_required` is set.",
-        "One whose common name has more than 256 bytes is refused.",
+        "A client whose common name has more than 256 bytes is refused, whatever it calls.",
         "",
         *SEVERAL.splitlines(),
         "",

@@ -149,7 +149,7 @@ async def test_who_does_not_do_an_errand_says_so_at_once_and_others_need_not_wai
     ("changed", "outcomes"),
     [
         ({"principal": "p" * PRINCIPAL_BYTES_MAX}, [ROLLED_BACK] * 2),
-        ({"principal": "é" * PRINCIPAL_BYTES_MAX}, []),
+        ({"principal": "é" + "p" * (PRINCIPAL_BYTES_MAX - 1)}, []),
         ({"coordinator": replace(NAMED, shard=2)}, []),
     ],
     ids=["the longest principal", "a principal that no client has", "a coordinator of another shard"],
