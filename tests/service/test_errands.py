@@ -137,7 +137,8 @@ async def test_who_does_not_do_an_errand_says_so_at_once_and_others_need_not_wai
     errands = asker.process()
     asker.host.shards[0].fail_next = [Overloaded()]
     for shard in (0, AWAY):
-        errands.was_asked("node-2", errand_message(7, shard, INQUIRE))
+        question = replace(INQUIRE.questions[0], coordinator=replace(NAMED, shard=shard))
+        errands.was_asked("node-2", errand_message(7, shard, Inquire((question,))))
         await until(lambda: asker.heard, "an answer")
         assert relay_pb2.Relay.FromString(asker.heard.pop()).report == relay_pb2.Report(errand=7, shard=shard)
     async with asker.asks(errands, INQUIRE) as (told, waiting):
