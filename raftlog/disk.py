@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import mmap
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -19,6 +19,14 @@ LOST = frozenset({errno.EIO, errno.ENODATA, errno.EILSEQ, errno.EREMOTEIO, errno
 Linux says EIO of all that goes through its cache. Past it a bad sector is ENODATA, a checksum that the device keeps
 EILSEQ, a fault of its own EREMOTEIO. Where the file system's record of a file is lost, it is one of the last two.
 """
+
+SMALL_WRITE_BYTES_MAX = 16 << 10
+"""Of more, to write it twice costs about what the sync saves."""
+SMALL_WRITES_MIN = 32
+"""Small writes in a row before zeros are written ahead: among large ones, all would be written twice."""
+ZEROS_BYTES = 128 << 10
+"""Written ahead at a time: to sync them takes about as long as two small writes do."""
+_ZERO_PAGE = bytes(mmap.PAGESIZE)
 
 
 class DiskFile(Protocol):
@@ -78,19 +86,48 @@ class Disk(Protocol):
 
 
 class RealFile:
-    """A file of the operating system."""
+    """A file of the operating system.
+
+    While small writes go into room that it has allocated, it writes zeros ahead of them. That changes nothing that can
+    be read. But the first write to a block changes the file system's own records, which a sync has to write as well:
+    that is half of what it takes (decision 0054).
+    """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
+        # Between these lies what was allocated through this handle, and never written.
+        self._blank_start = self._blank_end = 0
+        self._small_writes = 0
 
     def write(self, offset: int, pieces: Sequence[bytes]) -> None:
         """Write all pieces with as few system calls as the kernel allows."""
-        for group in _groups(pieces):
+        start, end = offset, offset + sum(map(len, pieces))
+        is_past_written = end > self._blank_start
+        if is_past_written:
+            # Before writing: a write that fails may be done in part, and zeros must never go over that.
+            self._blank_start = end
+        for first in range(0, len(pieces), PIECES_MAX):
+            group = pieces[first : first + PIECES_MAX]
             wanted = sum(map(len, group))
             written = os.pwritev(self._descriptor, group, offset)
             if written < wanted:
                 self._write_rest(offset + written, b"".join(group)[written:])
             offset += wanted
+        self._small_writes = self._small_writes + 1 if end - start <= SMALL_WRITE_BYTES_MAX else 0
+        if is_past_written and self._small_writes >= SMALL_WRITES_MIN:
+            self._write_zeros()
+
+    def _write_zeros(self) -> None:
+        """Write zeros ahead, page by page: Linux caches a larger write as one piece, which a block makes dirty."""
+        size = len(_ZERO_PAGE)
+        end = min(self._blank_start + ZEROS_BYTES, self._blank_end)
+        try:
+            for offset in range(self._blank_start, end - size + 1, size):
+                os.pwrite(self._descriptor, _ZERO_PAGE, offset)
+                self._blank_start = offset + size
+        except OSError:
+            # The caller's own write is done. If the disk is at fault, its next one will say so.
+            self._blank_end = 0
 
     def _write_rest(self, offset: int, rest: bytes) -> None:
         view = memoryview(rest)
@@ -115,10 +152,13 @@ class RealFile:
 
     def allocate(self, length: int) -> None:
         """Call fallocate, so that a round within `length` cannot find the disk full."""
+        before = self.length()
         os.posix_fallocate(self._descriptor, 0, length)
+        self._blank_start, self._blank_end = before, length
 
     def truncate(self, length: int) -> None:
         """Call ftruncate."""
+        self._blank_end = 0
         os.ftruncate(self._descriptor, length)
 
     def length(self) -> int:
@@ -207,11 +247,6 @@ def total_bytes(folder: Path) -> int:
     """Return how large the disk of `folder` is, in bytes."""
     status = os.statvfs(folder)
     return status.f_blocks * status.f_frsize
-
-
-def _groups(pieces: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    for start in range(0, len(pieces), PIECES_MAX):
-        yield pieces[start : start + PIECES_MAX]
 
 
 def synchronize_folder(folder: Path) -> None:

@@ -9,8 +9,9 @@ from random import Random
 
 import pytest
 
-from tallymq.raftlog.disk import PIECES_MAX, RealDisk
+from tallymq.raftlog.disk import PIECES_MAX, SMALL_WRITES_MIN, ZEROS_BYTES, RealDisk
 from tallymq.raftlog.errors import BodyDamaged
+from tallymq.raftlog.records import BLOCK_BYTES
 from tallymq.raftlog.rocks import RocksStore
 from tests.support import log_writer_program
 from tests.support.log_writer_program import SHARDS, body
@@ -131,3 +132,91 @@ def test_a_segment_that_went_missing_is_a_damaged_body_and_not_a_crash(tmp_path:
     assert log.read_entry(0, 3) == bytes(3000)
     log.close()
     store.close()
+
+
+def zeros_of(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Return where zeros are written from now on, which nobody asked for."""
+    offsets: list[int] = []
+    write = os.pwrite
+
+    def noting(descriptor: int, data: bytes, offset: int) -> int:
+        offsets.append(offset)
+        return write(descriptor, data, offset)
+
+    monkeypatch.setattr(os, "pwrite", noting)
+    return offsets
+
+
+def test_small_writes_go_where_zeros_were_written_before(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    zeros, file, blocks = zeros_of(monkeypatch), RealDisk(tmp_path).create("f"), 1_000
+    file.allocate(blocks * BLOCK_BYTES)
+    first_writes = 0
+    for offset in range(0, blocks * BLOCK_BYTES, BLOCK_BYTES):
+        first_writes += offset not in zeros
+        file.write(offset, [b"x" * BLOCK_BYTES])
+    assert first_writes <= SMALL_WRITES_MIN + blocks * BLOCK_BYTES // ZEROS_BYTES
+    assert len(zeros) == len(set(zeros))
+    assert file.length() == blocks * BLOCK_BYTES
+    file.close()
+
+
+def test_what_large_writes_take_is_written_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    zeros, file, offset = zeros_of(monkeypatch), RealDisk(tmp_path).create("f"), 0
+    file.allocate(8 << 20)
+    # As of transactions: frames of halves, and their decisions.
+    for size in [64 << 10, BLOCK_BYTES, BLOCK_BYTES] * 2 * SMALL_WRITES_MIN:
+        file.write(offset, [b"x" * size])
+        offset += size
+    assert not zeros
+    file.close()
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_zeros_that_are_written_ahead_change_nothing_that_can_be_read(tmp_path: Path, seed: int) -> None:
+    random, disk = Random(seed), RealDisk(tmp_path)
+    expected = bytearray(random.randbytes(random.choice((0, 300_000))))
+    (tmp_path / "f").write_bytes(expected)
+    file, offset = disk.open("f"), 0
+    for step in range(400):
+        if step % 100 == 0:
+            length = len(expected) + random.randrange(1, 500_000)
+            file.allocate(length)
+            expected = expected.ljust(length, b"\0")
+        elif random.random() < 0.01:
+            del expected[random.randrange(len(expected) + 1) :]
+            file.truncate(len(expected))
+        offset = offset if random.random() < 0.9 else random.randrange(len(expected) + 1)
+        data = random.randbytes(random.randrange(1, 6_000))
+        file.write(offset, [data])
+        expected = expected.ljust(offset, b"\0")
+        expected[offset : offset + len(data)] = data
+        offset += len(data)
+    file.close()
+    assert (tmp_path / "f").read_bytes() == expected
+
+
+def test_a_write_does_not_fail_for_zeros_that_find_no_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So it may be where the file system writes each block to a new place."""
+    tries: list[int] = []
+
+    def refuse(_descriptor: int, _data: bytes, offset: int) -> int:
+        tries.append(offset)
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(os, "pwrite", refuse)
+    file = RealDisk(tmp_path).create("f")
+    file.allocate(1 << 20)
+    for block in range(2 * SMALL_WRITES_MIN):
+        file.write(block * BLOCK_BYTES, [b"x" * BLOCK_BYTES])
+    assert len(tries) == 1
+    file.close()
+
+
+def test_zeros_take_none_of_the_room_that_a_file_was_cut_to_give_back(tmp_path: Path) -> None:
+    file, blocks = RealDisk(tmp_path).create("f"), SMALL_WRITES_MIN + 1
+    file.allocate(1 << 20)
+    file.truncate(0)
+    for block in range(blocks):
+        file.write(block * BLOCK_BYTES, [b"x" * BLOCK_BYTES])
+    assert file.length() == blocks * BLOCK_BYTES
+    file.close()
