@@ -5,7 +5,8 @@ The ideas, a file each:
 - `consensus_door`         the only door to pysyncobj, and what of it is used;
 - `consensus_member`       roles and terms;
 - `consensus_durability`   nothing of a term leaves before term and vote are synced;
-- `consensus_replication`  entries to followers, `consensus_progress` what is known of each;
+- `consensus_replication`  entries to followers, `consensus_progress` what is known of each, `consensus_sparing`
+  who gets them later;
 - `consensus_configuration` who counts, `consensus_changing` how that is changed, `consensus_farewell` who is out,
   `consensus_losing` who must not count;
 - `consensus_transfer`     handing leadership over, `consensus_yielding` doing so where the disk is full or hangs;
@@ -130,9 +131,12 @@ class Consensus:
         """Count what is durable, apply what may be, tell who waits."""
         self._shard.advance()
 
-    def propose(self, payload: Sequence[Payload], done: Done) -> None:
-        """Append an entry. `done` is called exactly once, at once where nothing was appended."""
-        self._shard.propose(payload, done)
+    def propose(self, payload: Sequence[Payload], done: Done, *, may_wait: bool = False) -> None:
+        """Append an entry. `done` is called exactly once, at once where nothing was appended.
+
+        `may_wait`: nobody is worse off if followers apply it a little later.
+        """
+        self._shard.propose(payload, done, may_wait=may_wait)
 
     def propose_configuration(self, change: Change, done: Done) -> None:
         """Change the members: append the configuration that `change` makes of the present one.
@@ -197,6 +201,10 @@ class Consensus:
     def set_space(self, space: Space, *, refuses_copies: bool = False) -> None:
         """Take note of what this node's disk takes, and whether copies wait for room there; call when that changes."""
         self._shard.space, self._shard.refuses_copies = space, refuses_copies
+
+    def set_crowded(self, *, is_crowded: bool) -> None:
+        """Take note of whether this node has to wait for a processor: a leader then spares followers."""
+        self._shard.is_crowded = is_crowded
 
     def rebase(self) -> None:
         """Call right after the log dropped a prefix, in the same turn: the shard then knows where its log begins."""

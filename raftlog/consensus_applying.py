@@ -54,6 +54,7 @@ class Applying(Reading):
         index = synced[(len(synced) - 1) // 2]
         if index > self.majority_index and self.journal.term_at(index) == self.term:
             self.majority_index = index
+            self.maybe_renew_sparing()
 
     def _synced_on(self, voter: str) -> int:
         return self.journal.synced_index() if voter == self.node else self.progress[voter].synced_index

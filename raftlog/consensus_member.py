@@ -43,16 +43,19 @@ class ConsensusSettings:
 
     An election starts after a random time in [election_ms_min, election_ms_max] without a leader; a leader that has not
     heard from a majority for election_ms_max steps down. A follower is told how far it may apply by what is sent to it
-    anyhow, and by a message of its own where nothing told it for `spread_ms`. `append_bytes_max` bounds the entries of
-    one message (a larger entry travels alone), `in_flight_bytes_max` what is on its way to one follower,
-    `unapplied_bytes_max` what callers wait for, `apply_entries_max` what is applied in one go, `backlog_entries_max`
-    what a node may have still to apply and be fit to lead. `awaits_room`: no new copy gets entries on a disk that is
-    too full to lead.
+    anyhow, and by a message of its own where nothing told it for `spread_ms`, or for `spread_late_ms` if it may wait
+    for those entries. Followers that are spared get what was kept from them once entries have waited `spare_ms` for a
+    majority, or none came for `spread_late_ms`. `append_bytes_max` bounds the entries of one message (a larger entry
+    travels alone), `in_flight_bytes_max` what is on its way to one follower, `unapplied_bytes_max` what callers wait
+    for, `apply_entries_max` what is applied in one go, `backlog_entries_max` what a node may have still to apply and be
+    fit to lead. `awaits_room`: no new copy gets entries on a disk that is too full to lead.
     """
 
     apply_ms_max: int = 50
     heartbeat_ms: int = HEARTBEAT_MS
     spread_ms: int = 10
+    spread_late_ms: int = 10
+    spare_ms: int = 10
     election_ms_min: int = 1_000
     election_ms_max: int = 2_000
     append_bytes_max: int = 1 << 20
@@ -65,8 +68,8 @@ class ConsensusSettings:
     def __post_init__(self) -> None:
         if not 0 < 2 * self.heartbeat_ms <= self.election_ms_min < self.election_ms_max:
             raise ValueError("heartbeat_ms at most half of election_ms_min, and that below election_ms_max")
-        if not 0 <= self.spread_ms <= self.heartbeat_ms:
-            raise ValueError("spread_ms at most heartbeat_ms")
+        if not all(0 <= each <= self.heartbeat_ms for each in (self.spread_ms, self.spread_late_ms, self.spare_ms)):
+            raise ValueError("spread_ms, spread_late_ms and spare_ms at most heartbeat_ms")
         limits = (self.append_bytes_max, self.in_flight_bytes_max, self.unapplied_bytes_max)
         if min(*limits, self.apply_entries_max, self.backlog_entries_max, self.apply_ms_max) < 1:
             raise ValueError("limits are at least 1")

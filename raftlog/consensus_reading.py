@@ -69,6 +69,8 @@ class Reading(Yielding):
     def _begin_round(self) -> None:
         self._in_round, self._asked = self._asked, []
         self._round_index = self.majority_index
+        # Who asks may be a spared follower, which then waits until its own copy has this index.
+        self.spare_nobody()
         # Any answer to a message sent from now on tells that its sender knew of no later term.
         self._round_sequences = {peer: progress.sequence + 1 for peer, progress in self.progress.items()}
         for peer, progress in self.progress.items():

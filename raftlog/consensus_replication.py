@@ -25,10 +25,10 @@ from __future__ import annotations
 
 import logging
 
-from tallymq.raftlog.consensus_configuration import Configured
 from tallymq.raftlog.consensus_door import LEADER
 from tallymq.raftlog.consensus_member import NEVER_MS, OK, Space
 from tallymq.raftlog.consensus_progress import Progress
+from tallymq.raftlog.consensus_sparing import Sparing
 from tallymq.raftlog.errors import BodyDamaged
 from tallymq.raftlog.membership import ConfigurationDamaged
 from tallymq.raftlog.messages import AppendEntries, AppendReply, LogEntry
@@ -45,7 +45,7 @@ SNAPSHOT_PAUSE_ELECTIONS = 2
 """Election time-outs until one that could not be sent, or found no room, is tried again."""
 
 
-class Replicating(Configured):
+class Replicating(Sparing):
     """Sends entries, takes them, and keeps account of the answers."""
 
     sends_on = False
@@ -60,9 +60,9 @@ class Replicating(Configured):
         self.sends_on, self._send_ms = False, SEND_MS_MAX
 
     def replicate(self) -> None:
-        """Send what each follower's window has room for, as far as there is time."""
-        last_index, voters = self.journal.last_index, self.voters
-        lacking = [item for item in self.progress.items() if item[1].next_index <= last_index]
+        """Send each follower that is not spared what its window has room for, as far as there is time."""
+        last_index, voters, spared = self.journal.last_index, self.voters, self.spared
+        lacking = [item for item in self.progress.items() if item[1].next_index <= last_index and item[0] not in spared]
         if len(lacking) > 1:
             # Who lacks least comes first, for with him there is a majority; a learner that is behind comes last.
             lacking.sort(
@@ -115,9 +115,10 @@ class Replicating(Configured):
         progress.sent(index - 1, size_bytes, self.now_ms())
 
     def heartbeat(self) -> None:
-        """Send an empty message to every follower; it probes where the logs agree as long as that is not known."""
+        """Send an empty message to every follower, and end sparing; it probes where the logs agree, if not known."""
         now_ms = self.now_ms()
         self.heartbeat_due_ms = now_ms + self.settings.heartbeat_ms if self.peers else NEVER_MS
+        self.spare_nobody()
         for peer, progress in self.progress.items():
             if progress.is_stuck(now_ms, self.settings.election_ms_min):
                 progress.try_again(progress.proven_index + 1)
@@ -162,8 +163,11 @@ class Replicating(Configured):
         """Tell followers how far they may apply, if nothing else has told them for as long as they may wait."""
         self.spread_due_ms = NEVER_MS
         for peer, progress in self.progress.items():
-            if self._is_untold(progress):
-                due_ms = progress.told_ms + self.settings.spread_ms
+            # A spared follower hears it with the entries that are kept from it.
+            is_kept = peer in self.spared and progress.next_index <= self.journal.last_index
+            if not is_kept and self._is_untold(progress):
+                is_soon = self.is_in_a_hurry(progress)
+                due_ms = progress.told_ms + (self.settings.spread_ms if is_soon else self.settings.spread_late_ms)
                 if self.now_ms() >= due_ms:
                     self.send_empty(peer, progress)
                 else:
@@ -201,7 +205,10 @@ class Replicating(Configured):
         if progress.waiting:
             self._answered_waiting(peer, progress, reply)
         elif not reply.reset_index:
+            is_news = reply.synced_index > progress.synced_index
             progress.answered(reply.sequence, reply.proven_index, reply.synced_index, now_ms)
+            if is_news:
+                self.maybe_spare_slower(reply.synced_index)
         else:
             self._refused(peer, progress, reply)
 

@@ -118,6 +118,8 @@ class ConsensusShard(Losing):
             self.heartbeat()
             self.see_to_returning()
             self.maybe_yield(now_ms)
+        if now_ms >= self.spared_until_ms:
+            self.spare_nobody()
         self.plead(now_ms)
         self.advance()
 
@@ -150,7 +152,7 @@ class ConsensusShard(Losing):
         self.announce_synced()
         self.advance()
 
-    def propose(self, payload: Sequence[Payload], done: Done) -> None:
+    def propose(self, payload: Sequence[Payload], done: Done, *, may_wait: bool) -> None:
         """Append an entry, or say at once why not."""
         size_bytes = sum(map(len, payload))
         if self.health != OK or self.role != LEADER or self.successor:
@@ -160,6 +162,7 @@ class ConsensusShard(Losing):
         else:
             index = self.journal.append(self.term, payload)
             self.waiting.add(index, size_bytes, done)
+            self.note_proposed(size_bytes, may_wait=may_wait)
             self.advance()
 
     def next_deadline_ms(self) -> int:
@@ -168,6 +171,7 @@ class ConsensusShard(Losing):
             return self.plea_due_ms()
         if self.role == LEADER:
             due = self.now_ms() if self.sends_on else min(self.heartbeat_due_ms, self.spread_due_ms)
+            due = min(due, self.spared_until_ms)
         elif self.is_voter:
             due = 0 if len(self.voters) == 1 else self.election_deadline_ms
         else:

@@ -43,6 +43,7 @@ class Transferring(Electing):
         self._transfer_done = done
         self._transfer_due_ms = self.now_ms() + self.settings.election_ms_max
         self._told_successor_ms = 0
+        self.spare_nobody()
         self.maybe_hand_over()
 
     def _refused_transfer(self, to_member: str) -> Refusal | None:

@@ -30,9 +30,9 @@ from tallymq.raftlog.log import NodeLog
 from tallymq.raftlog.membership import AddLearner, Change, Configuration, Refusal, node_of
 from tallymq.raftlog.proposals import Body, Proposal, Proposals, proposal_bytes
 from tallymq.raftlog.replica import Replica
-from tallymq.raftlog.settings import PAYLOAD_BYTES_MAX
+from tallymq.raftlog.settings import METADATA_SHARD, PAYLOAD_BYTES_MAX
 from tallymq.raftlog.stamps import Stamps
-from tallymq.txn.commands import Command
+from tallymq.txn.commands import Acknowledge, Command, Decide, Lease, Prepare, Publish
 from tallymq.txn.outcomes import Result
 from tallymq.txn.queries_effort import effort
 from tallymq.txn.types import Batch, Reference, View
@@ -40,6 +40,8 @@ from tallymq.txn.types import Batch, Reference, View
 ROUND_BYTES_MAX = 4 * 1024 * 1024
 """What one shard appends in one round: enough to keep a disk busy, little enough to leave the loop to others."""
 OK = "ok"
+OF_PLAIN_MESSAGES = frozenset({Publish, Prepare, Decide, Lease, Acknowledge})
+"""By exact type. Followers of the metadata shard may wait for these commands, and for no others."""
 
 Caller = asyncio.Future[Result]
 
@@ -343,7 +345,9 @@ class ShardHandle:
             return
         self._entries += 1
         self._appended[self._entries] = taken
-        self._consensus.propose((payload,), partial(self._answer, self._entries))
+        # All nodes go by their own copy of topics, groups and nodes.
+        may_wait = self.number != METADATA_SHARD or all(type(each.command) in OF_PLAIN_MESSAGES for each in taken)
+        self._consensus.propose((payload,), partial(self._answer, self._entries), may_wait=may_wait)
 
     def _encode(self, proposals: list[Proposal[Caller]]) -> bytes:
         joined = [(proposal.command, proposal.bodies) for proposal in proposals]

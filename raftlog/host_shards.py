@@ -33,7 +33,9 @@ APPLY_SHARE = 4
 SPREAD_MS = 10
 """Until followers know of topics and groups that nothing else told them of."""
 SPREAD_LATE_MS = 50
-"""The same for the other shards. Little is read of a follower's copy there, and the next entry mostly comes sooner."""
+"""The same for entries that they may wait for: little of those is read there, and the next mostly comes sooner."""
+SPARE_MS = 10
+"""Until an entry on no majority goes to spared followers, too: several rounds, and what a stall costs callers."""
 
 
 class ShardHost(Protocol):
@@ -188,7 +190,9 @@ class _Applier:
 def _consensus_settings(settings: HostSettings, shard: int) -> ConsensusSettings:
     return ConsensusSettings(
         heartbeat_ms=settings.heartbeat_ms,
-        spread_ms=min(SPREAD_MS if shard == METADATA_SHARD else SPREAD_LATE_MS, settings.heartbeat_ms),
+        spread_ms=min(SPREAD_MS, settings.heartbeat_ms),
+        spread_late_ms=min(SPREAD_LATE_MS, settings.heartbeat_ms),
+        spare_ms=min(SPARE_MS, settings.heartbeat_ms),
         apply_ms_max=max(min(APPLY_MS_MAX, settings.election_ms_min // APPLY_SHARE // settings.shard_count), 1),
         election_ms_min=settings.election_ms_min,
         election_ms_max=settings.election_ms_max,

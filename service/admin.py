@@ -33,7 +33,7 @@ from tallymq.service.validation import (
     check_range,
     check_text,
 )
-from tallymq.service.watching import comes_true, wait_until
+from tallymq.service.watching import comes_true, hear_out, wait_until
 from tallymq.txn import queries
 from tallymq.txn.answers import TopicInfo
 from tallymq.txn.commands import CreateTopic, DeleteTopic
@@ -223,7 +223,10 @@ class Admin:
 
     async def _is_decided(self, topic: TopicInfo) -> bool:
         for shard in shards_of(self._cluster, topic):
-            if (await self._cluster.query(standing, shard, topic)).in_doubt:
+            is_in_doubt = (await self._cluster.query(standing, shard, topic)).in_doubt
+            if is_in_doubt and shard.is_following and await hear_out(self._cluster, shard):
+                is_in_doubt = (await self._cluster.query(standing, shard, topic)).in_doubt
+            if is_in_doubt:
                 return False
         return True
 

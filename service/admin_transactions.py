@@ -194,10 +194,14 @@ class AdminTransactions:
         with Tasks(on_error=lambda _: None) as tasks:
             # All wait at the same time: a node that lags everywhere holds the caller up once.
             here = {number: shard for number, shard in self._cluster.shards.items() if self._cluster.can_say(shard)}
-            asked = [(shard, tasks.start(self._catch_up(shard))) for shard in here.values()]
+            # Each costs its leader a round of heartbeats: where one has the message already, the others are left alone.
+            likely = [shard for shard in here.values() if knows(shard, message_id)] or here.values()
+            asked = [(shard, tasks.start(self._catch_up(shard))) for shard in likely]
             for shard, catching_up in asked:
                 try:
-                    await catching_up
+                    if not await catching_up:
+                        # What it shows is true, or was; that it shows nothing does not say that there is nothing.
+                        refused = self._cluster.not_leader(shard)
                 except Refused as refusal:
                     refused = refusal
                 else:
@@ -211,16 +215,19 @@ class AdminTransactions:
         if refused is not None:
             raise refused
 
-    async def _catch_up(self, shard: Shard) -> None:
-        """Return once this node's copy may be asked; raises Refused NOT_LEADER where it may lack what is stored."""
+    async def _catch_up(self, shard: Shard) -> bool:
+        """Wait until this node's copy may be asked; return whether it is known to have all that was answered before.
+
+        Raises Refused NOT_LEADER where it hears no leader, or is far behind.
+        """
         loop = asyncio.get_running_loop()
         until_s = loop.time() + FOLLOW_S
         while not shard.is_leader and shard.leader and loop.time() < until_s:
             if shard.is_following:
-                await hear_out(shard)
-                return
+                return await hear_out(self._cluster, shard)
             await asyncio.sleep(FOLLOW_S / 100)
         await self._cluster.catch_up(shard)
+        return True
 
     async def _add_transactions(
         self, reply: admin_pb2.ListTransactionsReply, request: admin_pb2.ListTransactionsRequest, shards: Sequence[int]

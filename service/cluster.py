@@ -128,6 +128,12 @@ class Cluster:
         """
         if self.can_say(shard):
             return await answer_of(question(shard, *arguments))
+        return await self.ask_leader(question, shard, *arguments)
+
+    async def ask_leader(
+        self, question: Callable[[Shard, *Given], Answer | Awaitable[Answer]], shard: Shard, *arguments: *Given
+    ) -> Answer:
+        """Ask the copy of another node that leads a shard; raises Refused, NOT_LEADER where there is none to ask."""
         assert self.elsewhere is not None, "whoever makes a cluster sets it"
         return await self.elsewhere.ask(question, shard, arguments)
 

@@ -216,6 +216,11 @@ def members(shard: Shard) -> Members:
     return Members(list(shard.voters), list(shard.learners), shard.is_configuration_applied)
 
 
+def applied_index(shard: Shard) -> int:
+    """Return up to which entry a shard is applied."""
+    return shard.applied_index
+
+
 QUESTIONS: Sequence[Callable[..., Any]] = (
     are_made,
     standing,
@@ -228,4 +233,5 @@ QUESTIONS: Sequence[Callable[..., Any]] = (
     group_lags,
     members,
     has_left,
+    applied_index,
 )

@@ -5,27 +5,41 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from tallymq.service.cluster import Cluster
+from tallymq.service.copies import applied_index
 from tallymq.service.errors import Refused
 from tallymq.service.host import Shard
 
 WAIT_S_MAX = 30.0
 WATCH_S = 0.02
 HEAR_S_MAX = 0.25
-"""Several times as long as a follower is left without a word."""
+"""Several times as long as a follower that was sent an entry is left without a word on it."""
+ASK_S_MAX = 1.0
+"""For a leader's answer: after so long a silence others stand for election."""
 
 
-async def hear_out(shard: Shard) -> None:
-    """Return once this node's copy shows all that it holds by now, or after `HEAR_S_MAX`.
+async def hear_out(cluster: Cluster, shard: Shard) -> bool:
+    """Wait until a follower's copy has applied what its leader had; return whether it is known to have.
 
-    A follower is told a little later how far it may apply.
+    A follower hears later how far it may apply, and gets the entries later if it is spared: the question ends that.
+    Where the leader does not answer, the copy is to apply what it holds. `ASK_S_MAX` and `HEAR_S_MAX` bound the wait.
     """
-    end = shard.last_index
+    try:
+        async with asyncio.timeout(ASK_S_MAX):
+            leader_index = await cluster.ask_leader(applied_index, shard)
+    except (Refused, TimeoutError):
+        held_index = shard.last_index
+        # What is withdrawn meanwhile will never be applied.
+        await _wait_until_applied(shard, lambda: min(held_index, shard.last_index))
+        return False
+    return await _wait_until_applied(shard, lambda: leader_index)
 
+
+async def _wait_until_applied(shard: Shard, index: Callable[[], int]) -> bool:
     async def has_applied() -> bool:
-        # What was withdrawn meanwhile will never be applied.
-        return shard.applied_index >= min(end, shard.last_index)
+        return shard.applied_index >= index()
 
-    await comes_true(has_applied)
+    return await comes_true(has_applied, HEAR_S_MAX)
 
 
 async def wait_until(is_so: Callable[[], Awaitable[bool]]) -> None:

@@ -63,10 +63,10 @@ class VirtualWorker:
 
 
 class VirtualProcessor:
-    """Has time to spare, unless it `is_busy`."""
+    """Has time to spare, unless it `is_busy`; and is this thread's own, unless it `is_crowded`."""
 
     def __init__(self) -> None:
-        self.is_busy = False
+        self.is_busy = self.is_crowded = False
 
     def share(self, _now_s: float) -> float:
         return float(self.is_busy)

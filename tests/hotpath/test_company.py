@@ -28,15 +28,20 @@ QUIET_S = 0.04
 """Virtual: more than it takes to tell followers of the metadata shard, and less than a heartbeat."""
 
 
-def on_nodes(kind: str, look: Callable[[HotNode, list[HotNode], Stream, int], Awaitable[None]]) -> None:
-    """Call `look(leader, nodes, stream, queue)` on three nodes with a topic, for queue 0."""
+def on_nodes(
+    kind: str, look: Callable[[HotNode, list[HotNode], Stream, int], Awaitable[None]], shard: int | None = None
+) -> None:
+    """Call `look(leader, nodes, stream, queue)` on three nodes with a topic, for queue 0 or the one on this shard."""
 
     async def run(folder: Path) -> None:
         with running(folder) as nodes:
             streams = await prepared(nodes, Work("", kind, 1, 1024, 1, 1))
+            parts = streams[0].node.parts
+            assert parts is not None
+            queue = 0 if shard is None else parts.cluster.topic(TOPIC).queue_shards.index(shard)
             # The first frame in which a queue is made, and a group its place, tells nothing.
-            await streams[0].frame(1, 0, kind)
-            await look(streams[0].node, nodes, streams[0], 0)
+            await streams[queue].frame(1, queue, kind)
+            await look(streams[queue].node, nodes, streams[queue], queue)
             for stream in set(streams):
                 await stream.end()
 
@@ -141,3 +146,40 @@ def test_followers_hear_of_a_new_topic_at_once() -> None:
             assert all(node.host.shards[METADATA_SHARD].applied_index >= end for node in nodes)
 
     on_nodes("publish", look)
+
+
+def test_followers_hear_of_a_new_topic_at_once_among_messages_that_they_may_wait_for() -> None:
+    async def look(leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:
+        shard = leader.host.shards[METADATA_SHARD]
+        copies = [node.host.shards[METADATA_SHARD] for node in nodes if node is not leader]
+        leader.processor.is_crowded = True
+        for number in range(4):
+            await stream.frame(10 + number, queue, "publish")
+        assert any(copy.last_index < shard.last_index for copy in copies), "one is spared"
+        await shard.propose(Barrier())
+        end = shard.applied_index
+        await asyncio.sleep(QUIET_S / 2)
+        assert all(copy.applied_index >= end for copy in copies)
+
+    on_nodes("publish", look, METADATA_SHARD)
+
+
+def follower_rounds(*, is_crowded: bool) -> int:
+    """How many rounds the follower with the fewest has for frames that come one after the other."""
+    found: list[int] = []
+
+    async def look(leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:
+        leader.processor.is_crowded = is_crowded
+        before = [node.host.rounds for node in nodes]
+        for number in range(FRAMES):
+            await stream.frame(10 + number, queue, "publish")
+        await asyncio.sleep(QUIET_S)
+        found.append(min(node.host.rounds - rounds for node, rounds in zip(nodes, before, strict=True)))
+
+    on_nodes("publish", look)
+    return found[0]
+
+
+def test_where_processors_are_crowded_one_follower_has_few_rounds() -> None:
+    assert follower_rounds(is_crowded=False) >= FRAMES
+    assert follower_rounds(is_crowded=True) <= FRAMES // 4

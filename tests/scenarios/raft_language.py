@@ -26,6 +26,7 @@ def begin(words: Words) -> World:
     settings = ConsensusSettings(
         heartbeat_ms=HEARTBEAT_MS,
         spread_ms=int(words.named.get("spread", 0)),
+        spread_late_ms=int(words.named.get("spread_late", words.named.get("spread", 0))),
         election_ms_min=ELECTION_MS[0],
         election_ms_max=ELECTION_MS[1],
         append_bytes_max=int(words.named.get("message", 1 << 20)),
@@ -141,7 +142,7 @@ def _propose(world: World, words: Words) -> None:
     for word in words.alone[1:]:
         name, _, times = word.partition("*")
         with world.event(node, f"{node.name} is asked for {word}"):
-            node.propose(name * int(times or 1))
+            node.propose(name * int(times or 1), may_wait=words.named.get("followers") == "wait")
 
 
 def _change(world: World, words: Words, make: Callable[[str], Change]) -> None:
@@ -179,6 +180,12 @@ def _space(world: World, words: Words) -> None:
     name, space = words.alone
     world.nodes[name].consensus.set_space(Space(space))
     world.lines.append(f"{name} has {space} room on its disk")
+
+
+def _crowd(world: World, words: Words) -> None:
+    for name in words.alone:
+        world.nodes[name].consensus.set_crowded(is_crowded=True)
+        world.lines.append(f"{name} has to wait for its processor")
 
 
 def _damage(world: World, words: Words) -> None:
@@ -250,6 +257,7 @@ VERBS: dict[str, Callable[[World, Words], None]] = {
     "flush": _flush,
     "compact": _compact,
     "space": _space,
+    "crowd": _crowd,
     "damage": _damage,
     "show": show,
 }

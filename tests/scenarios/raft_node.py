@@ -225,11 +225,11 @@ class Node:
         for data in (content.data, content.synced):
             data[location.offset + HEADER_BYTES + location.prefix_bytes] ^= 4
 
-    def propose(self, name: str) -> None:
+    def propose(self, name: str, *, may_wait: bool = False) -> None:
         """Propose a real command that bears this name."""
         payload = b"".join(encode_entry(self.world.now_ms, [(PutGroup(name, 3, 30_000, 1_000, 8_000), ())]))
         label = name if len(name) < 20 else f"{name[0]}*{len(name)}"
-        self.consensus.propose((payload,), partial(self.world.note_outcome, label))
+        self.consensus.propose((payload,), partial(self.world.note_outcome, label), may_wait=may_wait)
 
     # What it does to others
 

@@ -189,6 +189,7 @@ class Node(Machine):
             configurations=replica.configurations(),
             directory=self.directory,
         )
+        consensus.set_crowded(is_crowded=self.world.shape.is_crowded)
         handle = Handle(self, consensus, replica, self.log, stamps, Proposals(ENTRY_BYTES_MAX, QUEUE_BYTES_MAX))
         self.members[shard], self.replicas[shard], self.handles[shard] = consensus, replica, handle
 

@@ -44,6 +44,8 @@ class Shape:
     topics: int = 2
     gives_up: bool = False
     """Whether what the clerks fetch becomes dead letters, which are deleted now and then."""
+    is_crowded: bool = False
+    """Whether leaders spare the followers that a majority does without."""
     lies: bool = False
     """A negative control: syncs do nothing."""
 
@@ -153,7 +155,17 @@ def draw_shape(seed: int) -> Shape:
     )
     # Of a stream of its own, too.
     gives_up = Random(f"dead letters {seed}").random() < 0.25
-    return _draw_listeners(seed, _draw_copies(seed, replace(shape, gives_up=gives_up)))
+    return _draw_listeners(seed, _draw_copies(seed, _draw_crowded(seed, replace(shape, gives_up=gives_up))))
+
+
+def _draw_crowded(seed: int, shape: Shape) -> Shape:
+    """Let one run in three spare followers, and for long: few entries come about here. Of a stream of its own."""
+    chance = Random(f"crowded {seed}")
+    if chance.random() >= 1 / 3:
+        return shape
+    heartbeat_ms = shape.consensus.heartbeat_ms
+    settings = replace(shape.consensus, spread_late_ms=heartbeat_ms, spare_ms=chance.choice((2, 10, heartbeat_ms)))
+    return replace(shape, consensus=settings, is_crowded=True)
 
 
 def _draw_copies(seed: int, shape: Shape) -> Shape:

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tallymq.raftlog import processor
-from tallymq.raftlog.processor import LOOK_S, Processor
+from tallymq.raftlog.processor import CROWDED_S, LOOK_S, Processor
 
 
 def compute(seconds: float) -> None:
@@ -33,7 +33,7 @@ def test_a_thread_that_computes_is_busy_and_one_that_waits_is_not() -> None:
 
 def test_the_figure_is_renewed_now_and_then_only(monkeypatch: pytest.MonkeyPatch) -> None:
     looked = Processor()
-    monkeypatch.setattr(looked, "_wanted", lambda: pytest.fail("nothing is read again so soon"))
+    monkeypatch.setattr(looked, "_times", lambda: pytest.fail("nothing is read again so soon"))
     assert looked.share(time.monotonic() + LOOK_S / 4) == 0
     looked.close()
 
@@ -55,3 +55,16 @@ def test_the_file_is_given_back() -> None:
     looked.close()
     looked.close()
     assert len(os.listdir("/proc/self/fd")) == before
+
+
+def test_a_thread_that_had_to_wait_for_a_processor_is_crowded_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel's counts are given: what else runs on this machine is not known."""
+    counts = iter([(0.0, 0.0), (0.9, 0.01), (1.0, 0.11), (1.0, 0.11), (1.0, 0.11)])
+    looked, now_s, found = Processor(), time.monotonic(), []
+    monkeypatch.setattr(looked, "_times", lambda: next(counts))
+    for passed_s in (1.0, 1.0, 1.0, CROWDED_S / 2, CROWDED_S):
+        now_s += passed_s
+        looked.share(now_s)
+        found.append(looked.is_crowded)
+    looked.close()
+    assert found == [False, False, True, True, False]

@@ -1,0 +1,80 @@
+"""What a follower waits for before it answers from its own copy."""
+
+import asyncio
+
+import grpc
+import msgspec
+import pytest
+
+from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.service import watching
+from tallymq.txn.commands import Decide, Decision
+from tests.service.running import SECONDS, Running, error_info
+from tests.service.test_checks import COMMITTED, IN_DOUBT, id_of, prepare, transaction
+from tests.service.test_elsewhere import answer, answers, asked
+from tests.support.other_node import OtherNode
+from tests.support.waiting import until
+
+
+async def followed(node: Running) -> messaging_pb2.HalfBatch:
+    """Prepare a half; then another node leads its shard."""
+    await node.create_topic(queue_count=1)
+    half = await prepare(node, "a")
+    node.host.lead(half.shard, "node-2")
+    return half
+
+
+async def commit_comes_late(node: Running, other: OtherNode, half: messaging_pb2.HalfBatch, late_s: float) -> None:
+    """Be the leader that has applied its commit, and kept that entry from this node until it asked."""
+    shard = node.host.shards[half.shard]
+    answers(other, await asked(other, "applied_index"), shard.applied_index + 1)
+    commit = Decide("bank-a", "", "call", (Decision(half.index, half.batch, 7, 1, commit=1, roll_back=0),))
+    asyncio.get_running_loop().call_later(late_s, shard._apply, commit, ())
+
+
+@pytest.fixture
+def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watching, "ASK_S_MAX", SECONDS)
+    monkeypatch.setattr(watching, "HEAR_S_MAX", SECONDS)
+
+
+async def test_a_leader_says_how_far_it_has_applied(instant: Running) -> None:
+    await instant.create_topic(queue_count=1)
+    shard = instant.host.shards[(await prepare(instant, "a")).shard]
+    reply = await answer(OtherNode(instant), shard.number, "applied_index")
+    assert 0 < msgspec.json.decode(reply.answer) <= shard.applied_index
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_a_follower_tells_of_a_transaction_once_it_has_all_that_its_leader_had_applied(instant: Running) -> None:
+    other, half = OtherNode(instant), await followed(instant)
+    instant.host.lead(next(number for number in instant.host.shards if number not in (0, half.shard)), "node-2")
+    found = asyncio.ensure_future(transaction(instant, id_of(0)))
+    await commit_comes_late(instant, other, half, 3 * watching.WATCH_S)
+    assert (await found).state == COMMITTED
+    assert sum(b"applied_index" in each for each in other.heard) == 1, "of the one shard that has it"
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_a_follower_does_not_refuse_to_delete_a_topic_for_what_is_decided_at_its_leader(instant: Running) -> None:
+    other, half = OtherNode(instant), await followed(instant)
+    deleting = asyncio.ensure_future(instant.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name="transfers")))
+    await commit_comes_late(instant, other, half, 3 * watching.WATCH_S)
+    shard = instant.host.shards[half.shard]
+    await until(lambda: any(isinstance(command, Decide) for command in shard.commands), "the commit")
+    instant.host.lead(half.shard, "node-1")
+    await deleting
+
+
+@pytest.mark.parametrize("is_connected", [False, True], ids=["gone", "silent"])
+async def test_without_its_leaders_word_a_follower_shows_what_it_has_and_calls_nothing_unknown(
+    instant: Running, monkeypatch: pytest.MonkeyPatch, is_connected: bool
+) -> None:
+    monkeypatch.setattr(watching, "ASK_S_MAX", 0.01)
+    if is_connected:
+        OtherNode(instant)
+    await followed(instant)
+    assert (await transaction(instant, id_of(0))).state == IN_DOUBT
+    with pytest.raises(grpc.aio.AioRpcError) as refused:
+        await transaction(instant, id_of(0, sequence=2))
+    assert error_info(refused.value).reason == "NOT_LEADER"
