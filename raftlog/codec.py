@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 from struct import Struct as Layout
-from typing import Any, NamedTuple, TypeVar, cast, get_args
+from typing import Any, NamedTuple, TypeVar, get_args
 
 import msgspec
 from google.protobuf.message import DecodeError as ProtobufDecodeError
@@ -33,7 +33,7 @@ from tallymq.raftlog.messages import (
 )
 from tallymq.raftlog.settings import FRAME_BYTES_MAX
 from tallymq.txn import commands
-from tallymq.txn.types import RULES_VERSION, Batch
+from tallymq.txn.types import RULES_VERSION
 
 FORMAT_VERSION = 1
 """Of messages and entries. Written into each; a greater one is refused."""
@@ -304,7 +304,7 @@ class _Plan:
             values[name] = pack(values[name])
         return values
 
-    def unpack(self, message: Protobuf) -> msgspec.Struct:
+    def unpack(self, message: Protobuf) -> Any:  # noqa: ANN401 - whichever Struct it is the plan of
         if not self.turns:
             return self.struct(*self._values_of(message))
         values = list(self._values_of(message))
@@ -348,7 +348,8 @@ def encode_entry(stamped_ms: int, joined: Sequence[tuple[commands.Command, Seque
     batches: list[replicated_pb2.Batch] = []
     for command, command_bodies in joined:
         kind = _KIND_OF[type(command)]
-        packed = header.commands.add(**cast("dict[str, Any]", {kind: _PLAN_OF[kind].pack(command)}))
+        fields: dict[str, Any] = {kind: _PLAN_OF[kind].pack(command)}
+        packed = header.commands.add(**fields)
         own = getattr(getattr(packed, kind), "batches", ())
         if [batch.length for batch in own] != [len(body) for body in command_bodies]:
             raise ValueError("bodies are not those of the command's batches")
@@ -386,8 +387,8 @@ def _command(index: int, packed: replicated_pb2.Command, payload_bytes: int) -> 
     kind = packed.WhichOneof("kind")
     if kind is None:
         raise UnknownEntry(f"entry {index} has a command of an unknown kind; install the version the other nodes run")
-    command = cast("commands.Command", _PLAN_OF[kind].unpack(getattr(packed, kind)))
-    for batch in cast("tuple[Batch, ...]", getattr(command, "batches", ())):
+    command: commands.Command = _PLAN_OF[kind].unpack(getattr(packed, kind))
+    for batch in getattr(command, "batches", ()):
         if batch.start < LENGTH.size or batch.start + batch.length > payload_bytes:
             raise DecodeError(f"entry {index} has a batch outside its own bytes")
     return command

@@ -171,14 +171,9 @@ class _Passage(Transport):  # type: ignore[misc]
         """Leave out the commands that stock accepts from anyone who connects: nobody can send them here."""
 
 
-def _stock(name: str) -> Any:  # noqa: ANN401 - whatever the stock class keeps under that name
-    """Return a property for one private attribute of the stock class."""
-    private = "_SyncObj__" + name
-
-    def write(engine: Any, value: object) -> None:  # noqa: ANN401 - any subclass
-        engine.__dict__[private] = value
-
-    return property(attrgetter(private), write)
+def _kept_as(name: str) -> property:
+    """Return what stands for a private attribute of the stock class: ours of that name, which is read far oftener."""
+    return property(attrgetter(name), lambda engine, value: setattr(engine, name, value))
 
 
 class _OwnJournal:
@@ -199,18 +194,29 @@ class Engine(SyncObj):  # type: ignore[misc]
     """
 
     _SyncObj__raftLog = _OwnJournal()
+    _SyncObj__raftState = _kept_as("role")
+    _SyncObj__raftCurrentTerm = _kept_as("term")
+    _SyncObj__votedForNodeId = _kept_as("voted_for")
+    _SyncObj__raftLeader = _kept_as("leader_node")
+    _SyncObj__raftCommitIndex = _kept_as("majority_index")
+    _SyncObj__raftLastApplied = _kept_as("applied_index")
+    _SyncObj__raftElectionDeadline = _kept_as("election_deadline_ms")
+    _SyncObj__noopIDx = _kept_as("first_own_index")
+    _SyncObj__otherNodes = _kept_as("_other_nodes")
+    _SyncObj__connectedNodes = _kept_as("_connected_nodes")
+    _SyncObj__selfNode = _kept_as("_self_node")
 
-    role: int = _stock("raftState")
-    term: int = _stock("raftCurrentTerm")
-    voted_for: str | None = _stock("votedForNodeId")
-    leader_node: Any = _stock("raftLeader")
-    majority_index: int = _stock("raftCommitIndex")
-    applied_index: int = _stock("raftLastApplied")
-    election_deadline_ms: int = _stock("raftElectionDeadline")
-    first_own_index: int | None = _stock("noopIDx")
-    _other_nodes: Any = _stock("otherNodes")
-    _connected_nodes: Any = _stock("connectedNodes")
-    _self_node: Any = _stock("selfNode")
+    role: int
+    term: int
+    voted_for: str | None
+    leader_node: Any
+    majority_index: int
+    applied_index: int
+    election_deadline_ms: int
+    first_own_index: int | None
+    _other_nodes: Any
+    _connected_nodes: Any
+    _self_node: Any
 
     def __init__(
         self,

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import Enum
 from typing import TypeVar
+
+import msgspec
 
 
 class ProposalKind(Enum):
@@ -23,8 +24,7 @@ class ProposalKind(Enum):
     """Nothing was appended: too many bytes are appended and not yet applied."""
 
 
-@dataclass(frozen=True, slots=True)
-class ProposalOutcome:
+class ProposalOutcome(msgspec.Struct, frozen=True):
     """How a proposal ended; `result` is what `apply` returned for it, None unless APPLIED or REFUSED."""
 
     kind: ProposalKind
@@ -40,8 +40,7 @@ Done = Callable[[ProposalOutcome], None]
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class _Waiter:
+class _Waiter(msgspec.Struct, frozen=True):
     index: int
     size_bytes: int
     done: Done

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from tallymq.raftlog.company import BUSY, Company
+from tallymq.raftlog.company import BUSY, CLOCK_S, Company
 from tallymq.raftlog.consensus import Consensus
 from tallymq.raftlog.errors import LogFull, RaftLogError
 from tallymq.raftlog.host_worker import Worker
@@ -91,6 +91,7 @@ class Rounds:
         # Their callers wait to be taken into a round, in this order.
         self._asking: dict[int, Gathering] = {}
         self._seal_timer: asyncio.TimerHandle | None = None
+        self._seal_due_s = 0.0
         self._full_timer: asyncio.TimerHandle | None = None
         self._company = Company()
         self._company_timer: asyncio.TimerHandle | None = None
@@ -209,9 +210,6 @@ class Rounds:
         if written is None:
             return
         self._syncing, self._written_ms = written, self._now_ms()
-        if self._seal_timer is not None:
-            self._seal_timer.cancel()
-            self._seal_timer = None
         self._worker.start(self._log.sync, self._synced)
 
     def _try_again(self) -> None:
@@ -238,11 +236,19 @@ class Rounds:
         except Exception as failure:  # noqa: BLE001 - as above
             self._broken(failure)
             return
-        self._seal_timer = self._loop.call_later(self._seal_idle_s, self._seal)
+        self._seal_due_s = self._loop.time() + self._seal_idle_s
+        if self._seal_timer is None:
+            self._seal_timer = self._loop.call_later(self._seal_idle_s, self._seal)
         self._turn()
 
     def _seal(self) -> None:
+        """Seal the log if no round came for a while. One timer is put off: to set one for each round costs more."""
         self._seal_timer = None
+        left_s = self._seal_due_s - self._loop.time()
+        if left_s > CLOCK_S:
+            self._seal_timer = self._loop.call_later(left_s, self._seal)
+            return
+        # Not while a round is under way: its end sets the timer.
         self._log.seal()
         self._turn()
 

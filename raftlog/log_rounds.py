@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from array import array
-from typing import NamedTuple
+
+import msgspec
 
 from tallymq.raftlog.payloads import Position
 
 
-class RoundPlace(NamedTuple):
+class RoundPlace(msgspec.Struct, frozen=True):
     """Where a round's first record is, and the crc of the record before it."""
 
     position: Position

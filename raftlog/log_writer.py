@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
 
 import msgspec
 
@@ -47,7 +46,7 @@ class Draft(msgspec.Struct, frozen=True):
     length: int
 
 
-class RoundEnd(NamedTuple):
+class RoundEnd(msgspec.Struct, frozen=True):
     """Where a round ends, and the crc of its last record."""
 
     round: int
@@ -63,7 +62,7 @@ class _Touched:
     round: int
 
 
-class _Room(NamedTuple):
+class _Room(msgspec.Struct, frozen=True):
     """Where the next round goes; `pieces` come before it, for a new segment its first record."""
 
     number: int

@@ -11,7 +11,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
+
+import msgspec
 
 from tallymq.txn.commands import Command, Decide, Prepare, Publish, records_of
 from tallymq.txn.queries_effort import EFFORT_MAX
@@ -27,7 +29,7 @@ _PART_BYTES = 64
 W = TypeVar("W")
 
 
-class Proposal(NamedTuple, Generic[W]):
+class Proposal(msgspec.Struct, Generic[W], frozen=True):
     """One caller's command, the bodies of its batches, who waits for the answer, and about how many bytes it takes.
 
     `effort`: as `txn.queries_effort` counts it.

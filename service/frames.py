@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 
 import google_crc32c
+import msgspec
 from google.protobuf.message import Message
 
 from tallymq.proto import frames_pb2, messaging_pb2
@@ -42,8 +42,7 @@ from tallymq.txn.outcomes import Decided, Prepared, Refusal, Result, Stored
 from tallymq.txn.types import Batch, Identity
 
 
-@dataclass(frozen=True)
-class Pending:
+class Pending(msgspec.Struct, frozen=True):
     """A frame on its way: `finish` turns the result of `future` into the reply, or raises Refused."""
 
     shard: Shard
