@@ -1,6 +1,6 @@
 """Followers that are sent entries later, several at a time. To the rest of consensus they have a slow link.
 
-A round costs a follower the same for one small entry as for many, and where nodes share processors it is the callers
+A round costs a follower much the same for one entry as for several, and where nodes share processors it is the callers
 who wait for that. So there, those that a majority does without are spared: they are sent several entries at a time.
 
 Rule 1: whoever proposes an entry says whether followers may wait for it. A follower that is yet to hear that a
@@ -22,8 +22,8 @@ from tallymq.raftlog.consensus_progress import Progress
 
 KEPT_ENTRIES_MAX = 16
 """A follower applies them in one go, and callers of the shards that it leads wait meanwhile."""
-KEPT_BYTES_MAX = 64 << 10
-"""So much is worth a round."""
+KEPT_BYTES_MAX = 2 << 20
+"""Two messages' worth: more would save no round."""
 
 
 class Sparing(Configured):

@@ -34,8 +34,8 @@ SPREAD_MS = 10
 """Until followers know of topics and groups that nothing else told them of."""
 SPREAD_LATE_MS = 50
 """The same for entries that they may wait for: little of those is read there, and the next mostly comes sooner."""
-SPARE_MS = 10
-"""Until an entry on no majority goes to spared followers, too: several rounds, and what a stall costs callers."""
+SPARE_MS = 40
+"""Until an entry on no majority goes to spared followers, too: more than a round of a busy node takes."""
 
 
 class ShardHost(Protocol):
@@ -129,7 +129,8 @@ def _make_shard(
         apply=_Applier(replica, host).apply,
         send=partial(host.send, number),
         now_ms=now_ms,
-        random=random.SystemRandom(),
+        # Seeded by the system, which is not asked again: each message of a leader draws an election's time.
+        random=random.Random(),  # noqa: S311 - no secret
         settings=_consensus_settings(settings, number),
         applied_index=replica.applied_index,
         on_role=lead_or_follow,

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 from tallymq.raftlog import host as host_module
@@ -175,7 +176,7 @@ def _virtual() -> Iterator[None]:
         (host_snapshots, "now_ms", now_ms),
         (host_rounds, "Processor", VirtualProcessor),
         (host_shards, "wall_ms", wall_ms),
-        (host_shards.random, "SystemRandom", lambda: chance),
+        (host_shards, "random", SimpleNamespace(Random=lambda: chance)),
     ]
     before = [(module, name, getattr(module, name)) for module, name, _ in wanted]
     try:
