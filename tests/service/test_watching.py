@@ -8,6 +8,7 @@ import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service import watching
+from tallymq.txn import queries
 from tallymq.txn.commands import Decide, Decision
 from tests.service.running import SECONDS, Running, error_info
 from tests.service.test_checks import COMMITTED, IN_DOUBT, id_of, prepare, transaction
@@ -24,12 +25,13 @@ async def followed(node: Running) -> messaging_pb2.HalfBatch:
     return half
 
 
-async def commit_comes_late(node: Running, other: OtherNode, half: messaging_pb2.HalfBatch, late_s: float) -> None:
+async def commit_comes_late(node: Running, other: OtherNode, half: messaging_pb2.HalfBatch) -> None:
     """Be the leader that has applied its commit, and kept that entry from this node until it asked."""
     shard = node.host.shards[half.shard]
     answers(other, await asked(other, "applied_index"), shard.applied_index + 1)
     commit = Decide("bank-a", "", "call", (Decision(half.index, half.batch, 7, 1, commit=1, roll_back=0),))
-    asyncio.get_running_loop().call_later(late_s, shard._apply, commit, ())
+    # Later than a first look at the copy, and a second.
+    asyncio.get_running_loop().call_later(3 * watching.WATCH_S, shard._apply, commit, ())
 
 
 @pytest.fixture
@@ -50,7 +52,7 @@ async def test_a_follower_tells_of_a_transaction_once_it_has_all_that_its_leader
     other, half = OtherNode(instant), await followed(instant)
     instant.host.lead(next(number for number in instant.host.shards if number not in (0, half.shard)), "node-2")
     found = asyncio.ensure_future(transaction(instant, id_of(0)))
-    await commit_comes_late(instant, other, half, 3 * watching.WATCH_S)
+    await commit_comes_late(instant, other, half)
     assert (await found).state == COMMITTED
     assert sum(b"applied_index" in each for each in other.heard) == 1, "of the one shard that has it"
 
@@ -59,11 +61,12 @@ async def test_a_follower_tells_of_a_transaction_once_it_has_all_that_its_leader
 async def test_a_follower_does_not_refuse_to_delete_a_topic_for_what_is_decided_at_its_leader(instant: Running) -> None:
     other, half = OtherNode(instant), await followed(instant)
     deleting = asyncio.ensure_future(instant.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name="transfers")))
-    await commit_comes_late(instant, other, half, 3 * watching.WATCH_S)
+    await commit_comes_late(instant, other, half)
     shard = instant.host.shards[half.shard]
     await until(lambda: any(isinstance(command, Decide) for command in shard.commands), "the commit")
     instant.host.lead(half.shard, "node-1")
     await deleting
+    assert queries.topic(instant.host.shards[0].view, "transfers") is None
 
 
 @pytest.mark.parametrize("is_connected", [False, True], ids=["gone", "silent"])
