@@ -57,7 +57,7 @@ WORKS: Sequence[Work] = (
     Work("sdk", "transactions, 1 KiB, 256 callers of the SDK", "callers", in_flight=256),
     Work("unary", "transactions, 1 KiB, 256 in flight, unary calls from Go", "unary", in_flight=256),
     Work("publish", "publish, 1 KiB, frames of 256", "publish", 256, 1024, 8),
-    # So many under way that rounds are full: with two frames for a shard, most have one.
+    # Shows whether the row above is limited by how few frames are under way.
     Work("publish-deep", "publish, 1 KiB, frames of 256, 32 in flight", "publish", 256, 1024, 32),
     Work("consume", "consume a backlog, 1 KiB", "consume", 256, 1024, 8, stored=MILLION),
     ONE,
