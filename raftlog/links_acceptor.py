@@ -124,7 +124,8 @@ class Acceptor:
 
 
 def _listen(family: int, address: Any) -> socket.socket:  # noqa: ANN401 - as getaddrinfo gives it
-    listener = socket.socket(family, socket.SOCK_STREAM)
+    # By the protocol's number asyncio's own loop knows to turn Nagle's algorithm off for what is accepted here.
+    listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:

@@ -70,6 +70,23 @@ async def test_of_a_crowd_that_comes_at_once_and_needs_no_handshake_nobody_is_re
     assert refused == []
 
 
+async def test_what_is_accepted_sends_small_frames_at_once() -> None:
+    port, at_once = free_port(), list[int]()
+
+    class Asking(asyncio.Protocol):
+        def connection_made(self, transport: asyncio.BaseTransport) -> None:
+            at_once.append(transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY))
+            transport.close()
+
+    made = Acceptor(Asking, lambda _address, _error: None, None, 60.0)
+    await made.start("127.0.0.1", port)
+    with socket.create_connection(("127.0.0.1", port)):
+        await until(lambda: bool(at_once), "the connection to be accepted")
+    made.close()
+    await made.wait_closed()
+    assert all(at_once)
+
+
 async def test_a_socket_that_is_given_the_listeners_number_is_watched_as_its_own() -> None:
     made, port = without_tls([], []), free_port()
     await made.start("127.0.0.1", port)
