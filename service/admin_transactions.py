@@ -89,9 +89,10 @@ class AdminTransactions:
     async def list_transactions(
         self, request: admin_pb2.ListTransactionsRequest, _principal: str
     ) -> admin_pb2.ListTransactionsReply:
-        """Return transactions, oldest first within a shard, by copies none of which is old.
+        """Return transactions, oldest first within a shard, by copies that are level with their leaders.
 
-        Shards that nobody leads are left out, and named.
+        Shards that nobody leads are left out, and named. A copy that hears its leader, but gets no answer from it,
+        shows what it has: an operator is better served by that than by a refusal.
         """
         check_range(request.limit, 1, LIMIT_MAX, "limit", zero=True)
         check_range(request.older_ms, 0, AGE_MS_MAX, "older_ms")
