@@ -25,9 +25,14 @@ def varint(number: int) -> bytes:
     return bytes(encoded)
 
 
+def field_head(number: int, length: int) -> bytes:
+    """What stands before the content of a length-delimited field."""
+    return varint(number << 3 | LENGTH_DELIMITED) + varint(length)
+
+
 def field(number: int, content: bytes) -> bytes:
     """A length-delimited field."""
-    return varint(number << 3 | LENGTH_DELIMITED) + varint(len(content)) + content
+    return field_head(number, len(content)) + content
 
 
 def unix_ms() -> int:
@@ -73,8 +78,9 @@ class FrameMaker:
             sequence=self._sequence,
             deadline_ms=self._wall_ms() + DEADLINE_MS,
         )
-        request = field(1, identity.SerializeToString()) + self._constant
-        return b"\x08" + varint(correlation) + field(field_number, request)
+        first = field(1, identity.SerializeToString())
+        head = b"\x08" + varint(correlation) + field_head(field_number, len(first) + len(self._constant))
+        return head + first + self._constant
 
     def publish(self, correlation: int) -> bytes:
         """A publish frame."""
