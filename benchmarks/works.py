@@ -59,6 +59,8 @@ WORKS: Sequence[Work] = (
     Work("publish", "publish, 1 KiB, frames of 256", "publish", 256, 1024, 8),
     # Shows whether the row above is limited by how few frames are under way.
     Work("publish-deep", "publish, 1 KiB, frames of 256, 32 in flight", "publish", 256, 1024, 32),
+    # Batches of 1 MiB, about what librdkafka makes unless it is told otherwise.
+    Work("publish-wide", "publish, 1 KiB, frames of 1,024", "publish", 1024, 1024, 8),
     Work("consume", "consume a backlog, 1 KiB", "consume", 256, 1024, 8, stored=MILLION),
     ONE,
     Work("rate", "transactions, 1 KiB, 100/s", "transactions", rate=100.0, light=True),
