@@ -26,6 +26,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--warm-up-s", type=float, default=2.0, help="before it (2)")
     parser.add_argument("--idle-s", type=float, default=60.0, help="how long nodes are idle (60)")
     parser.add_argument("--repeats", type=int, default=5, help="of which the medians count (5)")
+    parser.add_argument("--extra-repeats", type=int, default=0, help="at most, in the place of disturbed ones (0)")
     parser.add_argument("--queues", type=int, default=4, help="queues of each topic, spread over the shards (4)")
     parser.add_argument("--no-trial", action="store_true", help="leave the bare trial out")
     parser.add_argument("--folder", type=Path, default=None, help="where the nodes keep their data (a temporary place)")
@@ -47,6 +48,8 @@ def objections(options: argparse.Namespace) -> Iterator[str]:
         yield f"--warm-up-s is {options.warm_up_s:g}: it must be a finite number, 0 or more"
     if options.repeats < 1:
         yield f"--repeats is {options.repeats}: it must be 1 or more"
+    if options.extra_repeats < 0:
+        yield f"--extra-repeats is {options.extra_repeats}: it must be 0 or more"
     if not 1 <= options.queues <= QUEUE_COUNT_MAX:
         yield f"--queues is {options.queues}: it must be 1 to {QUEUE_COUNT_MAX}"
     if options.folder is not None and not takes_files(options.folder):
@@ -82,7 +85,8 @@ def main() -> int:
         return 0
     rows: list[Row] = []
     path = options.out or BUILD / time.strftime("%Y%m%dT%H%M%SZ.json", time.gmtime())
-    settings = {name: getattr(options, name) for name in ("seconds", "warm_up_s", "idle_s", "repeats", "queues")}
+    saved = ("seconds", "warm_up_s", "idle_s", "repeats", "extra_repeats", "queues")
+    settings = {name: getattr(options, name) for name in saved}
     with tempfile.TemporaryDirectory(prefix="tallymq-bench-", dir=options.folder) as folder:
         for row in Runs(Path(folder), options, console).rows(works):
             rows.append(row)

@@ -123,14 +123,21 @@ def print_table(rows: Sequence[Row], console: Console) -> None:
         console.print("+-: highest rate less lowest, of the median; others: cores that other processes used meanwhile,")
         console.print("! marks what they disturbed; written/B: bytes on the disk of each node for each byte of a body")
     for row in rows:
-        facts = [f"{name} {value:,g}" for name, value in row.facts.items()]
-        if row.ratios:
-            pairs = f"{len(row.ratios)} of {len(row.trial)} pairs undisturbed"
-            facts.append(f"{row.ratio:.3f} of the trial's rate, run right after it ({pairs})")
-        elif row.trial:
-            facts.append("no ratio to the trial: other work disturbed each pair")
-        if facts:
+        if facts := facts_of(row):
             console.print(f"{row.work.name}: {'; '.join(facts)}")
+
+
+def facts_of(row: Row) -> list[str]:
+    """What is to be said of a row beside its line."""
+    facts = [f"{name} {value:,g}" for name, value in row.facts.items()]
+    if row.ratios:
+        pairs = f"{len(row.ratios)} of {len(row.trial)} pairs undisturbed"
+        facts.append(f"{row.ratio:.3f} of the trial's rate, run right after it ({pairs})")
+    elif row.trial:
+        facts.append("no ratio to the trial: other work disturbed each pair")
+    if row.left_out:
+        facts.append(f"disturbed runs left out: {len(row.left_out)}")
+    return facts
 
 
 def cells(figures: Figures) -> list[str]:

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from rich.console import Console
 
@@ -37,6 +38,18 @@ SETTLE_S = 3.0
 """After a start, before it counts as idle."""
 
 
+class Repeat(NamedTuple):
+    """One run of the product, and the trial's right after it, where there is one."""
+
+    product: Figures
+    trial: Figures | None = None
+
+    @property
+    def others_cores(self) -> float:
+        """The most that other work took beside either."""
+        return max(one.others_cores for one in self if one is not None)
+
+
 @dataclass
 class Row:
     """What was found of one work. `facts` are figures that stand beside the usual ones, or alone."""
@@ -44,6 +57,8 @@ class Row:
     work: Work
     repeats: list[Figures] = field(default_factory=list)
     trial: list[Figures] = field(default_factory=list)
+    left_out: list[Figures] = field(default_factory=list)
+    """Runs of product and trial that were disturbed, and in whose place others count."""
     facts: dict[str, float] = field(default_factory=dict)
     failure: str = ""
     """Why there is no more of it, for example that a leader changed meanwhile: the figures would mean nothing."""
@@ -80,6 +95,7 @@ class Row:
             "work": asdict(self.work),
             "repeats": [one.to_json() for one in self.repeats],
             "trial": [one.to_json() for one in self.trial],
+            "left_out": [one.to_json() for one in self.left_out],
         }
 
 
@@ -159,7 +175,9 @@ class Runs:
 
     def _usual(self, cluster: Cluster, work: Work) -> Figures:
         """Medians of work that is not a row itself, but what one goes by."""
-        return medians([self._load(cluster, work) for _ in range(self.options.repeats)])
+        row = Row(replace(work, trial=False))
+        self._repeat(cluster, row)
+        return medians(row.repeats)
 
     def _compared(self, work: Work) -> Row:
         """Work beside its cost on an empty topic of the usual size, on new nodes: what others left there counts too."""
@@ -184,13 +202,29 @@ class Runs:
         return row
 
     def _repeat(self, cluster: Cluster, row: Row, topic: str = "") -> None:
-        work = row.work
-        for _ in range(self.options.repeats):
-            row.repeats.append(self._load(cluster, work, topic))
-            if work.trial and not self.options.no_trial:
-                shape = (work.records, work.body_bytes, work.in_flight, self.options.seconds, self.options.warm_up_s)
-                with standing_still(cluster):
-                    row.trial.append(run_trial(self.folder / "trial", f"trial: {work.name}", *shape))
+        """Repeat until enough repeats were undisturbed, or the extra ones are used up; the least disturbed count.
+
+        What a repeat has found plays no part in that.
+        """
+        wanted, made = self.options.repeats, list[Repeat]()
+        for _ in range(wanted + self.options.extra_repeats):
+            made.append(self._once(cluster, row.work, topic))
+            if sum(one.others_cores <= OTHERS_CORES_MAX for one in made) == wanted:
+                break
+        while len(made) > wanted:
+            worst = max(made, key=lambda one: one.others_cores)
+            made.remove(worst)
+            row.left_out += filter(None, worst)
+        row.repeats = [one.product for one in made]
+        row.trial = [one.trial for one in made if one.trial is not None]
+
+    def _once(self, cluster: Cluster, work: Work, topic: str) -> Repeat:
+        product = self._load(cluster, work, topic)
+        if not work.trial or self.options.no_trial:
+            return Repeat(product)
+        shape = (work.records, work.body_bytes, work.in_flight, self.options.seconds, self.options.warm_up_s)
+        with standing_still(cluster):
+            return Repeat(product, run_trial(self.folder / "trial", f"trial: {work.name}", *shape))
 
     def _load(self, cluster: Cluster, work: Work, topic: str = "") -> Figures:
         """One run of the load generator that this kind of work has; again where it failed.

@@ -141,11 +141,12 @@ def test_a_run_in_which_a_leader_changed_is_done_again(tmp_path: Path) -> None:
 class Noted(Runs):
     """Runs without nodes: notes on which of them, and on what topic, each load would have been."""
 
-    def __init__(self, folder: Path, repeats: int) -> None:
-        options = argparse.Namespace(repeats=repeats, queues=4, no_trial=True)
+    def __init__(self, folder: Path, repeats: int, extra_repeats: int = 0) -> None:
+        options = argparse.Namespace(repeats=repeats, extra_repeats=extra_repeats, queues=4, no_trial=True)
         super().__init__(folder, options, Console(file=io.StringIO()))
         self.loads: list[tuple[str, int, str]] = []
         self.rates = iter([100.0, 900.0, 200.0])
+        self.others_cores = iter(list[float]())
         self.clusters = 0
 
     @contextmanager
@@ -162,7 +163,27 @@ class Noted(Runs):
 
     def _load_once(self, cluster: Cluster, work: Work, topic: str) -> Figures:
         self.loads.append((work.key, self.clusters, topic))
-        return figures(next(self.rates, 500.0))
+        return figures(next(self.rates, 500.0), others_cores=next(self.others_cores, 0.0))
+
+
+@pytest.mark.parametrize(
+    ("extra_repeats", "others_cores", "counted", "left_out"),
+    [
+        (0, [0.0, 0.3], [100.0, 900.0], []),
+        (5, [0.0, 0.1], [100.0, 900.0], []),
+        (5, [0.0, 0.3, 0.1], [100.0, 200.0], [900.0]),
+        (2, [0.5, 0.2, 0.4, 0.3], [900.0, 500.0], [100.0, 200.0]),
+    ],
+)
+def test_extra_repeats_take_the_place_of_the_most_disturbed_whatever_those_found(
+    tmp_path: Path, extra_repeats: int, others_cores: list[float], counted: list[float], left_out: list[float]
+) -> None:
+    runs = Noted(tmp_path, 2, extra_repeats)
+    runs.others_cores = iter(others_cores)
+    (row,) = runs.rows(choose("publish"))
+    saved: Any = row.to_json()
+    assert [one["operations_per_s"] for one in saved["repeats"]] == counted
+    assert [one["operations_per_s"] for one in saved["left_out"]] == left_out
 
 
 def test_each_load_has_a_topic_of_its_own_unless_it_is_about_what_lies_there(tmp_path: Path) -> None:
