@@ -14,7 +14,7 @@ from tallymq.raftlog.disk import Disk
 from tallymq.raftlog.errors import BodyDamaged, LogFull
 from tallymq.raftlog.keys import location_key
 from tallymq.raftlog.locations import Location, decode_location, encode_location
-from tallymq.raftlog.log_bodies import BodyCopy, BodyReader, copy_pieces, cut_pieces
+from tallymq.raftlog.log_bodies import BodyCopy, BodyReader, copy_pieces
 from tallymq.raftlog.log_flushes import Flushes, Pin
 from tallymq.raftlog.log_mark import ShardMark
 from tallymq.raftlog.log_scan_start import ScanStart
@@ -51,7 +51,7 @@ class NodeLog:
         self._copies: dict[int, BodyCopy] = {}  # In the open round, by their place among its drafts.
         self._sealed = True
         self._flushes = flushes
-        self.scan_start = ScanStart(self._shards, self._pieces)
+        self.scan_start = ScanStart(self._shards, self.read_entry)
         # Of shards that began anew: what is left of what they had said, until others are known to do without it.
         self._left: dict[int, Pin] = {shard: flushes.pin() for shard, log in shards.items() if has_lost(log.memory)}
 
@@ -80,19 +80,19 @@ class NodeLog:
     def append_entry(self, shard: int, index: int, term: int, payload: Sequence[bytes | memoryview]) -> None:
         """Append the next entry of a shard to the open round; `index` must be its last index + 1, else ValueError.
 
-        `payload` is joined on reading. `bytes` are kept as they are, anything else is copied.
+        `payload` is joined here, once for the disk, each follower and the rules.
         """
         self._writer.refuse_if_failed()
         log = self._shards[shard]
         if index != log.last_index + 1:
             raise ValueError(f"shard {shard} is at entry {log.last_index}, {index} cannot follow")
-        pieces = tuple([piece if type(piece) is bytes else bytes(piece) for piece in payload])
-        length = sum(map(len, pieces))
+        joined = b"".join(payload)
+        length = len(joined)
         if length > PAYLOAD_BYTES_MAX:
             raise ValueError(f"an entry of {length} bytes is too large")
         log.append(term, None, self.round_open, length)
-        log.hold_payload(index, pieces, length)
-        self._drafts.append(Draft(Kind.ENTRY, shard, term, index, pieces, length))
+        log.hold_payload(index, joined)
+        self._drafts.append(Draft(Kind.ENTRY, shard, term, index, (joined,), length))
         self._flushes.note_entry()
 
     def append_truncate(self, shard: int, from_index: int) -> None:
@@ -271,15 +271,11 @@ class NodeLog:
 
     def read_entry(self, shard: int, index: int) -> bytes:
         """Return the payload of an entry, its checksum verified; IndexError if there is none, else BodyDamaged."""
-        pieces = self._pieces(shard, index)
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
-
-    def _pieces(self, shard: int, index: int) -> tuple[bytes, ...]:
-        pieces = self._shards[shard].payload_of(index)
-        if pieces is not None:
-            return pieces
+        payload = self._shards[shard].payload_of(index)
+        if payload is not None:
+            return payload
         body = self.open_body(shard, index, self._location(shard, index))
-        return (body.read(body.length),)
+        return body.read(body.length)
 
     def read_slice(self, shard: int, index: int, start: int, length: int) -> bytes:
         """Return part of a payload without reading the rest, so without its checksum: the caller has the batch's own.
@@ -287,9 +283,9 @@ class NodeLog:
         Also of entries that Raft has no more, as long as their bytes are needed. BodyDamaged if the payload does not
         reach so far or cannot be read.
         """
-        pieces = self._shards[shard].payload_of(index)
-        if pieces is not None:
-            found = cut_pieces(pieces, start, length)
+        payload = self._shards[shard].payload_of(index)
+        if payload is not None:
+            found = payload[start : start + length]
         else:
             location = self._body_location(shard, index)
             begin = start - location.start

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -114,17 +113,3 @@ class BodyReader:
         if self.is_done and self._crc != self._wanted_crc:
             raise BodyDamaged(self._name)
         return data
-
-
-def cut_pieces(pieces: Sequence[bytes], start: int, length: int) -> bytes:
-    """Return `length` bytes from `start` of the joined pieces without joining them all."""
-    parts = []
-    for piece in pieces:
-        if start < len(piece) and length > 0:
-            part = piece[max(start, 0) : start + length]
-            parts.append(part)
-            length -= len(part)
-            start = 0
-        else:
-            start -= len(piece)
-    return b"".join(parts)

@@ -10,7 +10,7 @@ an entry counts wherever a start still meets it.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from tallymq.raftlog.errors import BodyDamaged
@@ -39,9 +39,9 @@ class _Repeated(NamedTuple):
 
 
 class ScanStart:
-    """One log's. `read(shard, index)` gives the pieces of a payload, or raises BodyDamaged."""
+    """One log's. `read(shard, index)` gives a payload, or raises BodyDamaged."""
 
-    def __init__(self, shards: Mapping[int, ShardLog], read: Callable[[int, int], Sequence[bytes]]) -> None:
+    def __init__(self, shards: Mapping[int, ShardLog], read: Callable[[int, int], bytes]) -> None:
         self._shards = shards
         self._read = read
         # Oldest place of withdrawn entries: (round of the record that says so, place of the entry's round).
@@ -140,11 +140,11 @@ class ScanStart:
         drafts = []
         for index in range(log.applied + 1, log.last_index + 1):
             try:
-                pieces = tuple(self._read(shard, index))
+                payload = self._read(shard, index)
             except BodyDamaged:
                 self._unreadable[shard] = (index, log.round_of(index))
                 return []
-            drafts.append(Draft(Kind.REPEAT, shard, log.term_of(index), index, pieces, log.length_of(index)))
+            drafts.append(Draft(Kind.REPEAT, shard, log.term_of(index), index, (payload,), log.length_of(index)))
         return drafts
 
     def note_written(self, draft: Draft, place: Position, round_number: int) -> None:

@@ -62,7 +62,7 @@ class ShardLog:
         self._offsets = array("Q")
         self._lengths = array("Q")
         self._rounds = array("Q")
-        self._payloads: dict[int, tuple[bytes, ...]] = {}
+        self._payloads: dict[int, bytes] = {}
         self._known = Known(0, "", Base(), 0)
         # What was known after each record of rounds that are not durable yet: (round, known).
         self._unsynced: list[tuple[int, Known]] = []
@@ -118,10 +118,10 @@ class ShardLog:
         self.last_index += 1
         return self.last_index
 
-    def hold_payload(self, index: int, pieces: tuple[bytes, ...], length: int) -> None:
+    def hold_payload(self, index: int, payload: bytes) -> None:
         """Keep the payload of an entry until it is applied."""
-        self._payloads[index] = pieces
-        self.payload_bytes += length
+        self._payloads[index] = payload
+        self.payload_bytes += len(payload)
 
     def place(self, index: int, position: Position) -> None:
         """Note where an entry was written; one that was withdrawn since is passed over."""
@@ -164,9 +164,7 @@ class ShardLog:
             del column[:count]
 
     def _drop_payload(self, index: int) -> None:
-        pieces = self._payloads.pop(index, None)
-        if pieces is not None:
-            self.payload_bytes -= self._lengths[index - self._first]
+        self.payload_bytes -= len(self._payloads.pop(index, b""))
 
     def _columns(self) -> tuple[array[int], ...]:
         return (self._terms, self._segments, self._offsets, self._lengths, self._rounds)
@@ -195,8 +193,8 @@ class ShardLog:
             return None
         return Location(self._segments[at], self._offsets[at], self._lengths[at], self._terms[at])
 
-    def payload_of(self, index: int) -> tuple[bytes, ...] | None:
-        """Return the pieces of a payload still in memory."""
+    def payload_of(self, index: int) -> bytes | None:
+        """Return a payload that is still in memory."""
         return self._payloads.get(index)
 
     def _at(self, index: int) -> int:
