@@ -5,7 +5,9 @@ from __future__ import annotations
 import errno
 import mmap
 import os
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -32,8 +34,12 @@ _ZERO_PAGE = bytes(mmap.PAGESIZE)
 class DiskFile(Protocol):
     """One open file. Offsets and lengths are bytes. Every method raises OSError as the operating system does."""
 
-    def write(self, offset: int, pieces: Sequence[bytes]) -> None:
-        """Write all pieces, one after the other, from `offset`; nothing is durable before `synchronize`."""
+    def write(self, offset: int, pieces: Sequence[bytes], uncached: Sequence[range] = ()) -> None:
+        """Write all pieces, one after the other, from `offset`; nothing is durable before `synchronize`.
+
+        `uncached`: ascending stretches of the file, among what is written, that nobody is likely to read. It is advice
+        and changes nothing that can be read.
+        """
 
     def read(self, offset: int, length: int) -> bytes:
         """Return at most `length` bytes from `offset`; fewer only at the end of the file."""
@@ -91,6 +97,8 @@ class RealFile:
     While small writes go into room that it has allocated, it writes zeros ahead of them. That changes nothing that can
     be read. But the first write to a block changes the file system's own records, which a sync has to write as well:
     that is half of what it takes (decision 0054).
+
+    What nobody is likely to read leaves the system's cache once it is synced (decision 0055).
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -98,14 +106,32 @@ class RealFile:
         # Between these lies what was allocated through this handle, and never written.
         self._blank_start = self._blank_end = 0
         self._small_writes = 0
+        self._uncached: deque[range] = deque()
 
-    def write(self, offset: int, pieces: Sequence[bytes]) -> None:
+    def write(self, offset: int, pieces: Sequence[bytes], uncached: Sequence[range] = ()) -> None:
         """Write all pieces with as few system calls as the kernel allows."""
-        start, end = offset, offset + sum(map(len, pieces))
+        end = offset + sum(map(len, pieces))
         is_past_written = end > self._blank_start
         if is_past_written:
             # Before writing: a write that fails may be done in part, and zeros must never go over that.
             self._blank_start = end
+        if uncached:
+            self._write_apart(offset, pieces, uncached)
+        else:
+            self._write_all(offset, pieces)
+        self._small_writes = self._small_writes + 1 if end - offset <= SMALL_WRITE_BYTES_MAX else 0
+        if is_past_written and self._small_writes >= SMALL_WRITES_MIN:
+            self._write_zeros()
+
+    def _write_apart(self, offset: int, pieces: Sequence[bytes], uncached: Sequence[range]) -> None:
+        """Write the stretches by themselves: Linux caches a write in large units, and gives up whole ones only."""
+        pages = [stretch for stretch in map(_whole_pages, uncached) if stretch]
+        borders = [border for stretch in pages for border in (stretch.start, stretch.stop)]
+        for start, part in _cut(offset, pieces, borders):
+            self._write_all(start, part)
+        self._uncached += pages
+
+    def _write_all(self, offset: int, pieces: Sequence[bytes | memoryview]) -> None:
         for first in range(0, len(pieces), PIECES_MAX):
             group = pieces[first : first + PIECES_MAX]
             wanted = sum(map(len, group))
@@ -113,9 +139,6 @@ class RealFile:
             if written < wanted:
                 self._write_rest(offset + written, b"".join(group)[written:])
             offset += wanted
-        self._small_writes = self._small_writes + 1 if end - start <= SMALL_WRITE_BYTES_MAX else 0
-        if is_past_written and self._small_writes >= SMALL_WRITES_MIN:
-            self._write_zeros()
 
     def _write_zeros(self) -> None:
         """Write zeros ahead, page by page: Linux caches a larger write as one piece, which a block makes dirty."""
@@ -147,8 +170,15 @@ class RealFile:
         return data
 
     def synchronize(self) -> None:
-        """Call fdatasync, which releases Python's global lock."""
+        """Call fdatasync, which releases Python's global lock; then have the cache give up what nobody will read."""
+        # Counted first: what is written meanwhile is not clean by then, and would stay in the cache.
+        written = len(self._uncached)
         os.fdatasync(self._descriptor)
+        for _ in range(written):
+            stretch = self._uncached.popleft()
+            # Advice that is refused takes nothing from what the sync has done.
+            with suppress(OSError):
+                os.posix_fadvise(self._descriptor, stretch.start, len(stretch), os.POSIX_FADV_DONTNEED)
 
     def allocate(self, length: int) -> None:
         """Call fallocate, so that a round within `length` cannot find the disk full."""
@@ -170,6 +200,27 @@ class RealFile:
         if self._descriptor >= 0:
             descriptor, self._descriptor = self._descriptor, -1
             os.close(descriptor)
+
+
+def _whole_pages(stretch: range) -> range:
+    """Return the pages that lie within: to write part of one makes the system read what a recycled file held there."""
+    return range(stretch.start + -stretch.start % mmap.PAGESIZE, stretch.stop - stretch.stop % mmap.PAGESIZE)
+
+
+def _cut(offset: int, pieces: Sequence[bytes], borders: Sequence[int]) -> Iterator[tuple[int, list[memoryview]]]:
+    """Yield where each part begins, and its pieces, of pieces that lie from `offset` and are cut at the `borders`."""
+    ahead, start = deque(borders), offset
+    part: list[memoryview] = []
+    for piece in pieces:
+        rest = memoryview(piece)
+        while ahead and ahead[0] < offset + len(rest):
+            taken = ahead.popleft() - offset
+            yield start, [*part, rest[:taken]]
+            start = offset = offset + taken
+            part, rest = [], rest[taken:]
+        part.append(rest)
+        offset += len(rest)
+    yield start, part
 
 
 class DirectFile(RealFile):

@@ -201,7 +201,7 @@ class Rounds:
             # Each attempt goes through all that waits, and has a file made and removed again.
             return
         try:
-            written = self._log.write_round()
+            written = self._log.write_round(self._is_followed)
         except LogFull:
             # The round stays open; nothing of it was promised to anyone.
             self._on_full()
@@ -211,6 +211,10 @@ class Rounds:
             return
         self._syncing, self._written_ms = written, self._now_ms()
         self._worker.start(self._log.sync, self._synced)
+
+    def _is_followed(self, shard: int) -> bool:
+        member = self._members.get(shard)
+        return member is None or not member.is_leader
 
     def _try_again(self) -> None:
         self._full_timer = None

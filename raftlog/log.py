@@ -8,7 +8,7 @@ Rule 3. A failed sync is final.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from tallymq.raftlog.disk import Disk
 from tallymq.raftlog.errors import BodyDamaged, LogFull
@@ -204,16 +204,17 @@ class NodeLog:
         """Whether the last attempt to write a round found no room."""
         return self._writer.is_full
 
-    def write_round(self) -> int | None:
+    def write_round(self, is_followed: Callable[[int], bool] | None = None) -> int | None:
         """Hand the open round to the disk and open the next; returns its number, None if nothing was appended.
 
+        Of a shard that `is_followed` this node serves no bodies: they need not stay in the system's cache.
         Raises LogFull where there is no room: the round stays open, and this may be called again. Raises
         LogWriteFailed for any other fault, after which the log refuses everything.
         """
         self._writer.refuse_if_failed()
         if not self._drafts:
             return None
-        places = self._writer.write(self._drafts)
+        places = self._writer.write(self._drafts, is_followed)
         written, self.round_open = self.round_open, self.round_open + 1
         for draft, place in zip(self._drafts, places, strict=True):
             if draft.kind == Kind.ENTRY:

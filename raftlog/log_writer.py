@@ -32,6 +32,8 @@ from tallymq.raftlog.records import (
 from tallymq.raftlog.recovery import NO_ROOM, Recovered, create_segment, first_record
 from tallymq.raftlog.segments import Segments
 
+UNCACHED_BYTES_MIN = 64 << 10
+"""Less is not worth the system calls that keep it out of the cache."""
 _FIRST_PADDING = bytes(BLOCK_BYTES - HEADER_BYTES - SEGMENT_PAYLOAD_BYTES)
 
 
@@ -131,10 +133,10 @@ class RoundWriter:
         if self._failure:
             raise SyncFailed(self._failure)
 
-    def write(self, drafts: Sequence[Draft]) -> list[Position]:
+    def write(self, drafts: Sequence[Draft], is_followed: Callable[[int], bool] | None) -> list[Position]:
         """Write one round; returns where each record went. After LogFull nothing has changed.
 
-        Whoever calls it has asked whether the log has failed.
+        Whoever calls it has asked whether the log has failed. `is_followed`: as `NodeLog.write_round` says.
         """
         counts = _counts(drafts)
         encoded = encode_counts(counts)
@@ -143,7 +145,7 @@ class RoundWriter:
         stated = encode_round(length, self._synced_end.position, encoded + self._counts)
         try:
             room = self._room(length)
-            places, end = self._write_into(room, drafts, stated)
+            places, end = self._write_into(room, drafts, stated, is_followed)
         except OSError as error:
             if error.errno in NO_ROOM:
                 self.is_full = True
@@ -173,10 +175,14 @@ class RoundWriter:
         file, self._capacity_next = create_segment(self._segments, number, salt, self._segment_bytes, needed)
         return _Room(number, file, salt, BLOCK_BYTES, crc, [*pieces, _FIRST_PADDING])
 
-    def _write_into(self, room: _Room, drafts: Sequence[Draft], stated: bytes) -> tuple[list[Position], RoundEnd]:
+    def _write_into(
+        self, room: _Room, drafts: Sequence[Draft], stated: bytes, is_followed: Callable[[int], bool] | None
+    ) -> tuple[list[Position], RoundEnd]:
         pieces, places, end = self._encode(room, drafts, stated)
+        is_large = end.position.offset - room.start >= UNCACHED_BYTES_MIN
+        uncached = _followed(drafts, places, is_followed) if is_large and is_followed else ()
         try:
-            room.file.write(0 if room.pieces else room.start, pieces)
+            room.file.write(0 if room.pieces else room.start, pieces, uncached)
         except OSError:
             if room.pieces:
                 room.file.close()
@@ -261,6 +267,17 @@ class RoundWriter:
             touched.file.close()
         self._touched.clear()
         self._file.close()
+
+
+def _followed(drafts: Sequence[Draft], places: Sequence[Position], is_followed: Callable[[int], bool]) -> list[range]:
+    """Return the long stretches of a round that hold nothing but records of followed shards."""
+    stretches: list[range] = []
+    for draft, place in zip(drafts, places, strict=True):
+        if is_followed(draft.shard):
+            is_next = bool(stretches) and stretches[-1].stop == place.offset
+            start = stretches.pop().start if is_next else place.offset
+            stretches.append(range(start, place.offset + HEADER_BYTES + draft.length))
+    return [stretch for stretch in stretches if len(stretch) >= UNCACHED_BYTES_MIN]
 
 
 def _counts(drafts: Sequence[Draft]) -> dict[int, int]:

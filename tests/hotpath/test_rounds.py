@@ -124,6 +124,7 @@ def test_of_many_callers_a_follower_notices_nothing_but_that_it_applies_the_fram
 
 
 def test_of_many_callers_who_share_a_frame_a_follower_notices_nothing() -> None:
-    one, many = a_round(1, 1, KIB), a_round(1, MANY, KIB)
+    # As many bytes: a large round is written otherwise than a small one, whoever brought it.
+    one, many = a_round(1, 1, MANY * KIB), a_round(1, MANY, KIB)
     print(f"one caller: {one}\n{MANY} callers: {many}")
     assert many.taking + many.applying <= (one.taking + one.applying) * ALIKE

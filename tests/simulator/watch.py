@@ -10,7 +10,7 @@
   starts finds all that was synced, and of the rest a prefix.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 from zlib import crc32
 
@@ -164,11 +164,11 @@ class WatchedLog(NodeLog):
             return
         self.shadow.since.append((self.round_open, shard, ("hard state", term, voted_for)))
 
-    def write_round(self) -> int | None:
+    def write_round(self, is_followed: Callable[[int], bool] | None = None) -> int | None:
         if not self._drafts:
             return None
         stated = self._writer.synced_end.position
-        written = super().write_round()
+        written = super().write_round(is_followed)
         if written is not None:
             self._stating = (written, stated)
         return written

@@ -61,7 +61,7 @@ class MemoryFile:
         self._disk = disk
         self._content = content
 
-    def write(self, offset: int, pieces: Sequence[bytes]) -> None:
+    def write(self, offset: int, pieces: Sequence[bytes], uncached: Sequence[range] = ()) -> None:
         data = b"".join(pieces)
         self._disk.before("write")
         missing = self._disk.missing(len(self._content.data), offset + len(data))

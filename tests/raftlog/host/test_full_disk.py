@@ -255,7 +255,7 @@ def test_a_full_disk_still_takes_a_small_file_of_the_log() -> None:
 async def test_while_the_disk_is_full_one_timer_tries_again_however_often_the_node_is_woken() -> None:
     attempts = []
 
-    def write_round() -> None:
+    def write_round(_is_followed: object) -> None:
         attempts.append(1)
         raise LogFull("full")
 
