@@ -136,7 +136,7 @@ def facts_of(row: Row) -> list[str]:
     elif row.trial:
         facts.append("no ratio to the trial: other work disturbed each pair")
     if row.left_out:
-        facts.append(f"disturbed runs left out: {len(row.left_out)}")
+        facts.append(f"disturbed repeats left out: {len(row.left_out)}")
     return facts
 
 

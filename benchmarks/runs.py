@@ -12,7 +12,6 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 from rich.console import Console
 
@@ -38,16 +37,21 @@ SETTLE_S = 3.0
 """After a start, before it counts as idle."""
 
 
-class Repeat(NamedTuple):
+@dataclass(frozen=True)
+class Repeat:
     """One run of the product, and the trial's right after it, where there is one."""
 
     product: Figures
     trial: Figures | None = None
 
     @property
-    def others_cores(self) -> float:
-        """The most that other work took beside either."""
-        return max(one.others_cores for one in self if one is not None)
+    def is_disturbed(self) -> bool:
+        """Whether other work took too much beside either."""
+        return max(self.product.others_cores, (self.trial or self.product).others_cores) > OTHERS_CORES_MAX
+
+    def to_json(self) -> dict[str, object]:
+        """As it is saved where it does not count."""
+        return {"product": self.product.to_json(), "trial": self.trial and self.trial.to_json()}
 
 
 @dataclass
@@ -57,8 +61,8 @@ class Row:
     work: Work
     repeats: list[Figures] = field(default_factory=list)
     trial: list[Figures] = field(default_factory=list)
-    left_out: list[Figures] = field(default_factory=list)
-    """Runs of product and trial that were disturbed, and in whose place others count."""
+    left_out: list[Repeat] = field(default_factory=list)
+    """Repeats that were disturbed, and in whose place others count."""
     facts: dict[str, float] = field(default_factory=dict)
     failure: str = ""
     """Why there is no more of it, for example that a leader changed meanwhile: the figures would mean nothing."""
@@ -208,13 +212,20 @@ class Runs:
         """
         wanted, made = self.options.repeats, list[Repeat]()
         for _ in range(wanted + self.options.extra_repeats):
-            made.append(self._once(cluster, row.work, topic))
-            if sum(one.others_cores <= OTHERS_CORES_MAX for one in made) == wanted:
+            try:
+                made.append(self._once(cluster, row.work, topic))
+            except (RuntimeError, TimeoutError) as error:
+                if len(made) < wanted:
+                    raise
+                self.console.print(f"an extra repeat failed: {error}")
+                break
+            if sum(not one.is_disturbed for one in made) == wanted:
                 break
         while len(made) > wanted:
-            worst = max(made, key=lambda one: one.others_cores)
+            # By the product's run: a disturbed trial must not take a sound one of them along.
+            worst = max(made, key=lambda one: (one.is_disturbed, one.product.others_cores))
             made.remove(worst)
-            row.left_out += filter(None, worst)
+            row.left_out.append(worst)
         row.repeats = [one.product for one in made]
         row.trial = [one.trial for one in made if one.trial is not None]
 

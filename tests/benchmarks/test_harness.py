@@ -18,7 +18,7 @@ from rich.console import Console
 from benchmarks import consuming, report
 from benchmarks.consuming import Subscription, wait_for_all
 from benchmarks.measure import Figures, figures_of, medians
-from benchmarks.runs import Row, Runs
+from benchmarks.runs import Repeat, Row, Runs
 from benchmarks.sampling import Sample, Use, Used
 from benchmarks.works import WORKS, Work, choose
 from tallymq.proto import frames_pb2, messaging_pb2
@@ -183,7 +183,22 @@ def test_extra_repeats_take_the_place_of_the_most_disturbed_whatever_those_found
     (row,) = runs.rows(choose("publish"))
     saved: Any = row.to_json()
     assert [one["operations_per_s"] for one in saved["repeats"]] == counted
-    assert [one["operations_per_s"] for one in saved["left_out"]] == left_out
+    assert [one["product"]["operations_per_s"] for one in saved["left_out"]] == left_out
+
+
+def test_a_disturbed_trial_or_an_extra_repeat_that_fails_costs_no_sound_run(tmp_path: Path) -> None:
+    sound, slowed = figures(100.0), figures(60.0, others_cores=0.4)
+    made = [Repeat(sound, figures(others_cores=0.5)), Repeat(slowed, figures())]
+
+    class Pairs(Noted):
+        def _once(self, cluster: Cluster, work: Work, topic: str) -> Repeat:
+            if not made:
+                raise TimeoutError("no leader")
+            return made.pop(0)
+
+    (row,) = Pairs(tmp_path, 1, extra_repeats=5).rows(choose("large"))
+    assert (row.failure, row.repeats, len(row.trial)) == ("", [sound], 1)
+    assert "disturbed repeats left out: 1" in report.facts_of(row)
 
 
 def test_each_load_has_a_topic_of_its_own_unless_it_is_about_what_lies_there(tmp_path: Path) -> None:
