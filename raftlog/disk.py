@@ -106,10 +106,11 @@ class RealFile:
         # Between these lies what was allocated through this handle, and never written.
         self._blank_start = self._blank_end = 0
         self._small_writes = 0
+        # Who writes appends, and the thread that syncs pops: a deque needs no lock for that.
         self._uncached: deque[range] = deque()
 
     def write(self, offset: int, pieces: Sequence[bytes], uncached: Sequence[range] = ()) -> None:
-        """Write all pieces with as few system calls as the kernel allows."""
+        """Write all pieces with as few system calls as the kernel allows; what is `uncached` by its own."""
         end = offset + sum(map(len, pieces))
         is_past_written = end > self._blank_start
         if is_past_written:
@@ -172,9 +173,9 @@ class RealFile:
     def synchronize(self) -> None:
         """Call fdatasync, which releases Python's global lock; then have the cache give up what nobody will read."""
         # Counted first: what is written meanwhile is not clean by then, and would stay in the cache.
-        written = len(self._uncached)
+        stretch_count = len(self._uncached)
         os.fdatasync(self._descriptor)
-        for _ in range(written):
+        for _ in range(stretch_count):
             stretch = self._uncached.popleft()
             # Advice that is refused takes nothing from what the sync has done.
             with suppress(OSError):
@@ -203,24 +204,27 @@ class RealFile:
 
 
 def _whole_pages(stretch: range) -> range:
-    """Return the pages that lie within: to write part of one makes the system read what a recycled file held there."""
-    return range(stretch.start + -stretch.start % mmap.PAGESIZE, stretch.stop - stretch.stop % mmap.PAGESIZE)
+    """Return the pages that lie within: to write part of one may make the system read the rest."""
+    first_page = (stretch.start + mmap.PAGESIZE - 1) // mmap.PAGESIZE
+    end_page = stretch.stop // mmap.PAGESIZE
+    return range(first_page * mmap.PAGESIZE, end_page * mmap.PAGESIZE)
 
 
 def _cut(offset: int, pieces: Sequence[bytes], borders: Sequence[int]) -> Iterator[tuple[int, list[memoryview]]]:
-    """Yield where each part begins, and its pieces, of pieces that lie from `offset` and are cut at the `borders`."""
-    ahead, start = deque(borders), offset
+    """Cut pieces that lie from `offset` at the ascending `borders`; yield each part's offset and pieces."""
+    ahead = deque(borders)
+    part_start = position = offset
     part: list[memoryview] = []
     for piece in pieces:
         rest = memoryview(piece)
-        while ahead and ahead[0] < offset + len(rest):
-            taken = ahead.popleft() - offset
-            yield start, [*part, rest[:taken]]
-            start = offset = offset + taken
-            part, rest = [], rest[taken:]
+        while ahead and ahead[0] < position + len(rest):
+            taken = ahead.popleft() - position
+            yield part_start, [*part, rest[:taken]]
+            position += taken
+            part_start, part, rest = position, [], rest[taken:]
         part.append(rest)
-        offset += len(rest)
-    yield start, part
+        position += len(rest)
+    yield part_start, part
 
 
 class DirectFile(RealFile):

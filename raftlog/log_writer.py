@@ -1,4 +1,4 @@
-"""Writes rounds: one vectored write each, into the newest segment or a new one, and keeps track of what is synced."""
+"""Writes rounds into the newest segment or a new one, and keeps track of what is synced."""
 
 from __future__ import annotations
 
@@ -179,8 +179,9 @@ class RoundWriter:
         self, room: _Room, drafts: Sequence[Draft], stated: bytes, is_followed: Callable[[int], bool] | None
     ) -> tuple[list[Position], RoundEnd]:
         pieces, places, end = self._encode(room, drafts, stated)
+        # Small rounds are saved a call for each record.
         is_large = end.position.offset - room.start >= UNCACHED_BYTES_MIN
-        uncached = _followed(drafts, places, is_followed) if is_large and is_followed else ()
+        uncached = _followed_stretches(drafts, places, is_followed) if is_large and is_followed else ()
         try:
             room.file.write(0 if room.pieces else room.start, pieces, uncached)
         except OSError:
@@ -269,13 +270,15 @@ class RoundWriter:
         self._file.close()
 
 
-def _followed(drafts: Sequence[Draft], places: Sequence[Position], is_followed: Callable[[int], bool]) -> list[range]:
+def _followed_stretches(
+    drafts: Sequence[Draft], places: Sequence[Position], is_followed: Callable[[int], bool]
+) -> list[range]:
     """Return the long stretches of a round that hold nothing but records of followed shards."""
     stretches: list[range] = []
     for draft, place in zip(drafts, places, strict=True):
         if is_followed(draft.shard):
-            is_next = bool(stretches) and stretches[-1].stop == place.offset
-            start = stretches.pop().start if is_next else place.offset
+            is_adjacent = bool(stretches) and stretches[-1].stop == place.offset
+            start = stretches.pop().start if is_adjacent else place.offset
             stretches.append(range(start, place.offset + HEADER_BYTES + draft.length))
     return [stretch for stretch in stretches if len(stretch) >= UNCACHED_BYTES_MIN]
 

@@ -66,6 +66,19 @@ def test_whole_pages_are_written_apart_and_dropped_once_after_their_sync(
     assert dropped == [pages[1] + pages[2]]
 
 
+def test_what_is_written_during_a_sync_is_dropped_after_the_next(
+    tmp_path: Path, dropped: list[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = RealDisk(tmp_path).create("f")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fdatasync", lambda _: file.write(0, [bytes(PAGESIZE)], [range(PAGESIZE)]))
+        file.synchronize()
+    assert not dropped
+    file.synchronize()
+    file.close()
+    assert dropped
+
+
 def test_a_sync_does_not_fail_for_advice_that_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     refusals: list[int] = []
 
