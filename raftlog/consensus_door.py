@@ -171,8 +171,8 @@ class _Passage(Transport):  # type: ignore[misc]
         """Leave out the commands that stock accepts from anyone who connects: nobody can send them here."""
 
 
-def _kept_as(name: str) -> property:
-    """Return what stands for a private attribute of the stock class: ours of that name, which is read far oftener."""
+def _alias_of(name: str) -> property:
+    """Return a property by which the stock class reaches our plain attribute `name`, which we read far more often."""
     return property(attrgetter(name), lambda engine, value: setattr(engine, name, value))
 
 
@@ -194,17 +194,17 @@ class Engine(SyncObj):  # type: ignore[misc]
     """
 
     _SyncObj__raftLog = _OwnJournal()
-    _SyncObj__raftState = _kept_as("role")
-    _SyncObj__raftCurrentTerm = _kept_as("term")
-    _SyncObj__votedForNodeId = _kept_as("voted_for")
-    _SyncObj__raftLeader = _kept_as("leader_node")
-    _SyncObj__raftCommitIndex = _kept_as("majority_index")
-    _SyncObj__raftLastApplied = _kept_as("applied_index")
-    _SyncObj__raftElectionDeadline = _kept_as("election_deadline_ms")
-    _SyncObj__noopIDx = _kept_as("first_own_index")
-    _SyncObj__otherNodes = _kept_as("_other_nodes")
-    _SyncObj__connectedNodes = _kept_as("_connected_nodes")
-    _SyncObj__selfNode = _kept_as("_self_node")
+    _SyncObj__raftState = _alias_of("role")
+    _SyncObj__raftCurrentTerm = _alias_of("term")
+    _SyncObj__votedForNodeId = _alias_of("voted_for")
+    _SyncObj__raftLeader = _alias_of("leader_node")
+    _SyncObj__raftCommitIndex = _alias_of("majority_index")
+    _SyncObj__raftLastApplied = _alias_of("applied_index")
+    _SyncObj__raftElectionDeadline = _alias_of("election_deadline_ms")
+    _SyncObj__noopIDx = _alias_of("first_own_index")
+    _SyncObj__otherNodes = _alias_of("_other_nodes")
+    _SyncObj__connectedNodes = _alias_of("_connected_nodes")
+    _SyncObj__selfNode = _alias_of("_self_node")
 
     role: int
     term: int

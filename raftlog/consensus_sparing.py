@@ -23,7 +23,7 @@ from tallymq.raftlog.consensus_progress import Progress
 KEPT_ENTRIES_MAX = 16
 """A follower applies them in one go, and callers of the shards that it leads wait meanwhile."""
 KEPT_BYTES_MAX = 2 << 20
-"""Two messages' worth: more would save no round."""
+"""Twice the default `append_bytes_max`: more would save no round."""
 
 
 class Sparing(Configured):

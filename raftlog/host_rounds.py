@@ -240,19 +240,20 @@ class Rounds:
         except Exception as failure:  # noqa: BLE001 - as above
             self._broken(failure)
             return
+        # One timer is put off: to set one for each round costs more.
         self._seal_due_s = self._loop.time() + self._seal_idle_s
         if self._seal_timer is None:
             self._seal_timer = self._loop.call_later(self._seal_idle_s, self._seal)
         self._turn()
 
     def _seal(self) -> None:
-        """Seal the log if no round came for a while. One timer is put off: to set one for each round costs more."""
+        """Seal the log if no round came for a while."""
         self._seal_timer = None
         left_s = self._seal_due_s - self._loop.time()
         if left_s > CLOCK_S:
             self._seal_timer = self._loop.call_later(left_s, self._seal)
             return
-        # Not while a round is under way: its end sets the timer.
+        # Does nothing while a round is under way; that round's end sets the timer again.
         self._log.seal()
         self._turn()
 

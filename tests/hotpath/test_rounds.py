@@ -123,6 +123,21 @@ def test_of_many_callers_a_follower_notices_nothing_but_that_it_applies_the_fram
     assert many.applying <= one.applying * MANY
 
 
+def test_no_seal_is_written_while_rounds_keep_coming(tmp_path: Path) -> None:
+    async def seals() -> int:
+        with running(tmp_path) as nodes:
+            node = (await prepared(nodes, Work("", "publish", 1, KIB, 1, 1)))[0].node
+            shard, before, entries = node.host.shards[_led(node)[0]], node.host.rounds, 20
+            for _ in range(entries):
+                await shard.propose(Barrier())
+                # Virtual time.
+                await asyncio.sleep(node.settings.seal_idle_ms / 1000 / 3)
+            return node.host.rounds - before - entries
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        assert runner.run(seals()) <= 1, "one may have been due before the first entry"
+
+
 def test_of_many_callers_who_share_a_frame_a_follower_notices_nothing() -> None:
     # As many bytes: a large round is written otherwise than a small one, whoever brought it.
     one, many = a_round(1, 1, MANY * KIB), a_round(1, MANY, KIB)

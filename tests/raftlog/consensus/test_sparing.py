@@ -85,6 +85,13 @@ def test_nobody_is_spared_by_a_leader_that_has_a_processor_for_itself() -> None:
     assert with_entries(world) == [10, 10]
 
 
+def test_a_full_frame_of_the_sdk_is_kept_from_a_spared_follower() -> None:
+    world, leader = crowded()
+    store(world, leader)
+    store(world, leader, 256 << 10)
+    assert behind(world, leader)
+
+
 def test_entries_that_are_worth_a_round_go_to_all() -> None:
     world, leader = crowded()
     store(world, leader)
