@@ -217,10 +217,11 @@ async def end_to_end(
         if number == warm_up:
             cpu, begin = time.process_time(), announce("begin")
         start = first + number / rate
-        await asyncio.sleep(max(0.0, start - time.perf_counter()))
         queue = number % len(leaders)
+        frame = single(topic, queue, len(leaders), number)
+        await asyncio.sleep(max(0.0, start - time.perf_counter()))
         due[number] = start
-        await calls[leaders[queue]].write(single(topic, queue, len(leaders), number))
+        await calls[leaders[queue]].write(frame)
     await wait_for_all(readers, done, lambda: f"{len(due)} messages never came")
     taken, cpu = announce("end") - begin, time.process_time() - cpu
     await end_all(readers, subscriptions)

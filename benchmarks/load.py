@@ -17,6 +17,7 @@ import grpc
 from benchmarks import consuming
 from benchmarks.frames import FrameMaker
 from benchmarks.latency import Window
+from benchmarks.loops import run_generator
 from benchmarks.routes import find_leaders, open_channel
 from tallymq.load.pace import One, closed_loop, open_loop
 from tallymq.proto import messaging_pb2
@@ -196,7 +197,8 @@ async def run(options: Options) -> dict[str, Any]:
 
 def main() -> None:
     """Prints begin, end and the figures."""
-    print(json.dumps(asyncio.run(run(parse()))), flush=True)
+    options = parse()
+    print(json.dumps(run_generator(run(options), by_clock=options.rate > 0)), flush=True)
 
 
 if __name__ == "__main__":

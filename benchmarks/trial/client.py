@@ -10,6 +10,7 @@ import grpc
 
 from benchmarks.latency import Window
 from benchmarks.load import announce
+from benchmarks.loops import run_generator
 from benchmarks.routes import open_channel
 from benchmarks.trial.node import COMMIT, PREPARE, RECORDS_AT
 from tallymq.proto import messaging_pb2
@@ -90,7 +91,7 @@ def main() -> None:
     parser.add_argument("--in-flight", type=int, default=6)
     parser.add_argument("--seconds", type=float, default=10.0)
     parser.add_argument("--warm-up-s", type=float, default=2.0)
-    print(json.dumps(asyncio.run(run(parser.parse_args()))), flush=True)
+    print(json.dumps(run_generator(run(parser.parse_args()), by_clock=False)), flush=True)
 
 
 if __name__ == "__main__":
