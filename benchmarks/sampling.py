@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 import psutil
@@ -15,20 +16,35 @@ class Use:
 
     cpu_s: float
     written_bytes: int
-    switches: int
+    switches_by_thread: Mapping[int, int]
     rss_bytes: int
 
     @classmethod
     def of(cls, process: psutil.Process) -> Use:
         """Look at a process."""
         with process.oneshot():
-            times, switches = process.cpu_times(), process.num_ctx_switches()
+            times = process.cpu_times()
             return cls(
                 times.user + times.system,
                 process.io_counters().write_bytes,
-                switches.voluntary + switches.involuntary,
+                _switches_by_thread(process),
                 process.memory_info().rss,
             )
+
+    def switches_since(self, before: Use) -> int:
+        """Context switches of the threads that are there now."""
+        return sum(
+            count - before.switches_by_thread.get(thread, 0) for thread, count in self.switches_by_thread.items()
+        )
+
+
+def _switches_by_thread(process: psutil.Process) -> dict[int, int]:
+    # What Linux says of a process is that of its first thread alone.
+    found = {}
+    for thread in process.threads():
+        with suppress(psutil.NoSuchProcess):
+            found[thread.id] = sum(psutil.Process(thread.id).num_ctx_switches())
+    return found
 
 
 @dataclass(frozen=True)
@@ -65,7 +81,7 @@ class Used:
             last.busy_s - first.busy_s,
             [after.cpu_s - before.cpu_s for before, after in pairs],
             [after.written_bytes - before.written_bytes for before, after in pairs],
-            [after.switches - before.switches for before, after in pairs],
+            [after.switches_since(before) for before, after in pairs],
             [round(after.rss_bytes / 1e6, 1) for _, after in pairs],
         )
 

@@ -4,7 +4,9 @@ import argparse
 import asyncio
 import io
 import json
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import fields
 from pathlib import Path
@@ -30,8 +32,8 @@ SUMMARY = {"operations": 1000, "body_bytes": 1_000_000, "seconds": 2.0, "client_
 
 def used(cpu_s: float = 1.0, busy_s: float = 3.0) -> Used:
     """What three nodes used in two seconds."""
-    first = Sample(10.0, 50.0, (Use(1.0, 0, 0, 0),) * 3)
-    last = Sample(12.0, 50.0 + busy_s, (Use(1.0 + cpu_s / 2, 1_500_000, 200, 90_000_000),) * 3)
+    first = Sample(10.0, 50.0, (Use(1.0, 0, {1: 0}, 0),) * 3)
+    last = Sample(12.0, 50.0 + busy_s, (Use(1.0 + cpu_s / 2, 1_500_000, {1: 150, 2: 50}, 90_000_000),) * 3)
     return Used.between(first, last)
 
 
@@ -68,6 +70,19 @@ def test_a_node_is_seen_to_write_and_to_compute(tmp_path: Path) -> None:
     assert after.written_bytes - before.written_bytes >= 1 << 20
     assert after.cpu_s >= before.cpu_s
     assert after.rss_bytes > 0
+
+
+def test_context_switches_are_those_of_every_thread() -> None:
+    both = threading.Barrier(2, timeout=60)
+
+    def meet(times: int) -> None:
+        for _ in range(times):
+            both.wait()
+
+    before = Use.of(psutil.Process())
+    with ThreadPoolExecutor(2) as others:
+        list(others.map(meet, [200, 200]))
+        assert Use.of(psutil.Process()).switches_since(before) >= 100
 
 
 def test_medians_are_of_each_figure_and_the_spread_is_of_the_rate() -> None:
