@@ -118,7 +118,9 @@ async def subscribe(address: str, topic: str, group: str, earliest: bool) -> lis
     return [Subscription(leader, topic, group, earliest) for leader in leaders]
 
 
-async def consume(address: str, topic: str, records: int, announce: Callable[[str], float]) -> dict[str, object]:
+async def consume(
+    address: str, topic: str, records: int, body_bytes: int, announce: Callable[[str], float]
+) -> dict[str, object]:
     """Reads and acknowledges this many records of a backlog. The time begins with the first delivery after the warm-up,
     which is not counted itself. Raises TimeoutError where they stop coming."""
     subscriptions = await subscribe(address, topic, f"bench-{os.urandom(4).hex()}", earliest=True)
@@ -128,7 +130,7 @@ async def consume(address: str, topic: str, records: int, announce: Callable[[st
     def note(delivery: frames_pb2.Delivery) -> None:
         nonlocal come, cpu, begin
         if begin:
-            window.note(delivery.count, len(delivery.records), None)
+            window.note(delivery.count, delivery.count * body_bytes, None)
         elif come >= records // WARM_UP_PART:
             cpu, begin = time.process_time(), announce("begin")
         come += delivery.count

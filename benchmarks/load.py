@@ -188,7 +188,7 @@ def parse() -> Options:
 async def run(options: Options) -> dict[str, Any]:
     """Runs the load of this kind."""
     if options.kind == "consume":
-        return await consuming.consume(options.address, options.topic, options.records, announce)
+        return await consuming.consume(options.address, options.topic, options.records, options.body_bytes, announce)
     if options.kind == "end-to-end":
         shape = (options.rate, options.warm_up_s, options.seconds)
         return await consuming.end_to_end(options.address, options.topic, *shape, announce)
