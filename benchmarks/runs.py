@@ -171,41 +171,42 @@ class Runs:
         row = Row(work)
         if work.half_of:
             whole = self._done.get(work.half_of)
-            most = medians(whole.repeats) if whole else self._usual(cluster, work)
+            most = medians(whole.repeats) if whole else self._medians(work, partial(self._load, cluster, work))
             row.facts["closed_loop_per_s"] = most.operations_per_s
             row.work = replace(work, rate=most.operations_per_s / work.records / 2)
-        self._repeat(cluster, row)
+        self._repeat(row, partial(self._once, cluster, row.work, ""))
         return row
 
-    def _usual(self, cluster: Cluster, work: Work) -> Figures:
+    def _medians(self, work: Work, load: Callable[[], Figures]) -> Figures:
         """Medians of work that is not a row itself, but what one goes by."""
-        row = Row(replace(work, trial=False))
-        self._repeat(cluster, row)
+        row = Row(work)
+        self._repeat(row, lambda: Repeat(load()))
         return medians(row.repeats)
 
     def _compared(self, work: Work) -> Row:
-        """Work beside its cost on an empty topic of the usual size, on new nodes: what others left there counts too."""
+        """Work beside its cost on empty nodes, with a topic of the usual size."""
         usual = replace(work, stored=0, in_doubt=0, queues=0, shards=SHARDS)
-        with self._cluster(work.tls) as cluster:
-            before = self._usual(cluster, usual)
-            # The same nodes where they can be: who leads what changes the cost, and is drawn anew at each start.
-            row = self._filled(cluster, work) if work.shards == SHARDS else None
-        if row is None:
-            with self._cluster(work.tls, work.shards) as cluster:
-                row = self._filled(cluster, work)
+        before = self._medians(usual, partial(self._load_on_new_nodes, usual))
+        with self._cluster(work.tls, work.shards) as cluster:
+            row = self._filled(cluster, work)
         row.facts["usual_cpu_us"], row.facts["usual_per_s"] = before.cpu_us, before.operations_per_s
         row.facts["cost"] = round(medians(row.repeats).cpu_us / before.cpu_us, 2)
         return row
+
+    def _load_on_new_nodes(self, work: Work) -> Figures:
+        """Nodes are empty only once: a repeat leaves them a million messages, on whatever topic."""
+        with self._cluster(work.tls) as cluster:
+            return self._load(cluster, work)
 
     def _filled(self, cluster: Cluster, work: Work) -> Row:
         """Work on one topic, once there lies on it what is to be stored or in doubt."""
         row, topic = Row(work), self._topic(cluster, work)
         if work.stored or work.in_doubt:
             row.facts["filled_s"] = self._fill(cluster, work, topic)
-        self._repeat(cluster, row, topic)
+        self._repeat(row, partial(self._once, cluster, work, topic))
         return row
 
-    def _repeat(self, cluster: Cluster, row: Row, topic: str = "") -> None:
+    def _repeat(self, row: Row, once: Callable[[], Repeat]) -> None:
         """Repeat until enough repeats were undisturbed, or the extra ones are used up; the least disturbed count.
 
         What a repeat has found plays no part in that.
@@ -213,7 +214,7 @@ class Runs:
         wanted, made = self.options.repeats, list[Repeat]()
         for _ in range(wanted + self.options.extra_repeats):
             try:
-                made.append(self._once(cluster, row.work, topic))
+                made.append(once())
             except (RuntimeError, TimeoutError) as error:
                 if len(made) < wanted:
                     raise
