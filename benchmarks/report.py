@@ -137,6 +137,8 @@ def facts_of(row: Row) -> list[str]:
         facts.append("no ratio to the trial: other work disturbed each pair")
     if row.left_out:
         facts.append(f"disturbed repeats left out: {len(row.left_out)}")
+    if row.failed_runs:
+        facts.append(f"runs that failed: {len(row.failed_runs)}")
     return facts
 
 

@@ -63,6 +63,8 @@ class Row:
     trial: list[Figures] = field(default_factory=list)
     left_out: list[Repeat] = field(default_factory=list)
     """Repeats that were disturbed, and in whose place others count."""
+    failed_runs: list[str] = field(default_factory=list)
+    """What ended each run that gave no figures, and in whose place another counts."""
     facts: dict[str, float] = field(default_factory=dict)
     failure: str = ""
     """Why there is no more of it, for example that a leader changed meanwhile: the figures would mean nothing."""
@@ -95,6 +97,7 @@ class Row:
             "name": self.work.name,
             "facts": self.facts,
             "failure": self.failure,
+            "failed_runs": self.failed_runs,
             "ratio_to_trial": self.ratio,
             "work": asdict(self.work),
             "repeats": [one.to_json() for one in self.repeats],
@@ -124,6 +127,7 @@ class Runs:
         self.options = options
         self.console = console
         self._topics = 0
+        self._failed_runs: list[str] = []
         self._done: dict[str, Row] = {}
         self._kinds: dict[str, Callable[[Cluster, Work], Row]] = {"consume": self._filled, "idle": self._idle}
 
@@ -142,11 +146,13 @@ class Runs:
     def _tried(self, work: Work, measure: Callable[[Work], Row]) -> Row:
         """Measure one row; what fails of it does not take the others along."""
         self.console.print(f"{work.name} ...")
+        self._failed_runs = []
         try:
             row = self._done[work.key] = measure(work)
         except (RuntimeError, TimeoutError) as error:
             self.console.print(f"{work.name}: {error}")
-            return Row(work, failure=str(error))
+            row = Row(work, failure=str(error))
+        row.failed_runs = self._failed_runs
         return row
 
     @contextmanager
@@ -219,9 +225,14 @@ class Runs:
                 if len(made) < wanted:
                     raise
                 self.console.print(f"an extra repeat failed: {error}")
+                self._failed_runs.append(str(error))
                 break
             if sum(not one.is_disturbed for one in made) == wanted:
                 break
+        trials = sorted((one.trial for one in made if one.trial), key=lambda trial: trial.others_cores)
+        if len(trials) > wanted:
+            # The trial is given its quietest runs as the product is, or what goes by it would be too easy.
+            row.facts["quietest_trial_per_s"] = medians(trials[:wanted]).operations_per_s
         while len(made) > wanted:
             # By the product's run: a disturbed trial must not take a sound one of them along.
             worst = max(made, key=lambda one: (one.is_disturbed, one.product.others_cores))
@@ -255,6 +266,7 @@ class Runs:
                 if attempt == ATTEMPTS_MAX:
                     raise
                 self.console.print(f"again: {error}")
+                self._failed_runs.append(str(error))
                 cluster.wait_balanced()
         raise AssertionError("there is at least one attempt")
 

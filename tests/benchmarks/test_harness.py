@@ -147,7 +147,8 @@ def test_a_run_in_which_a_leader_changed_is_done_again(tmp_path: Path) -> None:
     # Nobody is there to be asked who leads.
     cluster = Cluster([])
     cluster.wait_balanced = dict  # type: ignore[method-assign]
-    assert runs._until_it_works(cluster, run).operations_per_s == 500.0
+    row = runs._tried(WORKS[0], lambda work: Row(work, [runs._until_it_works(cluster, run)]))
+    assert (row.repeats[0].operations_per_s, row.failed_runs) == (500.0, ["NOT_LEADER"])
     assert "again: NOT_LEADER" in printed(console)
     with pytest.raises(RuntimeError, match="for ever"):
         runs._until_it_works(cluster, failing)
@@ -203,7 +204,7 @@ def test_extra_repeats_take_the_place_of_the_most_disturbed_whatever_those_found
 
 def test_a_disturbed_trial_or_an_extra_repeat_that_fails_costs_no_sound_run(tmp_path: Path) -> None:
     sound, slowed = figures(100.0), figures(60.0, others_cores=0.4)
-    made = [Repeat(sound, figures(others_cores=0.5)), Repeat(slowed, figures())]
+    made = [Repeat(sound, figures(200.0, others_cores=0.5)), Repeat(slowed, figures(400.0))]
 
     class Pairs(Noted):
         def _once(self, cluster: Cluster, work: Work, topic: str) -> Repeat:
@@ -213,7 +214,9 @@ def test_a_disturbed_trial_or_an_extra_repeat_that_fails_costs_no_sound_run(tmp_
 
     (row,) = Pairs(tmp_path, 1, extra_repeats=5).rows(choose("large"))
     assert (row.failure, row.repeats, len(row.trial)) == ("", [sound], 1)
-    assert "disturbed repeats left out: 1" in report.facts_of(row)
+    assert row.facts["quietest_trial_per_s"] == 400.0
+    assert row.to_json()["failed_runs"] == ["no leader"]
+    assert {"disturbed repeats left out: 1", "runs that failed: 1"} <= set(report.facts_of(row))
 
 
 def test_each_load_has_a_topic_of_its_own_unless_it_is_about_what_lies_there(tmp_path: Path) -> None:
