@@ -154,7 +154,7 @@ bench: .venv/installed ## The figures of this machine (ARGS="--seconds 10"); wri
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m benchmarks $(ARGS)
 
 # Counts of calls, the same on every machine; ARGS="--functions 40" says whose, --profile where the time goes.
-hot-path: .venv/installed ## What a frame costs on the hot path, in calls, beside what is saved (ARGS=--save)
+hot-path: .venv/installed ## What a frame costs on the hot path, beside what is saved (ARGS="--instructions --save")
 	@PYTHONPATH='$(CURDIR)' PYTHONHASHSEED=0 $(BIN)/python -m tests.hotpath $(ARGS)
 
 bench-compare: .venv/installed ## Compare two runs: make bench-compare A=old.json B=new.json

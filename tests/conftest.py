@@ -65,6 +65,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_node": lambda: missing_program("node"),
     "needs_nft": lambda: missing_program("nft"),
     "needs_strace": lambda: missing_program("strace"),
+    "needs_valgrind": lambda: missing_program("valgrind"),
     "needs_faketime": lambda: missing_program("faketime"),
     "needs_systemd": lambda: missing_program("systemd-analyze"),
     "needs_root": missing_root,

@@ -3,10 +3,13 @@
 import argparse
 import cProfile
 import pstats
+import shutil
 import sys
+from collections.abc import Sequence
 
-from tests.hotpath.saved import compare, read, save
-from tests.hotpath.work import WORKS, run
+from tests.hotpath.instructions import count_instructions
+from tests.hotpath.saved import CALLS, INSTRUCTIONS
+from tests.hotpath.work import WORKS, Work, run
 
 
 def main() -> int:
@@ -14,14 +17,29 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="make hot-path ARGS=", description=__doc__)
     parser.add_argument("--only", default="", help="work whose name holds this")
     parser.add_argument("--save", action="store_true", help="save what is found")
+    parser.add_argument("--instructions", action="store_true", help="count those, by Valgrind, instead of calls")
     parser.add_argument("--functions", type=int, default=0, help="print so many functions, by calls")
     parser.add_argument("--profile", action="store_true", help="print where the time goes, by cProfile")
     parser.add_argument("--repeats", type=int, default=3, help="of which the least CPU time counts (3)")
     options = parser.parse_args()
+    works = [work for work in WORKS if options.only in work.name]
+    if options.instructions:
+        if not shutil.which("valgrind"):
+            parser.error("--instructions needs Valgrind (Debian: apt install valgrind)")
+        saved, found = INSTRUCTIONS, count_instructions(works)
+    else:
+        saved, found = CALLS, count_calls(works, options)
+    if options.save:
+        saved.save(found)
+    lines, worse = saved.compare(found)
+    print("\n".join(lines))
+    return 1 if worse else 0
+
+
+def count_calls(works: Sequence[Work], options: argparse.Namespace) -> dict[str, float]:
+    """Return the calls for a frame of each work, and print what else was asked for."""
     found: dict[str, float] = {}
-    for work in WORKS:
-        if options.only not in work.name:
-            continue
+    for work in works:
         if options.profile:
             profile = cProfile.Profile()
             profile.runcall(run, work, count=False)
@@ -33,11 +51,7 @@ def main() -> int:
         print(f"{work.name}: {cost.calls:,.0f} calls, {cpu_us:,.0f} us of CPU for a frame")
         for name, calls in cost.by_function.most_common(options.functions):
             print(f"    {calls / work.frames:8.1f}  {name}")
-    if options.save:
-        save(found)
-    lines, worse = compare(found, read())
-    print("\n".join(lines))
-    return 1 if worse else 0
+    return found
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ import tempfile
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType
@@ -27,6 +27,7 @@ LEAD_S = 20.0
 
 Calls = defaultdict[str, Counter[str]]
 """By the node whose work it was, as `DOER` says, and by function."""
+Around = Callable[[], AbstractContextManager[None]]
 
 
 @dataclass(frozen=True)
@@ -104,18 +105,21 @@ class Stream:
         await self._task
 
 
-def run(work: Work, *, count: bool) -> Cost:
-    """Return what each frame costs; with `count` False only the time is taken, without the counting's own."""
+def run(work: Work, *, count: bool, around: Around = nullcontext) -> Cost:
+    """Return what each frame costs; with `count` False only the time is taken, without the counting's own.
+
+    The frames that are measured, and nothing else, run within `around()`.
+    """
     with tempfile.TemporaryDirectory(prefix="tallymq-hot-") as folder, asyncio.Runner(loop_factory=VirtualLoop) as loop:
-        return loop.run(_run(work, Path(folder), count))
+        return loop.run(_run(work, Path(folder), count, around))
 
 
-async def _run(work: Work, folder: Path, count: bool) -> Cost:
+async def _run(work: Work, folder: Path, count: bool, around: Around) -> Cost:
     with running(folder) as nodes:
         streams = await prepared(nodes, work)
         await _frames(work, streams, 0)
         by_node: Calls = defaultdict(Counter)
-        with counted(by_node) if count else _uncounted():
+        with around(), counted(by_node) if count else nullcontext():
             began = time.process_time()
             await _frames(work, streams, work.frames)
             spent = time.process_time() - began
@@ -154,11 +158,6 @@ async def _frames(work: Work, streams: list[Stream], first: int) -> None:
             await streams[queue].frame(number + 1, queue, work.kind)
 
     await asyncio.gather(*(caller() for _ in range(work.in_flight)))
-
-
-@contextmanager
-def _uncounted() -> Iterator[None]:
-    yield
 
 
 @contextmanager

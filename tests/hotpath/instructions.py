@@ -1,0 +1,82 @@
+"""Machine instructions for a frame, counted by Valgrind: what calls do not show, such as a copy more inside C.
+
+Builds of Python differ in how many they take for the same work, so they are given in yardsticks: what a turn of a fixed
+loop takes in the same process. The kernel's are not counted.
+"""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.hotpath.work import WORKS, Work, run
+
+YARDSTICK_TURNS = 50_000
+COUNT_S_MAX = 1_500.0
+"""More than ten times what all works take."""
+
+
+def count_instructions(works: Sequence[Work]) -> dict[str, float]:
+    """Return the yardsticks for a frame of each work, by its name. Raises FileNotFoundError without Valgrind."""
+    with tempfile.TemporaryDirectory(prefix="tallymq-instructions-") as folder:
+        command = ["valgrind", "--quiet", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={folder}/%p"]
+        command += [sys.executable, "-m", __name__, *(work.name for work in works)]
+        environment = {**os.environ, "PYTHONHASHSEED": "0", "PYTHONPATH": str(Path(__file__).parents[2])}
+        ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=COUNT_S_MAX, check=False)
+        if ran.returncode:
+            raise RuntimeError(f"the count under Valgrind failed: {ran.stderr}")
+        totals = [_total(Path(folder, process_id)) for process_id in ran.stdout.split()]
+    yardstick, *spent = (after - before for before, after in zip(totals[::2], totals[1::2], strict=True))
+    return {
+        work.name: instructions / work.frames / (yardstick / YARDSTICK_TURNS)
+        for work, instructions in zip(works, spent, strict=True)
+    }
+
+
+def _total(path: Path) -> int:
+    (total,) = re.findall(rb"^summary: (\d+)", path.read_bytes(), re.MULTILINE)
+    return int(total)
+
+
+@contextmanager
+def _marked() -> Iterator[None]:
+    _mark()
+    yield
+    _mark()
+
+
+def _mark() -> None:
+    """Print the name of a file with the count so far: a child inherits it, and Valgrind writes it when one ends."""
+    child = os.fork()
+    if child == 0:
+        os._exit(0)
+    os.waitpid(child, 0)
+    print(child, flush=True)
+
+
+def _yardstick() -> None:
+    """Calls, small objects and a dictionary, as the hot path has them."""
+    known: dict[bytes, tuple[int, int]] = {}
+
+    def note(number: int) -> None:
+        known[(number % 100).to_bytes(8, "big")] = (number, len(known))
+
+    for number in range(YARDSTICK_TURNS):
+        note(number)
+
+
+def main(names: Sequence[str]) -> None:
+    """What runs under Valgrind: the yardstick, then each work, each between two marks."""
+    with _marked():
+        _yardstick()
+    works = {work.name: work for work in WORKS}
+    for name in names:
+        run(works[name], count=False, around=_marked)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
