@@ -153,8 +153,8 @@ mutants: .venv/installed ## Let each deliberate bug in, one at a time: the tests
 bench: .venv/installed ## The figures of this machine (ARGS="--seconds 10"); writes build/bench/
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m benchmarks $(ARGS)
 
-# Counts of calls, the same on every machine; ARGS="--functions 40" says whose, --profile where the time goes.
-hot-path: .venv/installed ## What a frame costs on the hot path, beside what is saved (ARGS="--instructions --save")
+# Calls, or instructions, however busy the machine is; ARGS="--functions 40" says whose, --profile where the time goes.
+hot-path: .venv/installed ## What a frame costs on the hot path, beside what is saved (ARGS=--instructions, --save)
 	@PYTHONPATH='$(CURDIR)' PYTHONHASHSEED=0 $(BIN)/python -m tests.hotpath $(ARGS)
 
 bench-compare: .venv/installed ## Compare two runs: make bench-compare A=old.json B=new.json

@@ -64,7 +64,7 @@ class Row:
     left_out: list[Repeat] = field(default_factory=list)
     """Repeats that were disturbed, and in whose place others count."""
     failed_runs: list[str] = field(default_factory=list)
-    """What ended each run that gave no figures, and in whose place another counts."""
+    """What ended each run after which the row went on; one that ended the row is its `failure`."""
     facts: dict[str, float] = field(default_factory=dict)
     failure: str = ""
     """Why there is no more of it, for example that a leader changed meanwhile: the figures would mean nothing."""

@@ -227,7 +227,9 @@ def test_each_load_has_a_topic_of_its_own_unless_it_is_about_what_lies_there(tmp
     assert runs.clusters == 2
 
 
-@pytest.mark.parametrize(("key", "clusters"), [("backlog", [1, 2, 3, 3, 3]), ("shards", [1, 2, 3, 3])])
+@pytest.mark.parametrize(
+    ("key", "clusters"), [("backlog", [1, 2, 3, 3, 3]), ("queues", [1, 2, 3, 3]), ("shards", [1, 2, 3, 3])]
+)
 def test_a_cost_is_compared_with_that_of_nodes_that_are_new_for_each_repeat(
     tmp_path: Path, key: str, clusters: list[int]
 ) -> None:

@@ -32,6 +32,8 @@ def test_each_kind_of_row_finds_what_it_is_for(tmp_path: Path) -> None:
     for key in ("half", "sdk", "consume", "one"):
         assert float(str(rows[key]["operations_per_s"])) > 0, key
         assert len(str(rows[key]["cpu_us_servers"]).split(",")) == 3, key
+    bodies_mb_per_s = float(str(rows["consume"]["operations_per_s"])) * 1024 / 1e6
+    assert rows["consume"]["mb_per_s"] == pytest.approx(bodies_mb_per_s, abs=0.02), "bodies alone count"
     assert len(list(rows["one"]["trial"])) == 1  # type: ignore[call-overload]
     assert {"node-1 RSS MB", "node-3 CPU %"} <= set(dict(rows["idle"]["facts"]))  # type: ignore[call-overload]
     assert set(dict(rows["start"]["facts"])) == {"new, s", "again, s", "new, longest, s"}  # type: ignore[call-overload]

@@ -20,10 +20,12 @@ def main() -> int:
     parser.add_argument("--instructions", action="store_true", help="count those, by Valgrind, instead of calls")
     parser.add_argument("--functions", type=int, default=0, help="print so many functions, by calls")
     parser.add_argument("--profile", action="store_true", help="print where the time goes, by cProfile")
-    parser.add_argument("--repeats", type=int, default=3, help="of which the least CPU time counts (3)")
+    parser.add_argument("--repeats", type=int, default=3, help="beside calls: the least CPU time of so many (3)")
     options = parser.parse_args()
     works = [work for work in WORKS if options.only in work.name]
     if options.instructions:
+        if options.profile or options.functions:
+            parser.error("--profile and --functions are of calls: leave out --instructions")
         if not shutil.which("valgrind"):
             parser.error("--instructions needs Valgrind (Debian: apt install valgrind)")
         saved, found = INSTRUCTIONS, count_instructions(works)

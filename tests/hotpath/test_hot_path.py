@@ -20,9 +20,11 @@ def test_the_hot_path_costs_hardly_more_calls_than_are_saved(work: Work) -> None
 @pytest.mark.long
 @pytest.mark.needs_valgrind
 def test_the_hot_path_costs_hardly_more_instructions_than_are_saved() -> None:
-    lines, worse = INSTRUCTIONS.compare(count_instructions(WORKS))
+    found = count_instructions(WORKS)
+    lines, worse = INSTRUCTIONS.compare(found)
     print("\n".join(lines))
     assert not worse, lines
+    assert all(found[name] > saved / 4 for name, saved in INSTRUCTIONS.read().items()), "the frames were not counted"
 
 
 @pytest.mark.long
