@@ -16,7 +16,7 @@ import sys
 import tempfile
 import threading
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from rich.table import Table
@@ -124,16 +124,22 @@ def print_budgets(found: dict[str, tuple[Work, Figures, dict[str, float]]]) -> N
         console.print(f"{work.key}: {figures.operations_per_s:,.0f}/s; {figures.others_cores} cores went to others")
 
 
-def main() -> int:
-    """Measure, print, and write."""
+def parse(words: Sequence[str]) -> argparse.Namespace:
+    """Return the options, with those that `Runs` wants and nobody chooses here."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.flames", description=__doc__)
     parser.add_argument("--only", default=KEYS, help="keys of rows of make bench (all that have TLS)")
     parser.add_argument("--seconds", type=float, default=15.0, help="sampled time of each (15)")
     parser.add_argument("--rate", type=int, default=25, help="samples a second of each node (25)")
     parser.add_argument("--folder", type=Path, default=None, help="where the nodes keep their data (a temporary place)")
-    parser.set_defaults(repeats=1, warm_up_s=2.0, queues=4, no_trial=True, build=OUT)
-    options = parser.parse_args()
+    parser.set_defaults(repeats=1, extra_repeats=0, warm_up_s=2.0, queues=4, no_trial=True, build=OUT)
+    options = parser.parse_args(words)
     options.idle_s = options.seconds
+    return options
+
+
+def main() -> int:
+    """Measure, print, and write."""
+    options = parse(sys.argv[1:])
     OUT.mkdir(parents=True, exist_ok=True)
     found = {}
     with tempfile.TemporaryDirectory(prefix="tallymq-flames-", dir=options.folder) as folder:

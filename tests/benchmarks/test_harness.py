@@ -17,7 +17,7 @@ import psutil
 import pytest
 from rich.console import Console
 
-from benchmarks import consuming, report
+from benchmarks import consuming, flames, report
 from benchmarks.consuming import Subscription, wait_for_all
 from benchmarks.measure import Figures, figures_of, medians
 from benchmarks.runs import Repeat, Row, Runs
@@ -217,6 +217,12 @@ def test_a_disturbed_trial_or_an_extra_repeat_that_fails_costs_no_sound_run(tmp_
     assert row.facts["quietest_trial_per_s"] == 400.0
     assert row.to_json()["failed_runs"] == ["no leader"]
     assert {"disturbed repeats left out: 1", "runs that failed: 1"} <= set(report.facts_of(row))
+
+
+def test_the_options_of_flame_graphs_do_for_a_run(tmp_path: Path) -> None:
+    runs = Noted(tmp_path, repeats=1)
+    runs.options = flames.parse([])
+    assert [len(row.repeats) for row in runs.rows(choose("small,half,backlog"))] == [1, 1, 1]
 
 
 def test_each_load_has_a_topic_of_its_own_unless_it_is_about_what_lies_there(tmp_path: Path) -> None:
