@@ -19,7 +19,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from rich.table import Table
+from rich.table import Column, Table
 
 from benchmarks.measure import Figures
 from benchmarks.report import commit, make_console
@@ -103,22 +103,15 @@ def has_frames(work: Work) -> bool:
 
 
 def print_budgets(found: dict[str, tuple[Work, Figures, dict[str, float]]]) -> None:
-    """A column a row of the work: for an operation, and for a frame where that has many."""
+    """A line for an operation of each work, and one for a frame where that has many."""
     console = make_console()
-    table = Table(title=f"Microseconds of CPU by stage, three nodes together, {commit()}")
-    table.add_column("stage")
-    for work, _, _ in found.values():
-        table.add_column(f"{work.key}, each", justify="right")
+    title = f"Microseconds of CPU by stage, three nodes together, {commit()}"
+    table = Table("work", *(Column(name, justify="right") for name in (*STAGES, "the nodes", "client")), title=title)
+    for work, figures, spent in found.values():
+        costs_us = [*(spent[stage] for stage in STAGES), sum(figures.cpu_us_servers), figures.cpu_us_client]
+        table.add_row(f"{work.key}, each", *(f"{cost_us:,.2f}" for cost_us in costs_us))
         if has_frames(work):
-            table.add_column(f"{work.key}, frame", justify="right")
-    lines = {stage: [spent[stage] for _, _, spent in found.values()] for stage in STAGES}
-    lines["the nodes"] = [sum(figures.cpu_us_servers) for _, figures, _ in found.values()]
-    lines["client"] = [figures.cpu_us_client for _, figures, _ in found.values()]
-    for name, values in lines.items():
-        cells = []
-        for (work, _, _), value in zip(found.values(), values, strict=True):
-            cells += [f"{value:,.2f}"] + ([f"{value * work.records:,.0f}"] if has_frames(work) else [])
-        table.add_row(name, *cells)
+            table.add_row(f"{work.key}, frame", *(f"{cost_us * work.records:,.0f}" for cost_us in costs_us))
     console.print(table)
     for work, figures, _ in found.values():
         console.print(f"{work.key}: {figures.operations_per_s:,.0f}/s; {figures.others_cores} cores went to others")
