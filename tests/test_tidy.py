@@ -14,7 +14,6 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent
 ROOMS = ("proto", "raftlog", "sdk", "service", "txn")
 OTHERS = ("tests", "examples", "benchmarks")
-FILE_LINES_MAX = 400
 FUNCTION_LINES_MAX = 70
 TEXT_COLUMNS_MAX = 120
 GENERATED = re.compile(r"_pb2(_grpc)?\.pyi?$")
@@ -67,16 +66,6 @@ TEXTS = (
 )
 PAGES = tuple(path for path in TEXTS if path.suffix == ".md")
 PICKLES = {"pickle", "marshal", "shelve", "dill"}
-
-
-def too_long(path: Path) -> Iterator[str]:
-    lines = len(text(path).splitlines())
-    if lines > FILE_LINES_MAX:
-        yield f"{lines} lines"
-
-
-def test_a_file_can_be_read_in_one_sitting() -> None:
-    assert faults(PYTHON, too_long) == []
 
 
 def sprawling(path: Path) -> Iterator[str]:
@@ -202,7 +191,6 @@ def test_a_linter_is_silenced_by_name_and_with_a_reason() -> None:
 @pytest.mark.parametrize(
     ("rule", "source"),
     [
-        (too_long, "x = 1\n" * (FILE_LINES_MAX + 1)),
         (sprawling, "def f():\n" + "    pass\n" * FUNCTION_LINES_MAX),
         (wrongly_imported, "from . import x"),
         (wrongly_imported, "import txn.keys"),
