@@ -16,7 +16,8 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Message, Tally
-from tallymq._handlers import ConsumerSpec, RolledBack, Worker
+from tallymq._handlers import ConsumerSpec, Worker
+from tallymq._inbox import RolledBack
 from tallymq.databases import steps
 from tallymq.databases.sources import source_of
 from tallymq.databases.sqlite import SqliteStack

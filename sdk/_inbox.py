@@ -1,0 +1,207 @@
+"""One worker's transactions in the consumer's database.
+
+The handler's effect and the inbox row that proves it commit together, so a second delivery changes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from typing import Any
+
+from tallymq._turns import NotTogether, Turns
+from tallymq.databases import steps
+from tallymq.databases.sources import Source
+from tallymq.databases.stack import Stack, drive, drive_async
+from tallymq.databases.steps import Plain
+from tallymq.types import Message
+
+log = logging.getLogger("tallymq")
+
+_IN_FAILED_TRANSACTION = "25P02"
+
+
+class RolledBack(Exception):
+    """The handler returned, but there is nothing of its transaction left to commit; its message goes back."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(
+            f"The handler returned, but {what}. Let the database's errors out of the handler, or put what may fail "
+            "into a savepoint, and leave commit and rollback to the client."
+        )
+
+
+class Inbox:
+    """Used by one worker: the blocking methods on its thread, or the async ones on the event loop."""
+
+    def __init__(self, source: Source, group: str, topic: str) -> None:
+        self._source = source
+        self._group = group
+        self._kept: tuple[Stack, Any] | None = None
+        self._claimed_ms = 0
+        self.turns = Turns(group, topic)
+
+    def handle(self, messages: Sequence[Message], handler: Callable[[Any], None]) -> bool:
+        """Claim the messages and call `handler(connection)` in one transaction. Return False if already handled."""
+
+        def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
+            first = drive(stack, connection, self.claims(stack.dialect, messages))
+            if first:
+                handler(connection)
+                drive(stack, connection, self._still_claimed(messages))
+            return first
+
+        return self._in_transaction(work)
+
+    async def handle_async(self, messages: Sequence[Message], handler: Callable[[Any], Awaitable[None]]) -> bool:
+        """The async form of `handle`."""
+
+        async def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
+            first = await drive_async(stack, connection, self.claims(stack.dialect, messages))
+            if first:
+                await handler(connection)
+                await drive_async(stack, connection, self._still_claimed(messages))
+            return first
+
+        return await self._async_in_transaction(work)
+
+    def run(self, make: Callable[[str], Plain], commit: bool) -> None:
+        """Run the statements of `make(dialect)` in a transaction, then commit or roll back."""
+
+        def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
+            drive(stack, connection, make(stack.dialect))
+            return commit
+
+        self._in_transaction(work)
+
+    async def run_async(self, make: Callable[[str], Plain], commit: bool) -> None:
+        """The async form of `run`."""
+
+        async def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
+            await drive_async(stack, connection, make(stack.dialect))
+            return commit
+
+        await self._async_in_transaction(work)
+
+    def close(self) -> None:
+        """Close the connection that is kept between transactions, if there is one."""
+        if self._kept is not None:
+            (stack, connection), self._kept = self._kept, None
+            try:
+                stack.close(connection)
+            except Exception as error:  # noqa: BLE001 - the connection is discarded either way
+                _log_not_closed(error)
+
+    async def close_async(self) -> None:
+        """The async form of `close`."""
+        if self._kept is not None:
+            (stack, connection), self._kept = self._kept, None
+            try:
+                await stack.close(connection)
+            except Exception as error:  # noqa: BLE001 - the connection is discarded either way
+                _log_not_closed(error)
+
+    def claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
+        """First in the handler's transaction: tell whether none was done before. Raises NotTogether, StaleAttempt."""
+        # By its number is known what an outbox sends again, with another id, if its database lost that it was out.
+        # By its id alone consumers of earlier builds know it, and while a program is upgraded both are at work.
+        named = [(name, each) for each in messages for name in (each.id, each.outbox_id) if name]
+        rows = [(self._group, name, each.topic, each.queue, each.offset) for name, each in named]
+        self._claimed_ms = steps.now_ms()
+        claimed = yield from steps.claim(dialect, rows, self._claimed_ms)
+        first = _all_new(messages, claimed - (len(rows) - len(messages)))
+        if first:
+            yield from self.turns.take(dialect, messages)
+        return first
+
+    def _still_claimed(self, messages: Sequence[Message]) -> Plain:
+        """Last in the handler's transaction: raise RolledBack if the claims are not there any more.
+
+        A handler may catch an error with which the database gave the transaction up, or roll back by itself. COMMIT
+        would say nothing of it, not even PostgreSQL's, and the message would be acknowledged without its effect. What
+        was claimed was claimed together: one row stands for all.
+        """
+        try:
+            found = yield from steps.is_claimed(self._group, messages[0].id, self._claimed_ms)
+        except Exception as error:
+            if _is_given_up(error):
+                raise RolledBack(
+                    "its transaction can only roll back, after an error that the handler caught"
+                ) from error
+            raise
+        if not found:
+            raise RolledBack("its transaction was rolled back, by the handler or with an error that it caught")
+
+    def _in_transaction(self, work: Callable[[Stack, Any], bool]) -> bool:
+        """Do this in a transaction of the inbox, and commit if it returns True."""
+        stack, connection = self._kept or self._source.open_blocking()
+        self._kept = None
+        clean = False
+        try:
+            stack.begin(connection)
+            done = work(stack, connection)
+            if done:
+                stack.commit(connection)
+            else:
+                stack.rollback(connection)
+            clean = True
+            return done
+        finally:
+            self._put_away(stack, connection, clean)
+
+    def _put_away(self, stack: Stack, connection: Any, clean: bool) -> None:  # noqa: ANN401 - a driver's
+        try:
+            if not clean:
+                stack.rollback(connection)
+        finally:
+            if clean and not self._source.pooled:
+                self._kept = (stack, connection)
+            else:
+                self._source.give_back(stack, connection)
+
+    async def _async_in_transaction(self, work: Callable[[Stack, Any], Awaitable[bool]]) -> bool:
+        stack, connection = self._kept or await self._source.open_async()
+        self._kept = None
+        clean = False
+        try:
+            await stack.begin(connection)
+            done = await work(stack, connection)
+            if done:
+                await stack.commit(connection)
+            else:
+                await stack.rollback(connection)
+            clean = True
+            return done
+        finally:
+            await asyncio.shield(self._put_away_async(stack, connection, clean))
+
+    async def _put_away_async(self, stack: Stack, connection: Any, clean: bool) -> None:  # noqa: ANN401 - a driver's
+        try:
+            if not clean:
+                await stack.rollback(connection)
+        finally:
+            if clean and not self._source.pooled:
+                self._kept = (stack, connection)
+            else:
+                given = self._source.give_back(stack, connection)
+                if inspect.isawaitable(given):
+                    await given
+
+
+def _all_new(messages: Sequence[Message], claimed: int) -> bool:
+    """Tell whether none was done before. Raises NotTogether where some were and others not, or who can tell."""
+    if claimed != len(messages) > 1:
+        raise NotTogether
+    return claimed == len(messages)
+
+
+def _is_given_up(error: Exception) -> bool:
+    """Tell by SQLSTATE whether PostgreSQL refuses all but ROLLBACK; the driver's error may lie inside of another."""
+    original = getattr(error, "orig", None) or error.__cause__ or error
+    return _IN_FAILED_TRANSACTION in {getattr(original, name, None) for name in ("sqlstate", "pgcode")}
+
+
+def _log_not_closed(error: Exception) -> None:
+    log.info("A connection of the inbox could not be closed: %s: %s", type(error).__name__, error)
