@@ -6,6 +6,7 @@ MAKEFLAGS += --no-builtin-rules
 .DEFAULT_GOAL := help
 
 PYTHON ?= python3
+PYTHON312 ?= python3.12
 BIN := .venv/bin
 # Most tests wait for others more than they compute: three processes for two cores, and one file's tests in one of them.
 TEST_PROCESSES ?= $(shell echo $$(( ($$(nproc) * 3 + 1) / 2 )))
@@ -20,7 +21,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long simulate \
-	mutants chaos fuzz bench bench-compare hot-path clean FORCE
+	mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -63,6 +64,15 @@ constraints: .venv/installed ## Take the newest development tools, and write dow
 	@mv build/constraints.txt constraints.txt
 
 setup: .venv/installed ## Make .venv with TallyMQ and the development tools
+
+mysqlclient: .venv/installed ## Add mysqlclient to .venv for its tests (needs a C compiler and libmariadb-dev)
+	@PYTHONSAFEPATH= $(BIN)/pip install -qq --constraint constraints.txt mysqlclient
+
+# The environment imports TallyMQ from the development install's links, so it never goes stale.
+python312: .venv/installed ## Create build/python312 for the tests that need Python 3.12 or newer (PYTHON312=path)
+	@$(PYTHON312) -m venv --without-pip build/python312
+	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.support.environments build/python312 --constraint constraints.txt \
+		--extras aiosqlite,django,memory,sqlalchemy
 
 demo: $(or $(wildcard .venv/installed),.venv/runs) ## The main job on one node: two SQLite banks, kill -9, the sum to the yuan
 	@PYTHONPATH='$(CURDIR)/examples/bank' $(BIN)/python examples/bank/demo.py

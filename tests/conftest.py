@@ -1,6 +1,7 @@
 """What holds for all tests: a test is left out only by a mark `needs_...`, and in the whole examination none is."""
 
 import functools
+import importlib.util
 import os
 import shutil
 import signal
@@ -12,6 +13,10 @@ import pytest
 
 # Debian keeps servers out of the path of ordinary users.
 SERVER_FOLDERS = ("/usr/sbin", "/usr/local/go/bin")
+ROOT = Path(__file__).resolve().parents[1]
+# Created by `make python312`, with the client, SQLAlchemy, Django and aiosqlite installed.
+PYTHON312 = ROOT / "build" / "python312" / "bin" / "python"
+RELEASED_COMMIT = "f879a525"
 LEFT_OUT = pytest.StashKey[bool]()
 
 
@@ -38,7 +43,7 @@ def missing_go() -> str | None:
     go = find_program("go")
     if go is None:
         return "needs go"
-    example = Path(__file__).resolve().parents[1] / "examples" / "go"
+    example = ROOT / "examples" / "go"
     ran = subprocess.run([go, "list", "-m"], cwd=example, capture_output=True, text=True, timeout=600, check=False)
     return None if ran.returncode == 0 else f"needs a Go that takes examples/go/go.mod: {ran.stderr.strip()!r}"
 
@@ -56,6 +61,15 @@ def missing_fork() -> str | None:
     return None if hasattr(os, "fork") else "needs an operating system that forks"
 
 
+@functools.cache
+def missing_release() -> str | None:
+    """The same for the released commit, which a shallow clone or a source archive lacks."""
+    git = find_program("git")
+    command = [git, "cat-file", "-e", RELEASED_COMMIT]
+    found = git and subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode == 0
+    return None if found else f"needs commit {RELEASED_COMMIT} in the git history"
+
+
 # The marks, and nothing else, by which a test may be left out. pyproject.toml registers each.
 NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_postgres": missing_postgres,
@@ -68,6 +82,11 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_valgrind": lambda: missing_program("valgrind"),
     "needs_faketime": lambda: missing_program("faketime"),
     "needs_systemd": lambda: missing_program("systemd-analyze"),
+    "needs_pgbouncer": lambda: missing_program("pgbouncer"),
+    "needs_promtool": lambda: missing_program("promtool"),
+    "needs_mysqlclient": lambda: None if importlib.util.find_spec("MySQLdb") else "needs `make mysqlclient`",
+    "needs_python312": lambda: None if PYTHON312.exists() else "needs `make python312`",
+    "needs_release": missing_release,
     "needs_root": missing_root,
     "needs_fork": missing_fork,
 }
