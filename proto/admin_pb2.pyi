@@ -227,16 +227,26 @@ class GroupSettings(_message.Message):
     def __init__(self, attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ...) -> None: ...
 
 class Group(_message.Message):
-    __slots__ = ("name", "settings", "queues", "consumers")
+    __slots__ = ("name", "settings", "queues", "consumers", "topic_settings")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     CONSUMERS_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     name: str
     settings: GroupSettings
     queues: _containers.RepeatedCompositeFieldContainer[GroupQueue]
     consumers: int
-    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ...) -> None: ...
+    topic_settings: _containers.RepeatedCompositeFieldContainer[GroupTopicSettings]
+    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ..., topic_settings: _Optional[_Iterable[_Union[GroupTopicSettings, _Mapping]]] = ...) -> None: ...
+
+class GroupTopicSettings(_message.Message):
+    __slots__ = ("topic", "settings")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    settings: GroupSettings
+    def __init__(self, topic: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ...) -> None: ...
 
 class GroupQueue(_message.Message):
     __slots__ = ("topic", "queue", "floor_offset", "next_offset", "end_offset", "leased", "waiting", "dead_letters", "behind")
@@ -261,18 +271,22 @@ class GroupQueue(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., leased: _Optional[int] = ..., waiting: _Optional[int] = ..., dead_letters: _Optional[int] = ..., behind: _Optional[int] = ...) -> None: ...
 
 class PutGroupRequest(_message.Message):
-    __slots__ = ("name", "settings")
+    __slots__ = ("name", "settings", "topic")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
     name: str
     settings: GroupSettings
-    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ...) -> None: ...
+    topic: str
+    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., topic: _Optional[str] = ...) -> None: ...
 
 class PutGroupReply(_message.Message):
-    __slots__ = ("group",)
+    __slots__ = ("group", "group_wide")
     GROUP_FIELD_NUMBER: _ClassVar[int]
+    GROUP_WIDE_FIELD_NUMBER: _ClassVar[int]
     group: Group
-    def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ...) -> None: ...
+    group_wide: bool
+    def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ..., group_wide: _Optional[bool] = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
     __slots__ = ("after", "limit")

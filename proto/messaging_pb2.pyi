@@ -401,23 +401,25 @@ class Check(_message.Message):
     def __init__(self, check: _Optional[int] = ..., half: _Optional[_Union[HalfBatch, _Mapping]] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., in_doubt_bits: _Optional[bytes] = ..., topic: _Optional[str] = ..., prepared_time_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., records: _Optional[_Union[RecordBatch, _Mapping]] = ...) -> None: ...
 
 class SubscribeRequest(_message.Message):
-    __slots__ = ("correlation", "start", "credit", "acknowledge", "negative_acknowledge", "extend")
+    __slots__ = ("correlation", "start", "credit", "acknowledge", "negative_acknowledge", "extend", "release")
     CORRELATION_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     CREDIT_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGE_FIELD_NUMBER: _ClassVar[int]
     NEGATIVE_ACKNOWLEDGE_FIELD_NUMBER: _ClassVar[int]
     EXTEND_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     correlation: int
     start: SubscribeStart
     credit: Credit
     acknowledge: AcknowledgeRequest
     negative_acknowledge: NegativeAcknowledgeRequest
     extend: ExtendRequest
-    def __init__(self, correlation: _Optional[int] = ..., start: _Optional[_Union[SubscribeStart, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., acknowledge: _Optional[_Union[AcknowledgeRequest, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledgeRequest, _Mapping]] = ..., extend: _Optional[_Union[ExtendRequest, _Mapping]] = ...) -> None: ...
+    release: ReleaseRequest
+    def __init__(self, correlation: _Optional[int] = ..., start: _Optional[_Union[SubscribeStart, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., acknowledge: _Optional[_Union[AcknowledgeRequest, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledgeRequest, _Mapping]] = ..., extend: _Optional[_Union[ExtendRequest, _Mapping]] = ..., release: _Optional[_Union[ReleaseRequest, _Mapping]] = ...) -> None: ...
 
 class SubscribeStart(_message.Message):
-    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max")
+    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max", "refund_expired")
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
@@ -425,6 +427,7 @@ class SubscribeStart(_message.Message):
     START_AT_FIELD_NUMBER: _ClassVar[int]
     DELIVERY_RECORDS_MAX_FIELD_NUMBER: _ClassVar[int]
     KEY_RECORDS_MAX_FIELD_NUMBER: _ClassVar[int]
+    REFUND_EXPIRED_FIELD_NUMBER: _ClassVar[int]
     consumer_group: str
     topic: str
     consumer: int
@@ -432,7 +435,8 @@ class SubscribeStart(_message.Message):
     start_at: StartAt
     delivery_records_max: int
     key_records_max: int
-    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ...) -> None: ...
+    refund_expired: bool
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: _Optional[bool] = ...) -> None: ...
 
 class Credit(_message.Message):
     __slots__ = ("records", "record_bytes")
@@ -455,7 +459,7 @@ class SubscribeReply(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ...) -> None: ...
 
 class Delivery(_message.Message):
-    __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key")
+    __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -471,6 +475,7 @@ class Delivery(_message.Message):
     CRC32C_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     ORDERED_BY_KEY_FIELD_NUMBER: _ClassVar[int]
+    SUSPECT_FIELD_NUMBER: _ClassVar[int]
     topic: str
     queue: int
     first_offset: int
@@ -486,10 +491,11 @@ class Delivery(_message.Message):
     crc32c: int
     records: RecordBatch
     ordered_by_key: bool
-    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[_Union[RecordBatch, _Mapping]] = ..., ordered_by_key: _Optional[bool] = ...) -> None: ...
+    suspect: bool
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[_Union[RecordBatch, _Mapping]] = ..., ordered_by_key: _Optional[bool] = ..., suspect: _Optional[bool] = ...) -> None: ...
 
 class FetchRequest(_message.Message):
-    __slots__ = ("consumer_group", "topic", "consumer", "records_max", "record_bytes_max", "wait_ms", "lease_ms", "start_at", "key_records_max")
+    __slots__ = ("consumer_group", "topic", "consumer", "records_max", "record_bytes_max", "wait_ms", "lease_ms", "start_at", "key_records_max", "refund_expired")
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
@@ -499,6 +505,7 @@ class FetchRequest(_message.Message):
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     START_AT_FIELD_NUMBER: _ClassVar[int]
     KEY_RECORDS_MAX_FIELD_NUMBER: _ClassVar[int]
+    REFUND_EXPIRED_FIELD_NUMBER: _ClassVar[int]
     consumer_group: str
     topic: str
     consumer: int
@@ -508,7 +515,8 @@ class FetchRequest(_message.Message):
     lease_ms: int
     start_at: StartAt
     key_records_max: int
-    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., key_records_max: _Optional[int] = ...) -> None: ...
+    refund_expired: bool
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., key_records_max: _Optional[int] = ..., refund_expired: _Optional[bool] = ...) -> None: ...
 
 class FetchReply(_message.Message):
     __slots__ = ("deliveries",)
@@ -553,14 +561,40 @@ class NegativeAcknowledgeRequest(_message.Message):
     def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., dead_letter: _Optional[bool] = ...) -> None: ...
 
 class ExtendRequest(_message.Message):
-    __slots__ = ("consumer_group", "ranges", "lease_ms")
+    __slots__ = ("consumer_group", "ranges", "lease_ms", "begin_attempt")
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    BEGIN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     consumer_group: str
     ranges: _containers.RepeatedCompositeFieldContainer[LeasedRange]
     lease_ms: int
-    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., lease_ms: _Optional[int] = ...) -> None: ...
+    begin_attempt: bool
+    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., lease_ms: _Optional[int] = ..., begin_attempt: _Optional[bool] = ...) -> None: ...
+
+class ReleaseRequest(_message.Message):
+    __slots__ = ("consumer_group", "ranges")
+    CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    RANGES_FIELD_NUMBER: _ClassVar[int]
+    consumer_group: str
+    ranges: _containers.RepeatedCompositeFieldContainer[LeasedRange]
+    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ...) -> None: ...
+
+class JoinGroupRequest(_message.Message):
+    __slots__ = ("consumer_group", "topic", "shard", "start_at")
+    CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    START_AT_FIELD_NUMBER: _ClassVar[int]
+    consumer_group: str
+    topic: str
+    shard: int
+    start_at: StartAt
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., shard: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ...) -> None: ...
+
+class JoinGroupReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class LeaseReply(_message.Message):
     __slots__ = ("results",)

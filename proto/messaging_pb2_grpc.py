@@ -90,6 +90,16 @@ class MessagingStub:
                 request_serializer=tallymq_dot_proto_dot_messaging__pb2.ExtendRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_messaging__pb2.LeaseReply.FromString,
                 _registered_method=True)
+        self.Release = channel.unary_unary(
+                '/tallymq.v1.Messaging/Release',
+                request_serializer=tallymq_dot_proto_dot_messaging__pb2.ReleaseRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_messaging__pb2.LeaseReply.FromString,
+                _registered_method=True)
+        self.JoinGroup = channel.unary_unary(
+                '/tallymq.v1.Messaging/JoinGroup',
+                request_serializer=tallymq_dot_proto_dot_messaging__pb2.JoinGroupRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_messaging__pb2.JoinGroupReply.FromString,
+                _registered_method=True)
         self.Route = channel.unary_unary(
                 '/tallymq.v1.Messaging/Route',
                 request_serializer=tallymq_dot_proto_dot_messaging__pb2.RouteRequest.SerializeToString,
@@ -178,6 +188,20 @@ class MessagingServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Release(self, request, context):
+        """Messages were not handled and go back without using an attempt.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def JoinGroup(self, request, context):
+        """Fixes where a group starts, before it consumes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Route(self, request, context):
         """Where topics, shards and nodes are.
         """
@@ -242,6 +266,16 @@ def add_MessagingServicer_to_server(servicer, server):
                     servicer.Extend,
                     request_deserializer=tallymq_dot_proto_dot_messaging__pb2.ExtendRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_messaging__pb2.LeaseReply.SerializeToString,
+            ),
+            'Release': grpc.unary_unary_rpc_method_handler(
+                    servicer.Release,
+                    request_deserializer=tallymq_dot_proto_dot_messaging__pb2.ReleaseRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_messaging__pb2.LeaseReply.SerializeToString,
+            ),
+            'JoinGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.JoinGroup,
+                    request_deserializer=tallymq_dot_proto_dot_messaging__pb2.JoinGroupRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_messaging__pb2.JoinGroupReply.SerializeToString,
             ),
             'Route': grpc.unary_unary_rpc_method_handler(
                     servicer.Route,
@@ -547,6 +581,60 @@ class Messaging:
             '/tallymq.v1.Messaging/Extend',
             tallymq_dot_proto_dot_messaging__pb2.ExtendRequest.SerializeToString,
             tallymq_dot_proto_dot_messaging__pb2.LeaseReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Release(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tallymq.v1.Messaging/Release',
+            tallymq_dot_proto_dot_messaging__pb2.ReleaseRequest.SerializeToString,
+            tallymq_dot_proto_dot_messaging__pb2.LeaseReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def JoinGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tallymq.v1.Messaging/JoinGroup',
+            tallymq_dot_proto_dot_messaging__pb2.JoinGroupRequest.SerializeToString,
+            tallymq_dot_proto_dot_messaging__pb2.JoinGroupReply.FromString,
             options,
             channel_credentials,
             insecure,

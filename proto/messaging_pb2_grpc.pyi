@@ -70,6 +70,10 @@ class MessagingStub:
     """Messages must come again."""
     Extend: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.ExtendRequest, _messaging_pb2.LeaseReply]
     """A lease must last longer."""
+    Release: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.ReleaseRequest, _messaging_pb2.LeaseReply]
+    """Messages were not handled and go back without using an attempt."""
+    JoinGroup: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.JoinGroupRequest, _messaging_pb2.JoinGroupReply]
+    """Fixes where a group starts, before it consumes."""
     Route: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.RouteRequest, _messaging_pb2.RouteReply]
     """Where topics, shards and nodes are."""
 
@@ -100,6 +104,10 @@ class MessagingAsyncStub(MessagingStub):
     """Messages must come again."""
     Extend: _aio.UnaryUnaryMultiCallable[_messaging_pb2.ExtendRequest, _messaging_pb2.LeaseReply]  # type: ignore[assignment]
     """A lease must last longer."""
+    Release: _aio.UnaryUnaryMultiCallable[_messaging_pb2.ReleaseRequest, _messaging_pb2.LeaseReply]  # type: ignore[assignment]
+    """Messages were not handled and go back without using an attempt."""
+    JoinGroup: _aio.UnaryUnaryMultiCallable[_messaging_pb2.JoinGroupRequest, _messaging_pb2.JoinGroupReply]  # type: ignore[assignment]
+    """Fixes where a group starts, before it consumes."""
     Route: _aio.UnaryUnaryMultiCallable[_messaging_pb2.RouteRequest, _messaging_pb2.RouteReply]  # type: ignore[assignment]
     """Where topics, shards and nodes are."""
 
@@ -193,6 +201,22 @@ class MessagingServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_messaging_pb2.LeaseReply, _abc.Awaitable[_messaging_pb2.LeaseReply]]:
         """A lease must last longer."""
+
+    @_abc_1.abstractmethod
+    def Release(
+        self,
+        request: _messaging_pb2.ReleaseRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_messaging_pb2.LeaseReply, _abc.Awaitable[_messaging_pb2.LeaseReply]]:
+        """Messages were not handled and go back without using an attempt."""
+
+    @_abc_1.abstractmethod
+    def JoinGroup(
+        self,
+        request: _messaging_pb2.JoinGroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_messaging_pb2.JoinGroupReply, _abc.Awaitable[_messaging_pb2.JoinGroupReply]]:
+        """Fixes where a group starts, before it consumes."""
 
     @_abc_1.abstractmethod
     def Route(
