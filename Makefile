@@ -136,22 +136,30 @@ types: .venv/installed
 
 check: lint imports types verify-stubs test ## Format, lint, import contracts, types, stubs fresh, tests
 
+# Generated code needs a runtime at least as new as its generator, so the stubs come from the protoc that matches the
+# client's lower bounds of protobuf and grpcio. It lives outside .venv because it pins protobuf below 5.
+PROTOC_VERSION := 1.62.3
+PROTOC := build/protoc-$(PROTOC_VERSION)
+$(PROTOC): | .venv/installed
+	@PYTHONSAFEPATH= $(BIN)/pip install -qq --no-deps --target $@ grpcio-tools==$(PROTOC_VERSION)
+
 # The virtual path tallymq/proto makes the stubs import each other as tallymq.proto.*; a file without a service has no
 # use for the second pair of stubs.
 define generate
 	rm -rf build/stubs && mkdir -p build/stubs
-	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m grpc_tools.protoc -Itallymq/proto=proto --python_out=build/stubs \
-		--pyi_out=build/stubs --grpc_python_out=build/stubs --mypy_grpc_out=quiet:build/stubs proto/*.proto
+	PATH="$(CURDIR)/$(BIN):$$PATH" PYTHONPATH=$(PROTOC) $(BIN)/python -m grpc_tools.protoc -Itallymq/proto=proto \
+		--python_out=build/stubs --pyi_out=build/stubs --grpc_python_out=build/stubs \
+		--mypy_grpc_out=quiet:build/stubs proto/*.proto
 	for proto in proto/*.proto; do name=$$(basename "$$proto" .proto); \
 		grep -q '^service ' "$$proto" || rm build/stubs/tallymq/proto/"$$name"_pb2_grpc.py*; done
 endef
 
-stubs: .venv/installed ## Make the stubs of proto/ anew
+stubs: .venv/installed $(PROTOC) ## Make the stubs of proto/ anew
 	@$(generate)
 	@rm -f proto/*_pb2.py proto/*_pb2.pyi proto/*_pb2_grpc.py proto/*_pb2_grpc.pyi
 	@cp build/stubs/tallymq/proto/* proto/
 
-verify-stubs: .venv/installed
+verify-stubs: .venv/installed $(PROTOC)
 	@$(generate)
 	@mkdir build/stubs/committed && cp proto/*_pb2* build/stubs/committed/
 	@diff -r build/stubs/tallymq/proto build/stubs/committed >/dev/null \

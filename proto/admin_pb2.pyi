@@ -3,8 +3,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable, Mapping as _Mapping
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -286,7 +285,7 @@ class PutGroupReply(_message.Message):
     GROUP_WIDE_FIELD_NUMBER: _ClassVar[int]
     group: Group
     group_wide: bool
-    def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ..., group_wide: _Optional[bool] = ...) -> None: ...
+    def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ..., group_wide: bool = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
     __slots__ = ("after", "limit")
@@ -368,7 +367,7 @@ class DeleteDeadLettersReply(_message.Message):
     left: int
     more: bool
     time_ms: int
-    def __init__(self, deleted: _Optional[int] = ..., left: _Optional[int] = ..., more: _Optional[bool] = ..., time_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, deleted: _Optional[int] = ..., left: _Optional[int] = ..., more: bool = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class DeadLetter(_message.Message):
     __slots__ = ("topic", "queue", "offset", "attempts", "reason", "time_ms")
@@ -488,7 +487,7 @@ class ListTransactionsRequest(_message.Message):
     limit: int
     after: bytes
     unanswered: bool
-    def __init__(self, in_doubt: _Optional[bool] = ..., older_ms: _Optional[int] = ..., producer_group: _Optional[str] = ..., limit: _Optional[int] = ..., after: _Optional[bytes] = ..., unanswered: _Optional[bool] = ...) -> None: ...
+    def __init__(self, in_doubt: bool = ..., older_ms: _Optional[int] = ..., producer_group: _Optional[str] = ..., limit: _Optional[int] = ..., after: _Optional[bytes] = ..., unanswered: bool = ...) -> None: ...
 
 class ListTransactionsReply(_message.Message):
     __slots__ = ("transactions", "next", "in_doubt_total", "unanswered_total", "missing_shards")
@@ -540,7 +539,7 @@ class DecideTransactionRequest(_message.Message):
     commit: bool
     operator: str
     reason: str
-    def __init__(self, transaction_id: _Optional[bytes] = ..., commit: _Optional[bool] = ..., operator: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, transaction_id: _Optional[bytes] = ..., commit: bool = ..., operator: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class DecideTransactionReply(_message.Message):
     __slots__ = ("transaction",)
@@ -580,7 +579,7 @@ class NodeStatus(_message.Message):
     connected: bool
     stage: NodeStage
     zone: str
-    def __init__(self, node: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., connected: _Optional[bool] = ..., stage: _Optional[_Union[NodeStage, str]] = ..., zone: _Optional[str] = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., connected: bool = ..., stage: _Optional[_Union[NodeStage, str]] = ..., zone: _Optional[str] = ...) -> None: ...
 
 class ShardStatus(_message.Message):
     __slots__ = ("shard", "leader", "term", "majority_index", "applied_index", "last_index", "in_doubt", "health")
@@ -622,7 +621,7 @@ class GetNodeRequest(_message.Message):
     COUNTS_DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
     node: str
     counts_dead_letters: bool
-    def __init__(self, node: _Optional[str] = ..., counts_dead_letters: _Optional[bool] = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., counts_dead_letters: bool = ...) -> None: ...
 
 class GetNodeReply(_message.Message):
     __slots__ = ("cluster", "node", "report")
@@ -668,7 +667,7 @@ class NodeReport(_message.Message):
     shards: int
     group_lags: _containers.RepeatedCompositeFieldContainer[GroupLag]
     refuses_copies: bool
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: _Optional[bool] = ..., removed: _Optional[bool] = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: _Optional[bool] = ...) -> None: ...
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ...) -> None: ...
 
 class GroupLag(_message.Message):
     __slots__ = ("group", "topic", "messages", "age_ms")
@@ -760,7 +759,7 @@ class ShardReport(_message.Message):
     time_ms: int
     peers: _containers.RepeatedCompositeFieldContainer[PeerCopy]
     unanswered: int
-    def __init__(self, status: _Optional[_Union[ShardStatus, _Mapping]] = ..., leads: _Optional[bool] = ..., voters: _Optional[_Iterable[str]] = ..., learners: _Optional[_Iterable[str]] = ..., base_index: _Optional[int] = ..., waiting_bytes: _Optional[int] = ..., oldest_in_doubt_time_ms: _Optional[int] = ..., time_ms: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerCopy, _Mapping]]] = ..., unanswered: _Optional[int] = ...) -> None: ...
+    def __init__(self, status: _Optional[_Union[ShardStatus, _Mapping]] = ..., leads: bool = ..., voters: _Optional[_Iterable[str]] = ..., learners: _Optional[_Iterable[str]] = ..., base_index: _Optional[int] = ..., waiting_bytes: _Optional[int] = ..., oldest_in_doubt_time_ms: _Optional[int] = ..., time_ms: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerCopy, _Mapping]]] = ..., unanswered: _Optional[int] = ...) -> None: ...
 
 class PeerCopy(_message.Message):
     __slots__ = ("node", "connected", "synced_index", "behind_entries", "silent_ms", "waits_for_snapshot")
@@ -776,7 +775,7 @@ class PeerCopy(_message.Message):
     behind_entries: int
     silent_ms: int
     waits_for_snapshot: bool
-    def __init__(self, node: _Optional[str] = ..., connected: _Optional[bool] = ..., synced_index: _Optional[int] = ..., behind_entries: _Optional[int] = ..., silent_ms: _Optional[int] = ..., waits_for_snapshot: _Optional[bool] = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., connected: bool = ..., synced_index: _Optional[int] = ..., behind_entries: _Optional[int] = ..., silent_ms: _Optional[int] = ..., waits_for_snapshot: bool = ...) -> None: ...
 
 class Operation(_message.Message):
     __slots__ = ("operation", "kind", "node", "by", "principal", "begun_time_ms", "stage", "ended_time_ms", "text", "wants", "unwanted", "waits_for", "token_end_time_ms", "wanted_shards")
@@ -832,7 +831,7 @@ class AddNodeRequest(_message.Message):
     zone: str
     token_lifetime_ms: int
     dry_run: bool
-    def __init__(self, node: _Optional[str] = ..., zone: _Optional[str] = ..., token_lifetime_ms: _Optional[int] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., zone: _Optional[str] = ..., token_lifetime_ms: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
 
 class AddNodeReply(_message.Message):
     __slots__ = ("steps", "operation", "token")
@@ -850,7 +849,7 @@ class RemoveNodeRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     node: str
     dry_run: bool
-    def __init__(self, node: _Optional[str] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
 
 class RemoveNodeReply(_message.Message):
     __slots__ = ("steps", "operation")
@@ -872,7 +871,7 @@ class ReplaceNodeRequest(_message.Message):
     zone: str
     token_lifetime_ms: int
     dry_run: bool
-    def __init__(self, node: _Optional[str] = ..., by: _Optional[str] = ..., zone: _Optional[str] = ..., token_lifetime_ms: _Optional[int] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., by: _Optional[str] = ..., zone: _Optional[str] = ..., token_lifetime_ms: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
 
 class ReplaceNodeReply(_message.Message):
     __slots__ = ("steps", "operation", "token")
@@ -892,7 +891,7 @@ class TransferShardRequest(_message.Message):
     shard: int
     node: str
     dry_run: bool
-    def __init__(self, shard: _Optional[int] = ..., node: _Optional[str] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+    def __init__(self, shard: _Optional[int] = ..., node: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
 
 class TransferShardReply(_message.Message):
     __slots__ = ("steps", "leader")
@@ -934,7 +933,7 @@ class CancelOperationRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     operation: int
     dry_run: bool
-    def __init__(self, operation: _Optional[int] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+    def __init__(self, operation: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
 
 class CancelOperationReply(_message.Message):
     __slots__ = ("steps", "operation")
@@ -972,7 +971,7 @@ class JoinRequest(_message.Message):
     format_version: int
     has_joined: bool
     format_version_max: int
-    def __init__(self, token: _Optional[str] = ..., certificate_request: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., version: _Optional[str] = ..., format_version: _Optional[int] = ..., has_joined: _Optional[bool] = ..., format_version_max: _Optional[int] = ...) -> None: ...
+    def __init__(self, token: _Optional[str] = ..., certificate_request: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., version: _Optional[str] = ..., format_version: _Optional[int] = ..., has_joined: bool = ..., format_version_max: _Optional[int] = ...) -> None: ...
 
 class JoinReply(_message.Message):
     __slots__ = ("certificate", "authority", "cluster", "node", "shard_count", "nodes", "settings", "client_authority")

@@ -2,8 +2,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -45,7 +44,7 @@ class Hello(_message.Message):
     copies: int
     founders: bytes
     earlier_runs: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, format_version: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., shard_count: _Optional[int] = ..., software_version: _Optional[str] = ..., to_node: _Optional[str] = ..., directory: _Optional[bytes] = ..., start: _Optional[int] = ..., run: _Optional[bytes] = ..., rules_version: _Optional[int] = ..., member: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., takes_service: _Optional[bool] = ..., admits: _Optional[bool] = ..., copies: _Optional[int] = ..., founders: _Optional[bytes] = ..., earlier_runs: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    def __init__(self, format_version: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., shard_count: _Optional[int] = ..., software_version: _Optional[str] = ..., to_node: _Optional[str] = ..., directory: _Optional[bytes] = ..., start: _Optional[int] = ..., run: _Optional[bytes] = ..., rules_version: _Optional[int] = ..., member: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., takes_service: bool = ..., admits: bool = ..., copies: _Optional[int] = ..., founders: _Optional[bytes] = ..., earlier_runs: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class TurnedAway(_message.Message):
     __slots__ = ("reason",)

@@ -2,8 +2,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable, Mapping as _Mapping
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -118,7 +117,7 @@ class PublishReply(_message.Message):
     identity: FrameIdentity
     batches: _containers.RepeatedCompositeFieldContainer[StoredBatch]
     repeated_frame: bool
-    def __init__(self, identity: _Optional[_Union[FrameIdentity, _Mapping]] = ..., batches: _Optional[_Iterable[_Union[StoredBatch, _Mapping]]] = ..., repeated_frame: _Optional[bool] = ...) -> None: ...
+    def __init__(self, identity: _Optional[_Union[FrameIdentity, _Mapping]] = ..., batches: _Optional[_Iterable[_Union[StoredBatch, _Mapping]]] = ..., repeated_frame: bool = ...) -> None: ...
 
 class StoredBatch(_message.Message):
     __slots__ = ("queue", "first_offset", "visible_count")
@@ -184,7 +183,7 @@ class PrepareReply(_message.Message):
     batches: _containers.RepeatedCompositeFieldContainer[HalfBatch]
     repeated_frame: bool
     joint: bool
-    def __init__(self, identity: _Optional[_Union[FrameIdentity, _Mapping]] = ..., batches: _Optional[_Iterable[_Union[HalfBatch, _Mapping]]] = ..., repeated_frame: _Optional[bool] = ..., joint: _Optional[bool] = ...) -> None: ...
+    def __init__(self, identity: _Optional[_Union[FrameIdentity, _Mapping]] = ..., batches: _Optional[_Iterable[_Union[HalfBatch, _Mapping]]] = ..., repeated_frame: bool = ..., joint: bool = ...) -> None: ...
 
 class HalfBatch(_message.Message):
     __slots__ = ("shard", "index", "batch", "queue", "first_position", "count")
@@ -328,7 +327,7 @@ class Refusal(_message.Message):
     retryable: bool
     leader_address: str
     time_ms: int
-    def __init__(self, code: _Optional[str] = ..., name: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., definite: _Optional[bool] = ..., retryable: _Optional[bool] = ..., leader_address: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, code: _Optional[str] = ..., name: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., definite: bool = ..., retryable: bool = ..., leader_address: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class SessionRequest(_message.Message):
     __slots__ = ("hello", "answer")
@@ -350,7 +349,7 @@ class SessionHello(_message.Message):
     wants_records: bool
     client: str
     checks_max: int
-    def __init__(self, producer_group: _Optional[str] = ..., instance: _Optional[int] = ..., wants_records: _Optional[bool] = ..., client: _Optional[str] = ..., checks_max: _Optional[int] = ...) -> None: ...
+    def __init__(self, producer_group: _Optional[str] = ..., instance: _Optional[int] = ..., wants_records: bool = ..., client: _Optional[str] = ..., checks_max: _Optional[int] = ...) -> None: ...
 
 class CheckAnswer(_message.Message):
     __slots__ = ("check", "commit_bits", "roll_back_bits")
@@ -436,7 +435,7 @@ class SubscribeStart(_message.Message):
     delivery_records_max: int
     key_records_max: int
     refund_expired: bool
-    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: _Optional[bool] = ...) -> None: ...
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ...) -> None: ...
 
 class Credit(_message.Message):
     __slots__ = ("records", "record_bytes")
@@ -492,7 +491,7 @@ class Delivery(_message.Message):
     records: RecordBatch
     ordered_by_key: bool
     suspect: bool
-    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[_Union[RecordBatch, _Mapping]] = ..., ordered_by_key: _Optional[bool] = ..., suspect: _Optional[bool] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[_Union[RecordBatch, _Mapping]] = ..., ordered_by_key: bool = ..., suspect: bool = ...) -> None: ...
 
 class FetchRequest(_message.Message):
     __slots__ = ("consumer_group", "topic", "consumer", "records_max", "record_bytes_max", "wait_ms", "lease_ms", "start_at", "key_records_max", "refund_expired")
@@ -516,7 +515,7 @@ class FetchRequest(_message.Message):
     start_at: StartAt
     key_records_max: int
     refund_expired: bool
-    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., key_records_max: _Optional[int] = ..., refund_expired: _Optional[bool] = ...) -> None: ...
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ...) -> None: ...
 
 class FetchReply(_message.Message):
     __slots__ = ("deliveries",)
@@ -558,7 +557,7 @@ class NegativeAcknowledgeRequest(_message.Message):
     delay_ms: int
     reason: str
     dead_letter: bool
-    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., dead_letter: _Optional[bool] = ...) -> None: ...
+    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., dead_letter: bool = ...) -> None: ...
 
 class ExtendRequest(_message.Message):
     __slots__ = ("consumer_group", "ranges", "lease_ms", "begin_attempt")
@@ -570,7 +569,7 @@ class ExtendRequest(_message.Message):
     ranges: _containers.RepeatedCompositeFieldContainer[LeasedRange]
     lease_ms: int
     begin_attempt: bool
-    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., lease_ms: _Optional[int] = ..., begin_attempt: _Optional[bool] = ...) -> None: ...
+    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., lease_ms: _Optional[int] = ..., begin_attempt: bool = ...) -> None: ...
 
 class ReleaseRequest(_message.Message):
     __slots__ = ("consumer_group", "ranges")
@@ -648,4 +647,4 @@ class RouteTopic(_message.Message):
     topic: str
     queue_shards: _containers.RepeatedScalarFieldContainer[int]
     ordered_by_key: bool
-    def __init__(self, topic: _Optional[str] = ..., queue_shards: _Optional[_Iterable[int]] = ..., ordered_by_key: _Optional[bool] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., queue_shards: _Optional[_Iterable[int]] = ..., ordered_by_key: bool = ...) -> None: ...

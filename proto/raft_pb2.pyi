@@ -1,8 +1,7 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable, Mapping as _Mapping
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -72,7 +71,7 @@ class AppendReply(_message.Message):
     lacks_space: bool
     refuses_copies: bool
     has_backlog: bool
-    def __init__(self, term: _Optional[int] = ..., sequence: _Optional[int] = ..., proven_index: _Optional[int] = ..., synced_index: _Optional[int] = ..., reset_index: _Optional[int] = ..., clock_ms: _Optional[int] = ..., lost_memory: _Optional[int] = ..., lacks_space: _Optional[bool] = ..., refuses_copies: _Optional[bool] = ..., has_backlog: _Optional[bool] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., sequence: _Optional[int] = ..., proven_index: _Optional[int] = ..., synced_index: _Optional[int] = ..., reset_index: _Optional[int] = ..., clock_ms: _Optional[int] = ..., lost_memory: _Optional[int] = ..., lacks_space: bool = ..., refuses_copies: bool = ..., has_backlog: bool = ...) -> None: ...
 
 class RequestVote(_message.Message):
     __slots__ = ("term", "last_index", "last_term", "trial")
@@ -84,7 +83,7 @@ class RequestVote(_message.Message):
     last_index: int
     last_term: int
     trial: bool
-    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., trial: _Optional[bool] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., trial: bool = ...) -> None: ...
 
 class VoteReply(_message.Message):
     __slots__ = ("term", "granted", "trial", "clock_ms")
@@ -96,7 +95,7 @@ class VoteReply(_message.Message):
     granted: bool
     trial: bool
     clock_ms: int
-    def __init__(self, term: _Optional[int] = ..., granted: _Optional[bool] = ..., trial: _Optional[bool] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., granted: bool = ..., trial: bool = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class TimeoutNow(_message.Message):
     __slots__ = ("term",)

@@ -3,8 +3,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable, Mapping as _Mapping
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -98,7 +97,7 @@ class News(_message.Message):
     anew: bool
     opened: _containers.RepeatedCompositeFieldContainer[Opened]
     closed: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, anew: _Optional[bool] = ..., opened: _Optional[_Iterable[_Union[Opened, _Mapping]]] = ..., closed: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, anew: bool = ..., opened: _Optional[_Iterable[_Union[Opened, _Mapping]]] = ..., closed: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Opened(_message.Message):
     __slots__ = ("session", "producer_group", "principal", "instance", "wants_records", "client", "checks_max")
@@ -116,7 +115,7 @@ class Opened(_message.Message):
     wants_records: bool
     client: str
     checks_max: int
-    def __init__(self, session: _Optional[int] = ..., producer_group: _Optional[str] = ..., principal: _Optional[str] = ..., instance: _Optional[int] = ..., wants_records: _Optional[bool] = ..., client: _Optional[str] = ..., checks_max: _Optional[int] = ...) -> None: ...
+    def __init__(self, session: _Optional[int] = ..., producer_group: _Optional[str] = ..., principal: _Optional[str] = ..., instance: _Optional[int] = ..., wants_records: bool = ..., client: _Optional[str] = ..., checks_max: _Optional[int] = ...) -> None: ...
 
 class Question(_message.Message):
     __slots__ = ("question", "session", "check")
@@ -172,7 +171,7 @@ class Resolution(_message.Message):
     producer_group: str
     principal: str
     commit: bool
-    def __init__(self, index: _Optional[int] = ..., batch: _Optional[int] = ..., coordinator: _Optional[_Union[_messaging_pb2.Coordinator, _Mapping]] = ..., producer_group: _Optional[str] = ..., principal: _Optional[str] = ..., commit: _Optional[bool] = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., batch: _Optional[int] = ..., coordinator: _Optional[_Union[_messaging_pb2.Coordinator, _Mapping]] = ..., producer_group: _Optional[str] = ..., principal: _Optional[str] = ..., commit: bool = ...) -> None: ...
 
 class Questions(_message.Message):
     __slots__ = ("questions",)

@@ -1,8 +1,7 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable, Mapping as _Mapping
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -118,7 +117,7 @@ class Place(_message.Message):
     memory: int
     returning: bool
     directory: bytes
-    def __init__(self, member: _Optional[str] = ..., node: _Optional[str] = ..., host: _Optional[str] = ..., port: _Optional[int] = ..., memory: _Optional[int] = ..., returning: _Optional[bool] = ..., directory: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, member: _Optional[str] = ..., node: _Optional[str] = ..., host: _Optional[str] = ..., port: _Optional[int] = ..., memory: _Optional[int] = ..., returning: bool = ..., directory: _Optional[bytes] = ...) -> None: ...
 
 class Identity(_message.Message):
     __slots__ = ("instance", "sequence", "deadline_ms")
@@ -268,7 +267,7 @@ class Resolution(_message.Message):
     producer_group: str
     principal: str
     commit: bool
-    def __init__(self, index: _Optional[int] = ..., batch: _Optional[int] = ..., coordinator: _Optional[_Union[Coordinator, _Mapping]] = ..., producer_group: _Optional[str] = ..., principal: _Optional[str] = ..., commit: _Optional[bool] = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., batch: _Optional[int] = ..., coordinator: _Optional[_Union[Coordinator, _Mapping]] = ..., producer_group: _Optional[str] = ..., principal: _Optional[str] = ..., commit: bool = ...) -> None: ...
 
 class Resolve(_message.Message):
     __slots__ = ("resolutions",)
@@ -340,7 +339,7 @@ class CheckSent(_message.Message):
     counted: bool
     asked: str
     answered: bool
-    def __init__(self, index: _Optional[int] = ..., batch: _Optional[int] = ..., next_check_ms: _Optional[int] = ..., counted: _Optional[bool] = ..., asked: _Optional[str] = ..., answered: _Optional[bool] = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., batch: _Optional[int] = ..., next_check_ms: _Optional[int] = ..., counted: bool = ..., asked: _Optional[str] = ..., answered: bool = ...) -> None: ...
 
 class RecordChecks(_message.Message):
     __slots__ = ("checks",)
@@ -368,7 +367,7 @@ class Lease(_message.Message):
     lease_ms: int
     start_at_latest: bool
     key_records_max: int
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: _Optional[bool] = ..., key_records_max: _Optional[int] = ...) -> None: ...
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ...) -> None: ...
 
 class LeasedRange(_message.Message):
     __slots__ = ("topic", "queue", "lease", "first_offset", "count")
@@ -404,7 +403,7 @@ class NegativeAcknowledge(_message.Message):
     delay_ms: int
     reason: str
     dead_letter: bool
-    def __init__(self, group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., dead_letter: _Optional[bool] = ...) -> None: ...
+    def __init__(self, group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., dead_letter: bool = ...) -> None: ...
 
 class Extend(_message.Message):
     __slots__ = ("group", "ranges", "lease_ms")
@@ -434,7 +433,7 @@ class CreateTopic(_message.Message):
     retention_ms: int
     retention_bytes: int
     ordered_by_key: bool
-    def __init__(self, name: _Optional[str] = ..., queue_shards: _Optional[_Iterable[int]] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., ordered_by_key: _Optional[bool] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., queue_shards: _Optional[_Iterable[int]] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., ordered_by_key: bool = ...) -> None: ...
 
 class DeleteTopic(_message.Message):
     __slots__ = ("name",)
@@ -476,7 +475,7 @@ class EnsureQueue(_message.Message):
     retention_bytes: int
     metadata_index: int
     ordered_by_key: bool
-    def __init__(self, topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., queue_count: _Optional[int] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., metadata_index: _Optional[int] = ..., ordered_by_key: _Optional[bool] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., queue_count: _Optional[int] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., metadata_index: _Optional[int] = ..., ordered_by_key: bool = ...) -> None: ...
 
 class DropQueue(_message.Message):
     __slots__ = ("topic", "topic_id", "queue", "limit", "metadata_index")
@@ -518,7 +517,7 @@ class PutGroup(_message.Message):
     backoff_ms_max: int
     new_only: bool
     deletion: int
-    def __init__(self, name: _Optional[str] = ..., attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ..., new_only: _Optional[bool] = ..., deletion: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ..., new_only: bool = ..., deletion: _Optional[int] = ...) -> None: ...
 
 class DeleteGroup(_message.Message):
     __slots__ = ("name",)

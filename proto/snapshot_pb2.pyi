@@ -1,8 +1,7 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable, Mapping as _Mapping
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -94,7 +93,7 @@ class BodyPiece(_message.Message):
     length: int
     crc32c: int
     damaged: bool
-    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., start: _Optional[int] = ..., total_length: _Optional[int] = ..., offset: _Optional[int] = ..., length: _Optional[int] = ..., crc32c: _Optional[int] = ..., damaged: _Optional[bool] = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., start: _Optional[int] = ..., total_length: _Optional[int] = ..., offset: _Optional[int] = ..., length: _Optional[int] = ..., crc32c: _Optional[int] = ..., damaged: bool = ...) -> None: ...
 
 class Ending(_message.Message):
     __slots__ = ("number", "pairs", "digest")
@@ -138,4 +137,4 @@ class BodyFound(_message.Message):
     entry_term: int
     start: int
     found: bool
-    def __init__(self, index: _Optional[int] = ..., entry_term: _Optional[int] = ..., start: _Optional[int] = ..., found: _Optional[bool] = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., entry_term: _Optional[int] = ..., start: _Optional[int] = ..., found: bool = ...) -> None: ...
