@@ -51,8 +51,8 @@ GRPC_OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.keepalive_permit_without_calls", 1),
-    # Clients that ask every five seconds whether we live may be a little early; some are cut off for less.
-    ("grpc.http2.min_recv_ping_interval_without_data_ms", 2_500),
+    # Clients may ping every 5 s, with or without an open call. The margin is for pings that the network bunches up.
+    ("grpc.http2.min_ping_interval_without_data_ms", 2_500),
 )
 
 log = structlog.get_logger("tallymq.service")
