@@ -226,18 +226,20 @@ class GroupSettings(_message.Message):
     def __init__(self, attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ...) -> None: ...
 
 class Group(_message.Message):
-    __slots__ = ("name", "settings", "queues", "consumers", "topic_settings")
+    __slots__ = ("name", "settings", "queues", "consumers", "topic_settings", "default_settings")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     CONSUMERS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     name: str
     settings: GroupSettings
     queues: _containers.RepeatedCompositeFieldContainer[GroupQueue]
     consumers: int
     topic_settings: _containers.RepeatedCompositeFieldContainer[GroupTopicSettings]
-    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ..., topic_settings: _Optional[_Iterable[_Union[GroupTopicSettings, _Mapping]]] = ...) -> None: ...
+    default_settings: GroupSettings
+    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ..., topic_settings: _Optional[_Iterable[_Union[GroupTopicSettings, _Mapping]]] = ..., default_settings: _Optional[_Union[GroupSettings, _Mapping]] = ...) -> None: ...
 
 class GroupTopicSettings(_message.Message):
     __slots__ = ("topic", "settings")

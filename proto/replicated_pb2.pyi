@@ -18,7 +18,7 @@ class Entry(_message.Message):
     def __init__(self, format_version: _Optional[int] = ..., rules_version: _Optional[int] = ..., stamped_ms: _Optional[int] = ..., commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ("barrier", "publish", "prepare", "decide", "record_checks", "lease", "acknowledge", "negative_acknowledge", "extend", "expire", "create_topic", "delete_topic", "undelete_topic", "remove_topic", "ensure_queue", "drop_queue", "put_group", "confirm_delete", "trim_queue", "put_node", "begin_add", "join", "begin_remove", "begin_replace", "cancel_operation", "end_operation", "prepare_coordinator", "prepare_participant", "inquire", "resolve", "confirm", "raise_rules", "delete_group", "drop_group", "drop_dead_letters")
+    __slots__ = ("barrier", "publish", "prepare", "decide", "record_checks", "lease", "acknowledge", "negative_acknowledge", "extend", "expire", "create_topic", "delete_topic", "undelete_topic", "remove_topic", "ensure_queue", "drop_queue", "put_group", "confirm_delete", "trim_queue", "put_node", "begin_add", "join", "begin_remove", "begin_replace", "cancel_operation", "end_operation", "prepare_coordinator", "prepare_participant", "inquire", "resolve", "confirm", "raise_rules", "delete_group", "drop_group", "drop_dead_letters", "release", "put_topic_policy", "join_group")
     BARRIER_FIELD_NUMBER: _ClassVar[int]
     PUBLISH_FIELD_NUMBER: _ClassVar[int]
     PREPARE_FIELD_NUMBER: _ClassVar[int]
@@ -54,6 +54,9 @@ class Command(_message.Message):
     DELETE_GROUP_FIELD_NUMBER: _ClassVar[int]
     DROP_GROUP_FIELD_NUMBER: _ClassVar[int]
     DROP_DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
+    PUT_TOPIC_POLICY_FIELD_NUMBER: _ClassVar[int]
+    JOIN_GROUP_FIELD_NUMBER: _ClassVar[int]
     barrier: Barrier
     publish: Publish
     prepare: Prepare
@@ -89,7 +92,10 @@ class Command(_message.Message):
     delete_group: DeleteGroup
     drop_group: DropGroup
     drop_dead_letters: DropDeadLetters
-    def __init__(self, barrier: _Optional[_Union[Barrier, _Mapping]] = ..., publish: _Optional[_Union[Publish, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., record_checks: _Optional[_Union[RecordChecks, _Mapping]] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., acknowledge: _Optional[_Union[Acknowledge, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledge, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., remove_topic: _Optional[_Union[RemoveTopic, _Mapping]] = ..., ensure_queue: _Optional[_Union[EnsureQueue, _Mapping]] = ..., drop_queue: _Optional[_Union[DropQueue, _Mapping]] = ..., put_group: _Optional[_Union[PutGroup, _Mapping]] = ..., confirm_delete: _Optional[_Union[ConfirmDelete, _Mapping]] = ..., trim_queue: _Optional[_Union[TrimQueue, _Mapping]] = ..., put_node: _Optional[_Union[PutNode, _Mapping]] = ..., begin_add: _Optional[_Union[BeginAdd, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., begin_remove: _Optional[_Union[BeginRemove, _Mapping]] = ..., begin_replace: _Optional[_Union[BeginReplace, _Mapping]] = ..., cancel_operation: _Optional[_Union[CancelOperation, _Mapping]] = ..., end_operation: _Optional[_Union[EndOperation, _Mapping]] = ..., prepare_coordinator: _Optional[_Union[PrepareCoordinator, _Mapping]] = ..., prepare_participant: _Optional[_Union[PrepareParticipant, _Mapping]] = ..., inquire: _Optional[_Union[Inquire, _Mapping]] = ..., resolve: _Optional[_Union[Resolve, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., raise_rules: _Optional[_Union[RaiseRules, _Mapping]] = ..., delete_group: _Optional[_Union[DeleteGroup, _Mapping]] = ..., drop_group: _Optional[_Union[DropGroup, _Mapping]] = ..., drop_dead_letters: _Optional[_Union[DropDeadLetters, _Mapping]] = ...) -> None: ...
+    release: Release
+    put_topic_policy: PutTopicPolicy
+    join_group: JoinGroup
+    def __init__(self, barrier: _Optional[_Union[Barrier, _Mapping]] = ..., publish: _Optional[_Union[Publish, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., record_checks: _Optional[_Union[RecordChecks, _Mapping]] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., acknowledge: _Optional[_Union[Acknowledge, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledge, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., remove_topic: _Optional[_Union[RemoveTopic, _Mapping]] = ..., ensure_queue: _Optional[_Union[EnsureQueue, _Mapping]] = ..., drop_queue: _Optional[_Union[DropQueue, _Mapping]] = ..., put_group: _Optional[_Union[PutGroup, _Mapping]] = ..., confirm_delete: _Optional[_Union[ConfirmDelete, _Mapping]] = ..., trim_queue: _Optional[_Union[TrimQueue, _Mapping]] = ..., put_node: _Optional[_Union[PutNode, _Mapping]] = ..., begin_add: _Optional[_Union[BeginAdd, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., begin_remove: _Optional[_Union[BeginRemove, _Mapping]] = ..., begin_replace: _Optional[_Union[BeginReplace, _Mapping]] = ..., cancel_operation: _Optional[_Union[CancelOperation, _Mapping]] = ..., end_operation: _Optional[_Union[EndOperation, _Mapping]] = ..., prepare_coordinator: _Optional[_Union[PrepareCoordinator, _Mapping]] = ..., prepare_participant: _Optional[_Union[PrepareParticipant, _Mapping]] = ..., inquire: _Optional[_Union[Inquire, _Mapping]] = ..., resolve: _Optional[_Union[Resolve, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., raise_rules: _Optional[_Union[RaiseRules, _Mapping]] = ..., delete_group: _Optional[_Union[DeleteGroup, _Mapping]] = ..., drop_group: _Optional[_Union[DropGroup, _Mapping]] = ..., drop_dead_letters: _Optional[_Union[DropDeadLetters, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., put_topic_policy: _Optional[_Union[PutTopicPolicy, _Mapping]] = ..., join_group: _Optional[_Union[JoinGroup, _Mapping]] = ...) -> None: ...
 
 class Configuration(_message.Message):
     __slots__ = ("format_version", "voters", "learners")
@@ -348,7 +354,7 @@ class RecordChecks(_message.Message):
     def __init__(self, checks: _Optional[_Iterable[_Union[CheckSent, _Mapping]]] = ...) -> None: ...
 
 class Lease(_message.Message):
-    __slots__ = ("group", "topic", "queue", "consumer", "records_max", "record_bytes_max", "lease_ms", "start_at_latest", "key_records_max")
+    __slots__ = ("group", "topic", "queue", "consumer", "records_max", "record_bytes_max", "lease_ms", "start_at_latest", "key_records_max", "refund_expired")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
@@ -358,6 +364,7 @@ class Lease(_message.Message):
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     START_AT_LATEST_FIELD_NUMBER: _ClassVar[int]
     KEY_RECORDS_MAX_FIELD_NUMBER: _ClassVar[int]
+    REFUND_EXPIRED_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     queue: int
@@ -367,7 +374,8 @@ class Lease(_message.Message):
     lease_ms: int
     start_at_latest: bool
     key_records_max: int
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ...) -> None: ...
+    refund_expired: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ...) -> None: ...
 
 class LeasedRange(_message.Message):
     __slots__ = ("topic", "queue", "lease", "first_offset", "count")
@@ -406,14 +414,38 @@ class NegativeAcknowledge(_message.Message):
     def __init__(self, group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., dead_letter: bool = ...) -> None: ...
 
 class Extend(_message.Message):
-    __slots__ = ("group", "ranges", "lease_ms")
+    __slots__ = ("group", "ranges", "lease_ms", "begin_attempt")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    BEGIN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     group: str
     ranges: _containers.RepeatedCompositeFieldContainer[LeasedRange]
     lease_ms: int
-    def __init__(self, group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., lease_ms: _Optional[int] = ...) -> None: ...
+    begin_attempt: bool
+    def __init__(self, group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., lease_ms: _Optional[int] = ..., begin_attempt: bool = ...) -> None: ...
+
+class Release(_message.Message):
+    __slots__ = ("group", "ranges")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    RANGES_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    ranges: _containers.RepeatedCompositeFieldContainer[LeasedRange]
+    def __init__(self, group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ...) -> None: ...
+
+class JoinGroup(_message.Message):
+    __slots__ = ("group", "topic", "topic_id", "queues", "start_at_latest")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
+    START_AT_LATEST_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    topic: str
+    topic_id: int
+    queues: _containers.RepeatedScalarFieldContainer[int]
+    start_at_latest: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queues: _Optional[_Iterable[int]] = ..., start_at_latest: bool = ...) -> None: ...
 
 class Expire(_message.Message):
     __slots__ = ("limit",)
@@ -502,7 +534,7 @@ class ConfirmDelete(_message.Message):
     def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ..., deletion: _Optional[int] = ...) -> None: ...
 
 class PutGroup(_message.Message):
-    __slots__ = ("name", "attempts_max", "lease_ms", "backoff_ms_min", "backoff_ms_max", "new_only", "deletion")
+    __slots__ = ("name", "attempts_max", "lease_ms", "backoff_ms_min", "backoff_ms_max", "new_only", "deletion", "sets_policies", "policies")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ATTEMPTS_MAX_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -510,6 +542,8 @@ class PutGroup(_message.Message):
     BACKOFF_MS_MAX_FIELD_NUMBER: _ClassVar[int]
     NEW_ONLY_FIELD_NUMBER: _ClassVar[int]
     DELETION_FIELD_NUMBER: _ClassVar[int]
+    SETS_POLICIES_FIELD_NUMBER: _ClassVar[int]
+    POLICIES_FIELD_NUMBER: _ClassVar[int]
     name: str
     attempts_max: int
     lease_ms: int
@@ -517,7 +551,33 @@ class PutGroup(_message.Message):
     backoff_ms_max: int
     new_only: bool
     deletion: int
-    def __init__(self, name: _Optional[str] = ..., attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ..., new_only: bool = ..., deletion: _Optional[int] = ...) -> None: ...
+    sets_policies: bool
+    policies: _containers.RepeatedCompositeFieldContainer[TopicPolicy]
+    def __init__(self, name: _Optional[str] = ..., attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ..., new_only: bool = ..., deletion: _Optional[int] = ..., sets_policies: bool = ..., policies: _Optional[_Iterable[_Union[TopicPolicy, _Mapping]]] = ...) -> None: ...
+
+class TopicPolicy(_message.Message):
+    __slots__ = ("topic", "attempts_max", "lease_ms", "backoff_ms_min", "backoff_ms_max")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_MAX_FIELD_NUMBER: _ClassVar[int]
+    LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    BACKOFF_MS_MIN_FIELD_NUMBER: _ClassVar[int]
+    BACKOFF_MS_MAX_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    attempts_max: int
+    lease_ms: int
+    backoff_ms_min: int
+    backoff_ms_max: int
+    def __init__(self, topic: _Optional[str] = ..., attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ...) -> None: ...
+
+class PutTopicPolicy(_message.Message):
+    __slots__ = ("name", "policy", "remove")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    POLICY_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    policy: TopicPolicy
+    remove: bool
+    def __init__(self, name: _Optional[str] = ..., policy: _Optional[_Union[TopicPolicy, _Mapping]] = ..., remove: bool = ...) -> None: ...
 
 class DeleteGroup(_message.Message):
     __slots__ = ("name",)

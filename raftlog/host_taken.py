@@ -17,7 +17,7 @@ from tallymq.txn.commands import (
     TrimQueue,
     UndeleteTopic,
 )
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, PutGroup
+from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, PutGroup, PutTopicPolicy
 from tallymq.txn.commands_nodes import (
     BeginAdd,
     BeginRemove,
@@ -32,7 +32,7 @@ _DELETING = (DeleteTopic, UndeleteTopic, ConfirmDelete, DropQueue, RemoveTopic, 
 # Few and small, and where all disks are full another node is what makes room.
 _NODES = (PutNode, BeginAdd, Join, BeginRemove, BeginReplace, CancelOperation, EndOperation)
 _FREEING = (TrimQueue, DropDeadLetters, Acknowledge, *_DELETING, *_NODES)
-_NEW = (Publish, Prepare, CreateTopic, EnsureQueue, PutGroup)
+_NEW = (Publish, Prepare, CreateTopic, EnsureQueue, PutGroup, PutTopicPolicy)
 
 
 def is_taken(command: Command, taken: Taken) -> bool:

@@ -31,13 +31,14 @@ from tallymq.raftlog.log import NodeLog
 from tallymq.raftlog.membership import is_configuration
 from tallymq.raftlog.messages import Payload
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.raftlog.state_format import MORE_NODES_FORMAT, format_pair
+from tallymq.raftlog.state_format import MORE_NODES_FORMAT, REFUNDS_FORMAT, raised_to
 from tallymq.raftlog.store import Pair, Store
 from tallymq.txn import machine
+from tallymq.txn.commands import RaiseRules
 from tallymq.txn.commands_nodes import needs_more_nodes
 from tallymq.txn.keys import SEARCHED
 from tallymq.txn.outcomes import Result
-from tallymq.txn.types import Delete, Effect, Put
+from tallymq.txn.types import REFUNDS_VERSION, Delete, Effect, Put
 
 PENDING_BYTES_MAX = 32 << 20
 """Of effects on top of a stalled store: some rounds, so that a stall of seconds is not felt."""
@@ -220,7 +221,10 @@ class Replica:
             results, effects = machine.apply(self.view, entry, metadata_shard=self.shard == METADATA_SHARD)
             self.stamped_ms = max(self.stamped_ms, entry.stamped_ms)
             if self.shard == METADATA_SHARD and any(map(needs_more_nodes, entry.commands)):
-                more = [format_pair(MORE_NODES_FORMAT)]
+                more = raised_to(self._store, MORE_NODES_FORMAT)
+            for command in entry.commands:
+                if type(command) is RaiseRules and command.version >= REFUNDS_VERSION:
+                    more = raised_to(self._store, REFUNDS_FORMAT)
         pairs, notices = self._pairs(index, effects, more)
         self._write(pairs, index)
         if notices:

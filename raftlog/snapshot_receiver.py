@@ -37,7 +37,7 @@ from tallymq.raftlog.snapshot_messages import (
 from tallymq.raftlog.snapshot_settings import NEVER_MS, Parts, SnapshotSettings
 from tallymq.raftlog.snapshot_source import PAIRS_MAX, PAIRS_READ, Digest, SnapshotView
 from tallymq.raftlog.snapshot_stage import Stage, encode_stage, load_stage, sweep
-from tallymq.raftlog.state_format import MORE_NODES_FORMAT, STATE_FORMAT, STATE_FORMAT_MIN, format_pair
+from tallymq.raftlog.state_format import STATE_FORMAT_MAX, STATE_FORMAT_MIN, raised_to
 from tallymq.raftlog.store import Pair
 
 STALLED_RETRY_MS = 20
@@ -103,7 +103,7 @@ class Receiver:
         if self.phase in (Phase.CHECKING, Phase.FLUSHING):
             # Nearly there. Whoever leads now hears of it.
             return
-        if not STATE_FORMAT_MIN <= offer.state_format <= MORE_NODES_FORMAT:
+        if not STATE_FORMAT_MIN <= offer.state_format <= STATE_FORMAT_MAX:
             self._say(Refused(offer.attempt))
             return
         if offer.index <= parts.replica.applied_index:
@@ -125,7 +125,7 @@ class Receiver:
     def _begin(self, offer: Offer) -> bool:
         """Go on with what is there of this snapshot, or begin it; False: the store is stalled."""
         stage, parts = self.stage, self._parts
-        if offer.state_format > STATE_FORMAT and not parts.store.write([format_pair(offer.state_format)]):
+        if (raised := raised_to(parts.store, offer.state_format)) and not parts.store.write(raised):
             return False
         if stage is None or (stage.index, stage.term) != (offer.index, offer.base_term):
             # Bodies never change, and what a later state needs of them an earlier one needed too. They may have taken

@@ -22,6 +22,10 @@ Format 8: the cluster may have more than five nodes (rules version 9). Only a st
 of it, and one that a snapshot of such a state came to, or that was made for such a cluster: the number keeps it from a
 version whose leaders would take the sixth node's copies away. All others stay of format 7, and can go back.
 
+Format 9: leases may be refunded and groups may have topic policies (rules version 11). A state of an earlier format is
+valid as it is. A store gets this number when one of its shards raises its rules version to 11, or from a snapshot; it
+keeps out a version that would ignore the new fields and count attempts differently from the other replicas.
+
 An earlier version would go on without counting, and what it stored would then be taken for what nobody needs. So the
 log's mark, of which such a version refuses the present format, is brought up to date in the same write.
 """
@@ -40,6 +44,8 @@ from tallymq.txn.body import count_all
 
 STATE_FORMAT = 7
 MORE_NODES_FORMAT = 8
+REFUNDS_FORMAT = 9
+STATE_FORMAT_MAX = REFUNDS_FORMAT
 STATE_FORMAT_MIN = 3
 """The earliest that a snapshot may bring: what is in it needs no bringing up to date."""
 _FORMAT = struct.Struct("<I")
@@ -72,6 +78,11 @@ def format_of(store: Store) -> int:
     return max(_found(store), STATE_FORMAT)
 
 
+def raised_to(store: Store, number: int) -> list[Pair]:
+    """Return the write that raises a store's format to `number`; nothing if it is as high already."""
+    return [format_pair(number)] if number > format_of(store) else []
+
+
 def bring_up_to_date(store: Store, wanted: int = STATE_FORMAT) -> None:
     """Make every state of a store of this version's format; blocking, reads all of an older one once.
 
@@ -80,9 +91,9 @@ def bring_up_to_date(store: Store, wanted: int = STATE_FORMAT) -> None:
     version wrote the store, LogDamaged where its number or its mark is none.
     """
     found = _found(store)
-    if found > MORE_NODES_FORMAT:
+    if found > STATE_FORMAT_MAX:
         raise DirectoryFormatUnknown(
-            f"The store has states of format {found}, this version of TallyMQ reads {MORE_NODES_FORMAT}: start the "
+            f"The store has states of format {found}, this version of TallyMQ reads {STATE_FORMAT_MAX}: start the "
             "version that wrote it."
         )
     if found >= wanted:

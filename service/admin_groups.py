@@ -11,11 +11,12 @@ from tallymq.service.cluster import Cluster
 from tallymq.service.consumers import Consumers
 from tallymq.service.copies import dead_letters, group_copy, group_page, has_left, shards_of
 from tallymq.service.dead_letters import DROPPED_AT_ONCE
-from tallymq.service.errors import Refused
-from tallymq.service.groups import deletion_of, is_news
+from tallymq.service.errors import Refused, from_outcome
+from tallymq.service.groups import deletion_of, ensure_true_copy, is_news
 from tallymq.service.groups import put_group as to_command
 from tallymq.service.host import Shard
 from tallymq.service.survey import known
+from tallymq.service.upgrade import enable_refunds
 from tallymq.service.validation import (
     DELAY_MS_MAX,
     LEASE_MS_MAX,
@@ -31,9 +32,10 @@ from tallymq.service.validation import (
 from tallymq.service.watching import wait_until
 from tallymq.txn import queries
 from tallymq.txn.answers import DeadLetterInfo, GroupCopy, GroupInfo
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, PutGroup
-from tallymq.txn.group import default_group
-from tallymq.txn.outcomes import DeadLettersDropped
+from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy
+from tallymq.txn.group import POLICIES_MAX, default_group
+from tallymq.txn.outcomes import DeadLettersDropped, Refusal
+from tallymq.txn.types import TopicPolicy
 
 ATTEMPTS_MAX = 1_000
 
@@ -55,8 +57,10 @@ class AdminGroups:
         calls.unary("DeleteDeadLetters", admin_pb2.DeleteDeadLettersRequest, self.delete_dead_letters)
 
     async def put_group(self, request: admin_pb2.PutGroupRequest, _principal: str) -> admin_pb2.PutGroupReply:
-        """Make a group, or change its settings; other shards follow."""
+        """Make a group, or change its settings, for one topic or for all others; other shards follow."""
         check_name(request.name, "name")
+        if request.topic:
+            check_name(request.topic, "topic")
         given, plain = request.settings, default_group(request.name)
         check_range(given.attempts_max, 1, ATTEMPTS_MAX, "attempts_max", zero=True)
         check_range(given.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms", zero=True)
@@ -72,8 +76,31 @@ class AdminGroups:
         )
         if command.backoff_ms_max < command.backoff_ms_min:
             raise Refused("OUT_OF_RANGE", "backoff_ms_max is less than backoff_ms_min")
-        await self._cluster.require(self._cluster.metadata, command)
-        return admin_pb2.PutGroupReply(group=replies.group(command))
+        metadata = self._cluster.metadata
+        if request.topic and await enable_refunds(self._cluster, metadata):
+            return await self._put_topic_policy(request, command)
+        if request.topic and not request.HasField("settings"):
+            raise Refused("UPGRADE_UNFINISHED", "settings per topic are not in use yet")
+        await self._cluster.require(metadata, command)
+        stored = queries.group(metadata.view, request.name)
+        settings = (command.attempts_max, command.lease_ms, command.backoff_ms_min, command.backoff_ms_max)
+        info = GroupInfo(request.name, *settings, () if stored is None else stored.policies)
+        return admin_pb2.PutGroupReply(group=replies.group_with_policies(info, ()), group_wide=bool(request.topic))
+
+    async def _put_topic_policy(self, request: admin_pb2.PutGroupRequest, given: PutGroup) -> admin_pb2.PutGroupReply:
+        """Set or remove a group's policy for one topic. A new group gets default settings for its other topics."""
+        await ensure_true_copy(self._cluster, request.name)
+        policy = TopicPolicy(
+            request.topic, given.attempts_max, request.settings.lease_ms, given.backoff_ms_min, given.backoff_ms_max
+        )
+        command = PutTopicPolicy(request.name, policy, remove=not request.HasField("settings"))
+        result = await self._cluster.ask(self._cluster.metadata, command)
+        if result is Refusal.OUT_OF_RANGE:
+            raise Refused("OUT_OF_RANGE", f"{request.name} already has settings for {POLICIES_MAX} topics")
+        if isinstance(result, Refusal):
+            raise from_outcome(result)
+        info = await self._known(request.name)
+        return admin_pb2.PutGroupReply(group=replies.group_with_policies(info, [request.topic]))
 
     async def list_groups(self, request: admin_pb2.ListGroupsRequest, _principal: str) -> admin_pb2.ListGroupsReply:
         """Return groups by name."""
@@ -87,7 +114,8 @@ class AdminGroups:
             after = page[-1].name
             # Of those that were deleted a note stays, and they may be many more.
             await asyncio.sleep(0)
-        return admin_pb2.ListGroupsReply(groups=[replies.group(info) for info in found[:limit]])
+        groups = [replies.group(info, [policy.topic for policy in info.policies]) for info in found[:limit]]
+        return admin_pb2.ListGroupsReply(groups=groups)
 
     async def get_group(self, request: admin_pb2.GetGroupRequest, _principal: str) -> admin_pb2.GetGroupReply:
         """Return one group with where it stands on each queue."""
@@ -95,8 +123,9 @@ class AdminGroups:
         await self._cluster.catch_up(self._cluster.metadata)
         info = await self._known(request.name)
         time_ms = self._cluster.metadata.clock_ms
-        group = replies.group(info)
         found, missing = await replies.group_queues(request.name, self._cluster)
+        topics = {place.topic for place in found} | {policy.topic for policy in info.policies}
+        group = replies.group_with_policies(info, topics)
         group.queues.extend(found)
         group.consumers = self._consumers.count(request.name)
         return admin_pb2.GetGroupReply(group=group, missing_shards=missing, time_ms=time_ms)

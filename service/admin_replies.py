@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.cluster import Cluster
 from tallymq.service.copies import group_queues as queues_of_group
@@ -11,7 +15,7 @@ from tallymq.service.host import HEALTHY, Shard
 from tallymq.service.survey import known
 from tallymq.txn import queries
 from tallymq.txn.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, HalfInfo, OperationInfo, QueueInfo, TopicInfo
-from tallymq.txn.commands_groups import PutGroup
+from tallymq.txn.group import on_topic
 from tallymq.txn.types import Coordinator, NodeStage, OperationKind, OperationStage, TransactionState, View
 
 HEALTH_BYTES_MAX = 1_024
@@ -85,16 +89,28 @@ def _queue(shard: Shard, queue: int, found: QueueInfo | None) -> admin_pb2.Queue
     return reply
 
 
-def group(info: GroupInfo | PutGroup) -> admin_pb2.Group:
-    """Return a group with its settings."""
-    return admin_pb2.Group(
-        name=info.name,
-        settings=admin_pb2.GroupSettings(
-            attempts_max=info.attempts_max,
-            lease_ms=info.lease_ms,
-            backoff_ms_min=info.backoff_ms_min,
-            backoff_ms_max=info.backoff_ms_max,
-        ),
+def group(info: GroupInfo, topics: Iterable[str]) -> admin_pb2.Group:
+    """Return a group with the settings in effect on `topics` if they are the same on all, otherwise with its own."""
+    in_effect = {replace(on_topic(info, topic), policies=()) for topic in topics}
+    return admin_pb2.Group(name=info.name, settings=_group_settings(in_effect.pop() if len(in_effect) == 1 else info))
+
+
+def group_with_policies(info: GroupInfo, topics: Iterable[str]) -> admin_pb2.Group:
+    """Return `group`, with the settings of each topic that has its own and those of all others."""
+    reply = group(info, topics)
+    for policy in info.policies:
+        reply.topic_settings.add(topic=policy.topic, settings=_group_settings(on_topic(info, policy.topic)))
+    if info.policies:
+        reply.default_settings.CopyFrom(_group_settings(info))
+    return reply
+
+
+def _group_settings(info: GroupInfo) -> admin_pb2.GroupSettings:
+    return admin_pb2.GroupSettings(
+        attempts_max=info.attempts_max,
+        lease_ms=info.lease_ms,
+        backoff_ms_min=info.backoff_ms_min,
+        backoff_ms_max=info.backoff_ms_max,
     )
 
 

@@ -15,8 +15,10 @@ from tallymq.service.groups import ensure_true_copy
 from tallymq.service.leases import Leases
 from tallymq.service.member import Member
 from tallymq.service.metrics import Metrics
+from tallymq.service.positions import join_led_shards, join_shard
 from tallymq.service.subscription import Subscription
 from tallymq.service.tasks import Tasks
+from tallymq.service.undelivered import Undelivered
 from tallymq.service.unsent import Unsent
 from tallymq.service.validation import (
     FETCH_BYTES_MAX,
@@ -60,6 +62,7 @@ class Consumers:
         self._subscriptions: set[Subscription] = set()
         self._fetches: dict[asyncio.Event, TopicInfo] = {}
         self._unsent = Unsent()
+        self._undelivered = Undelivered(cluster, leases, draining)
         self._looking: asyncio.TimerHandle | None = None
 
     def count(self, group: str = "") -> int:
@@ -87,6 +90,7 @@ class Consumers:
             start_at_latest=start.start_at == messaging_pb2.START_AT_LATEST,
             delivery_records_max=start.delivery_records_max or RECORDS_DEFAULT,
             key_records_max=start.key_records_max,
+            refund_expired=start.refund_expired,
             unsent=self._unsent,
             on_delivery=subscription.put,
         )
@@ -96,10 +100,30 @@ class Consumers:
             self._look_for_stalled()
         self._delivery.join(member, topic)
         try:
-            await subscription.serve()
+            with Tasks(lambda error: log.error("joining a group failed", exc_info=error)) as tasks:
+                # A lease fixes the position too, but only once the consumer has given credit.
+                tasks.start(join_led_shards(self._cluster, member.group, topic, latest=member.start_at_latest))
+                await subscription.serve()
         finally:
             self._subscriptions.discard(subscription)
             self._delivery.leave(member)
+            await self._undelivered.release(member, topic, subscription.unwritten)
+
+    async def join_group(
+        self, request: messaging_pb2.JoinGroupRequest, _principal: str
+    ) -> messaging_pb2.JoinGroupReply:
+        """Give a group a position on the topic's queues of one shard."""
+        check_name(request.consumer_group, "consumer_group")
+        check_name(request.topic, "topic")
+        _check_start_at(request.start_at)
+        topic = await self._usable_topic(request.topic)
+        if request.shard not in topic.queue_shards:
+            raise Refused("UNKNOWN_QUEUE", f"{topic.name} has no queue on shard {request.shard}")
+        shard = self._cluster.shards[request.shard]
+        await self._cluster.catch_up(shard)
+        latest = request.start_at == messaging_pb2.START_AT_LATEST
+        await join_shard(self._cluster, shard, request.consumer_group, topic, latest=latest)
+        return messaging_pb2.JoinGroupReply()
 
     async def fetch(self, request: messaging_pb2.FetchRequest, _principal: str) -> frames_pb2.FetchReply:
         """Return messages; wait for the first as long as asked."""
@@ -107,8 +131,11 @@ class Consumers:
         check_range(request.records_max, 1, RECORDS_MAX, "records_max", zero=True)
         check_range(request.record_bytes_max, 1, FETCH_BYTES_MAX, "record_bytes_max", zero=True)
         check_range(request.wait_ms, 0, WAIT_MS_MAX, "wait_ms")
-        await self._usable_topic(request.topic)
+        topic = await self._usable_topic(request.topic)
         await self._ensure_group(request.consumer_group)
+        if request.start_at == messaging_pb2.START_AT_LATEST:
+            # The fetch may end before it has tried to lease from every queue.
+            await join_led_shards(self._cluster, request.consumer_group, topic, latest=True)
         return await self._fetch(request, await self._usable_topic(request.topic))
 
     def _look_for_stalled(self) -> None:
@@ -148,6 +175,7 @@ class Consumers:
             start_at_latest=request.start_at == messaging_pb2.START_AT_LATEST,
             delivery_records_max=request.records_max or RECORDS_DEFAULT,
             key_records_max=request.key_records_max,
+            refund_expired=request.refund_expired,
             unsent=self._unsent,
             on_delivery=take,
         )
@@ -155,14 +183,18 @@ class Consumers:
         member.credit_bytes = request.record_bytes_max or FETCH_BYTES_MAX
         self._delivery.join(member, topic)
         self._fetches[settled] = topic
+        is_answered = False
         try:
             # The lanes' tasks begin first, so that a fetch that does not wait still gets what is there.
             await asyncio.sleep(0)
             await self._wait(member, topic, found, settled, request.wait_ms)
+            is_answered = True
         finally:
             del self._fetches[settled]
             member.is_paused = True
             self._delivery.leave(member)
+            if not is_answered:
+                await self._undelivered.release(member, topic, lambda: found)
         if not found and self._is_gone(topic.name, topic.topic_id):
             raise Refused("UNKNOWN_TOPIC", topic.name)
         return frames_pb2.FetchReply(deliveries=found)
@@ -221,5 +253,9 @@ def _check_consumer(request: messaging_pb2.SubscribeStart | messaging_pb2.FetchR
     check_present(request.consumer, "consumer")
     check_range(request.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms", zero=True)
     check_range(request.key_records_max, 1, KEY_RECORDS_MAX, "key_records_max", zero=True)
-    if request.start_at not in messaging_pb2.StartAt.values():
-        raise Refused("OUT_OF_RANGE", f"start_at is {request.start_at}")
+    _check_start_at(request.start_at)
+
+
+def _check_start_at(start_at: int) -> None:
+    if start_at not in messaging_pb2.StartAt.values():
+        raise Refused("OUT_OF_RANGE", f"start_at is {start_at}")

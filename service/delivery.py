@@ -24,10 +24,11 @@ from tallymq.service.host import Shard
 from tallymq.service.member import Member
 from tallymq.service.metrics import Metrics
 from tallymq.service.pace import Turns
+from tallymq.service.upgrade import enable_refunds
 from tallymq.txn import queries
 from tallymq.txn.answers import TopicInfo
 from tallymq.txn.bits import first
-from tallymq.txn.commands import Lease, rules_version
+from tallymq.txn.commands import Extend, Lease, LeasedRange, rules_version
 from tallymq.txn.outcomes import Leased, LeasedPiece, Refusal
 
 RETRY_S, RETRY_S_MAX = 0.2, 5.0
@@ -61,6 +62,7 @@ class Lane:
         self._pause_s = RETRY_S
         self._wanted = False
         self._may_have = True
+        self._can_refund = False
 
     def news(self) -> None:
         """Look whether the queue has something, for it got something or may have."""
@@ -146,6 +148,8 @@ class Lane:
             given = self._reserve() if taken >= reserved[0] or self._can_work() else None
 
     async def _lease(self, member: Member, reserved: tuple[int, int]) -> list[frames_pb2.Delivery]:
+        if member.refund_expired and not self._can_refund:
+            self._can_refund = await enable_refunds(self._cluster, self.shard)
         command = self._command(member, reserved)
         result = await self._cluster.ask(self.shard, command)
         if result is Refusal.UNKNOWN_GROUP:
@@ -157,10 +161,17 @@ class Lane:
             return []
         self._pause_s = RETRY_S
         deliveries = await deliveries_of(self.shard, result.pieces, result.ordered_by_key)
+        if not deliveries and result.pieces and result.pieces[0].suspect:
+            await self._count_attempt(result.pieces[0], member.lease_ms)
         self._wanted = self._wanted or len(deliveries) < len(result.pieces)
         self._metrics.records_delivered.inc(sum(delivery.count for delivery in deliveries))
         self._metrics.record_bytes_delivered.inc(sum(len(delivery.records) for delivery in deliveries))
         return deliveries
+
+    async def _count_attempt(self, unreadable: LeasedPiece, lease_ms: int) -> None:
+        """Let the lease of a suspect that cannot be read use an attempt; otherwise it would be refunded for ever."""
+        leased = LeasedRange(self.topic, self.queue, unreadable.lease, unreadable.first_offset, unreadable.count)
+        await self._cluster.ask(self.shard, Extend(self.group, (leased,), lease_ms, begin_attempt=True))
 
     def _command(self, member: Member, reserved: tuple[int, int]) -> Lease:
         command = Lease(
@@ -173,6 +184,7 @@ class Lane:
             lease_ms=member.lease_ms,
             start_at_latest=member.start_at_latest,
             key_records_max=member.key_records_max if self._is_ordered else 0,
+            refund_expired=member.refund_expired and self._can_refund,
         )
         if command.key_records_max and not self._cluster.members_know(self.shard, rules_version([command])):
             return replace(command, key_records_max=0)
@@ -334,4 +346,5 @@ def delivery_of(piece: LeasedPiece, batch: Sliced, ordered_by_key: bool = False)
         crc32c=crc32c,
         records=records,
         ordered_by_key=ordered_by_key,
+        suspect=piece.suspect,
     )

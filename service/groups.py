@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from tallymq.service.cluster import Cluster
 from tallymq.service.host import Shard
+from tallymq.service.upgrade import enable_refunds
 from tallymq.txn import queries
 from tallymq.txn.answers import GroupCopy, GroupInfo
 from tallymq.txn.commands_groups import PutGroup
@@ -21,7 +22,7 @@ def put_group(info: GroupInfo | PutGroup, deletion: int, *, new_only: bool = Fal
     `deletion`: the last one of that name that was heard of where `info` is from.
     """
     settings = (info.attempts_max, info.lease_ms, info.backoff_ms_min, info.backoff_ms_max)
-    return PutGroup(info.name, *settings, new_only, deletion)
+    return PutGroup(info.name, *settings, new_only, deletion, bool(info.policies), info.policies)
 
 
 def is_news(metadata: Shard, copy: GroupCopy) -> bool:
@@ -48,4 +49,6 @@ async def ensure_on_shard(cluster: Cluster, shard: Shard, name: str) -> None:
     await ensure_true_copy(cluster, name)
     if queries.group(shard.view, name) is None:
         known = queries.group(cluster.metadata.view, name) or default_group(name)
+        if known.policies:
+            await enable_refunds(cluster, shard)
         await cluster.require(shard, put_group(known, deletion_of(cluster.metadata, name), new_only=True))

@@ -1,4 +1,4 @@
-"""Acknowledge, negative-acknowledge and extend: what consumers say of messages they hold."""
+"""Acknowledge, negative-acknowledge, extend and release: what consumers say of messages they hold."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.service.cluster import Cluster
 from tallymq.service.errors import Refused
 from tallymq.service.host import Shard
+from tallymq.service.upgrade import enable_refunds
 from tallymq.service.validation import (
     DELAY_MS_MAX,
     LEASE_MS_MAX,
@@ -20,11 +21,16 @@ from tallymq.service.validation import (
     check_ranges,
     check_text,
 )
-from tallymq.txn.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge
+from tallymq.txn.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
 from tallymq.txn.outcomes import RangesDone, Refusal
 from tallymq.txn.queries_effort import AboutLeases, ranges_in_portions
 
-LeaseRequest = messaging_pb2.AcknowledgeRequest | messaging_pb2.NegativeAcknowledgeRequest | messaging_pb2.ExtendRequest
+LeaseRequest = (
+    messaging_pb2.AcknowledgeRequest
+    | messaging_pb2.NegativeAcknowledgeRequest
+    | messaging_pb2.ExtendRequest
+    | messaging_pb2.ReleaseRequest
+)
 
 
 class Leases:
@@ -54,7 +60,19 @@ class Leases:
         """The consumer needs more time."""
         check_range(request.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms")
         shard, ranges = self._place(request)
-        return await self._propose(shard, Extend(request.consumer_group, ranges, request.lease_ms))
+        begin_attempt = request.begin_attempt and await enable_refunds(self._cluster, shard)
+        return await self._propose(shard, Extend(request.consumer_group, ranges, request.lease_ms, begin_attempt))
+
+    async def release(self, request: messaging_pb2.ReleaseRequest, _principal: str) -> messaging_pb2.LeaseReply:
+        """These messages were not handled."""
+        shard, ranges = self._place(request)
+        return await self.release_on(shard, request.consumer_group, ranges)
+
+    async def release_on(self, shard: Shard, group: str, ranges: tuple[LeasedRange, ...]) -> messaging_pb2.LeaseReply:
+        """Release ranges of one shard; during a rolling upgrade, cut their leases short instead. Raises Refused."""
+        if await enable_refunds(self._cluster, shard):
+            return await self._propose(shard, Release(group, ranges))
+        return await self._propose(shard, Extend(group, ranges, LEASE_MS_MIN))
 
     def _place(self, request: LeaseRequest) -> tuple[Shard, tuple[LeasedRange, ...]]:
         """Return the one shard that all ranges are of, and the ranges as the rules know them."""

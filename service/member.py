@@ -35,6 +35,7 @@ class Member:
         start_at_latest: bool,
         delivery_records_max: int,
         key_records_max: int,
+        refund_expired: bool = False,
         unsent: Unsent,
         on_delivery: Callable[[list[frames_pb2.Delivery]], None],
     ) -> None:
@@ -45,6 +46,7 @@ class Member:
         self.start_at_latest = start_at_latest
         self.delivery_records_max = min(delivery_records_max, LEASE_RECORDS_MAX)
         self.key_records_max = key_records_max
+        self.refund_expired = refund_expired
         self.credit_records = 0
         self.credit_bytes = 0
         self.under_way = 0
@@ -58,6 +60,7 @@ class Member:
         self._reserved = 0
         self._lease_s = lease_ms / 1_000
         self._timer: asyncio.TimerHandle | None = None
+        self._settled: asyncio.Event | None = None
 
     @property
     def has_room(self) -> bool:
@@ -109,8 +112,16 @@ class Member:
             lease = (delivery.topic, delivery.queue, delivery.lease)
             self._allowance.given(lease, delivery.count, _now_s(), self._lease_s)
         self._on_delivery(deliveries)
+        if self._settled is not None:
+            self._settled.set()
         self._go_on()
         self._wake_if_there_is_room_now(had_room)
+
+    async def until_settled(self) -> None:
+        """Return once no Lease command is in flight for this member. Pause it first."""
+        while self.under_way:
+            self._settled = asyncio.Event()
+            await self._settled.wait()
 
     def taken(self, size: int) -> None:
         """Its connection has taken so many bytes of what it was given."""

@@ -58,6 +58,8 @@ class Messaging:
         calls.unary("Acknowledge", messaging_pb2.AcknowledgeRequest, self.leases.acknowledge)
         calls.unary("NegativeAcknowledge", messaging_pb2.NegativeAcknowledgeRequest, self.leases.negative_acknowledge)
         calls.unary("Extend", messaging_pb2.ExtendRequest, self.leases.extend)
+        calls.unary("Release", messaging_pb2.ReleaseRequest, self.leases.release)
+        calls.unary("JoinGroup", messaging_pb2.JoinGroupRequest, self.consumers.join_group)
         calls.unary("Route", messaging_pb2.RouteRequest, self.route)
         return calls.handler()
 

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 
 import structlog
+from msgspec import structs
 
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service import leaderless
@@ -25,9 +26,11 @@ from tallymq.service.groups import is_news, put_group
 from tallymq.service.host import Shard
 from tallymq.service.pace import TURN_S, Turns
 from tallymq.service.removing import Removing
+from tallymq.service.upgrade import enable_refunds
 from tallymq.txn import queries
-from tallymq.txn.answers import GroupCopy, TopicInfo
+from tallymq.txn.answers import GroupCopy, GroupInfo, TopicInfo
 from tallymq.txn.commands import Command, EnsureQueue
+from tallymq.txn.commands_groups import PutGroup
 
 BEHIND_MS = 50
 """How soon to begin anew where a shard was told of newer metadata meanwhile."""
@@ -135,9 +138,10 @@ class Reconcile:
                 settled.groups.pop(copy.name, None)
             for shard in self._cluster.led() if groups else ():
                 if shard.number != METADATA_SHARD:
-                    differing = [
-                        put_group(info, copy.deletion) for copy, info in groups.items() if _differs(shard, copy)
-                    ]
+                    differing = [_copy(shard, copy, info) for copy, info in groups.items() if _differs(shard, copy)]
+                    if any(command.sets_policies for command in differing):
+                        # The policies were committed, so all nodes support them.
+                        await enable_refunds(self._cluster, shard)
                     await self._propose_all([(shard, command) for command in differing])
                     await asyncio.sleep(0)
             settled.groups.update({copy.name: copy for copy in groups})
@@ -186,6 +190,12 @@ def _differs(shard: Shard, copy: GroupCopy) -> bool:
     """
     own = queries.group_copy(shard.view, copy.name)
     return own is None or (own.info != copy.info and own.deletion <= copy.deletion and not has_left(shard, copy))
+
+
+def _copy(shard: Shard, copy: GroupCopy, info: GroupInfo) -> PutGroup:
+    """Return the command that copies a group's settings to a shard, and removes outdated topic policies."""
+    command, own = put_group(info, copy.deletion), queries.group(shard.view, copy.name)
+    return structs.replace(command, sets_policies=True) if own is not None and own.policies else command
 
 
 def _is_as_wanted(shard: Shard, topic: TopicInfo, queue: int) -> bool:

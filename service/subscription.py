@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from itertools import islice
 
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.service.calls import END, Context, Draining, Writer, read_first
@@ -44,6 +45,7 @@ class Subscription:
         self._drained = asyncio.Event()
         self._drained.set()
         self._is_closing = False
+        self._last_write_may_arrive = False
         self._now_s = asyncio.get_running_loop().time
         self._writes_since_s: float | None = None
         self._ended: asyncio.Future[Refused] = asyncio.get_running_loop().create_future()
@@ -83,6 +85,11 @@ class Subscription:
             self._drained.clear()
             self._changed.set()
 
+    def unwritten(self) -> list[frames_pb2.Delivery]:
+        """Return the deliveries that cannot reach the client, once the stream has ended."""
+        replies = islice(self._outbox, 1 if self._last_write_may_arrive else 0, None)
+        return [reply.delivery for reply in replies if reply.HasField("delivery")]
+
     async def serve(self) -> None:
         """Return when the client ends the stream; raises Refused when the service ends it."""
         try:
@@ -93,6 +100,8 @@ class Subscription:
                 finally:
                     writer.cancel()
                     await asyncio.wait({writer})
+            # The connection is intact, so gRPC still sends a message that it had begun to write.
+            self._last_write_may_arrive = self._writes_since_s is not None
             if self._ended.done():
                 raise self._ended.result()
             if drained:
@@ -109,7 +118,7 @@ class Subscription:
             kind = request.WhichOneof("request")
             if kind == "credit":
                 await self._add_credit(request)
-            elif kind in ("acknowledge", "negative_acknowledge", "extend"):
+            elif kind in ("acknowledge", "negative_acknowledge", "extend", "release"):
                 await self._room.acquire()
                 self._requests.start(self._answer(request, kind))
             elif kind == "start":
@@ -117,9 +126,10 @@ class Subscription:
             else:
                 await self._room.acquire()
                 self._refuse(request.correlation, Refused("MISSING_FIELD", "request"))
-        # The client sends nothing more, but is still answered what it asked.
+        # The client sends nothing more, but is still answered what it asked and sent all that was leased for it.
         self._is_closing = self.member.is_paused = True
         await self._requests.wait()
+        await self.member.until_settled()
         await self._drained.wait()
 
     async def _add_credit(self, request: messaging_pb2.SubscribeRequest) -> None:
@@ -140,6 +150,9 @@ class Subscription:
             elif kind == "negative_acknowledge":
                 reply = await self._leases.negative_acknowledge(request.negative_acknowledge, "")
                 self.member.answered(request.negative_acknowledge.ranges, reply)
+            elif kind == "release":
+                reply = await self._leases.release(request.release, "")
+                self.member.answered(request.release.ranges, reply)
             else:
                 reply = await self._leases.extend(request.extend, "")
             self._metrics.count_call("Subscribe." + kind, "OK")

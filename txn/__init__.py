@@ -15,6 +15,7 @@ Rule 3 (queue). An offset is given when a record becomes visible: committed or p
 Rule 4 (piece). An offset that a group was given is leased, waiting, a dead letter or acknowledged: exactly one of
     these. The floor, below which nothing is outstanding, never goes back.
 Rule 5 (lease). A message is leased to one consumer of a group at a time, by a token that grows with each lease.
+    A release uses no attempt. Nor does an expiry, if the consumer asked for refunds and did not begin the attempt.
 Rule 6 (acknowledgement). Only the token that holds a message may speak of it; saying it again is fine.
 Rule 7 (timer). What falls due happens by a replicated command, in the order of the due times, once.
 Rule 8 (topic). A topic's number is never used again, and a queue with a transaction in doubt is not dropped. A deletion

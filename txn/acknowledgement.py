@@ -1,7 +1,7 @@
-"""What consumers say of their leases: done, again please, more time please.
+"""What consumers say of their leases: acknowledge, negative-acknowledge, extend, release.
 
 Rule 6: only the token that holds a message may speak of it. Saying again what is so already is fine. A range is taken
-whole or refused whole.
+whole or refused whole, except by a release: that returns whatever the token still holds of the range.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from tallymq.txn import bits, keys, turn
-from tallymq.txn.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge
+from tallymq.txn.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
 from tallymq.txn.draft import Draft
-from tallymq.txn.group import present
+from tallymq.txn.group import on_topic, present
 from tallymq.txn.outcomes import RangesDone, Refusal
 from tallymq.txn.piece import cut_out, delete_piece, overlapping, put_piece, spanning, within
-from tallymq.txn.retry import LEASE_ENDED, retry_or_bury
+from tallymq.txn.retry import LEASE_ENDED, refund, retry_or_bury
 from tallymq.txn.state import CursorState, DeadState, GroupState, PieceState, QueueState
 
 
@@ -58,7 +58,7 @@ def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDo
             group,
             seat,
             cursor,
-            held.piece,
+            replace(held.piece, suspect=False),
             held.touched,
             due_ms=due_ms,
             reason=command.reason or LEASE_ENDED,
@@ -73,21 +73,38 @@ def extend(draft: Draft, command: Extend) -> RangesDone | Refusal:
 
     def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
         cut_out(draft, seat, held.last_offset, held.piece, held.touched)
-        due_ms = draft.stamped_ms + (command.lease_ms or group.lease_ms)
-        put_piece(draft, seat, held.touched, replace(held.piece, due_ms=due_ms))
+        due_ms = draft.stamped_ms + (command.lease_ms or on_topic(group, cursor.topic).lease_ms)
+        refund_expired = held.piece.refund_expired and not command.begin_attempt
+        put_piece(draft, seat, held.touched, replace(held.piece, due_ms=due_ms, refund_expired=refund_expired))
         return cursor
 
     return _each(draft, command.group, command.ranges, change)
 
 
-def _each(draft: Draft, name: str, ranges: tuple[LeasedRange, ...], change: _Change) -> RangesDone | Refusal:
+def release(draft: Draft, command: Release) -> RangesDone | Refusal:
+    """Messages were not handled: refund the attempt and make them due at once.
+
+    An earlier range or failure may have taken some messages of a range out of the lease, behind others of their keys.
+    The rest of the range is released all the same.
+    """
+
+    def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
+        cut_out(draft, seat, held.last_offset, held.piece, held.touched)
+        return refund(draft, seat, cursor, held.piece, held.touched)
+
+    return _each(draft, command.group, command.ranges, change, partly=True)
+
+
+def _each(
+    draft: Draft, name: str, ranges: tuple[LeasedRange, ...], change: _Change, *, partly: bool = False
+) -> RangesDone | Refusal:
     group = present(draft, name)
     if isinstance(group, Refusal):
         return Refusal.UNKNOWN_GROUP
-    return RangesDone(tuple([_one(draft, group, leased, change) for leased in ranges]))
+    return RangesDone(tuple([_one(draft, group, leased, change, partly) for leased in ranges]))
 
 
-def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change) -> Refusal | None:
+def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, partly: bool) -> Refusal | None:
     queue = draft.get(keys.queue_key(leased.topic, leased.queue), QueueState)
     if queue is None or queue.dropping:
         return Refusal.UNKNOWN_QUEUE
@@ -95,7 +112,7 @@ def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change) 
     cursor = draft.get(keys.cursor_key(seat), CursorState)
     if cursor is None or not _was_leased(cursor, leased):
         return Refusal.LEASE_LOST
-    held = _held(draft, seat, cursor, leased)
+    held = _held(draft, seat, cursor, leased, partly)
     if held is None:
         return Refusal.LEASE_LOST
     # From above: what fails takes others of its key, which are behind it, out of their pieces.
@@ -114,18 +131,27 @@ def _was_leased(cursor: CursorState, leased: LeasedRange) -> bool:
     )
 
 
-def _held(draft: Draft, seat: bytes, cursor: CursorState, leased: LeasedRange) -> list[_Held] | None:
-    """Return what of the range the token holds, None if another lease, or none, holds any of it."""
+def _held(draft: Draft, seat: bytes, cursor: CursorState, leased: LeasedRange, partly: bool) -> list[_Held] | None:
+    """Return what of the range the token holds, None if another lease, or none, holds any of it.
+
+    `partly`: None only if the token also holds nothing of it.
+    """
     start, end = leased.first_offset, leased.first_offset + leased.count
     held: list[_Held] = []
+    is_lost = False
     for last_offset, piece in overlapping(draft, seat, start, end):
         touched = within(piece, start, end)
         if touched == 0:
             continue
-        if piece.lease != leased.lease:
+        if piece.lease == leased.lease:
+            held.append(_Held(last_offset, piece, touched))
+        elif partly:
+            is_lost = True
+        else:
             return None
-        held.append(_Held(last_offset, piece, touched))
-    if cursor.dead_letters and _any_dead(draft, seat, start, end):
+    if partly and held:
+        return held
+    if is_lost or (cursor.dead_letters and _any_dead(draft, seat, start, end)):
         return None
     return held
 

@@ -16,6 +16,7 @@ from tallymq.txn.types import (
     Role,
     StandingStage,
     Struct,
+    TopicPolicy,
     TransactionState,
 )
 
@@ -37,14 +38,15 @@ class TopicInfo(Struct, frozen=True):
     ordered_by_key: bool
 
 
-class GroupInfo(Struct, frozen=True):
-    """A consumer group's settings."""
+class GroupInfo(Struct, frozen=True, repr_omit_defaults=True):
+    """A consumer group's settings; `policies` override them on single topics."""
 
     name: str
     attempts_max: int
     lease_ms: int
     backoff_ms_min: int
     backoff_ms_max: int
+    policies: tuple[TopicPolicy, ...] = ()
 
 
 class GroupCopy(Struct, frozen=True):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, PutGroup
+from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, JoinGroup, PutGroup, PutTopicPolicy
 from tallymq.txn.commands_nodes import (
     BeginAdd,
     BeginRemove,
@@ -18,7 +18,7 @@ from tallymq.txn.commands_nodes import (
     PutNode,
     needs_more_nodes,
 )
-from tallymq.txn.types import Batch, Coordinator, Identity, Participant, Struct
+from tallymq.txn.types import REFUNDS_VERSION, Batch, Coordinator, Identity, Participant, Struct
 
 
 class Barrier(Struct, frozen=True, tag=0):
@@ -92,7 +92,8 @@ class RecordChecks(Struct, frozen=True, tag=4):
 class Lease(Struct, frozen=True, tag=5):
     """Lease messages of a queue to a consumer: first what is due again, then what was never delivered.
 
-    `key_records_max`: of one key, on a topic that is ordered by key; 0 is one (rule 14).
+    `key_records_max`: of one key, on a topic that is ordered by key; 0 is one (rule 14). `refund_expired`: if the lease
+    expires, it uses no attempt and its messages become suspects.
     """
 
     group: str
@@ -104,6 +105,7 @@ class Lease(Struct, frozen=True, tag=5):
     lease_ms: int
     start_at_latest: bool
     key_records_max: int = 0
+    refund_expired: bool = False
 
 
 class LeasedRange(Struct, frozen=True):
@@ -134,11 +136,19 @@ class NegativeAcknowledge(Struct, frozen=True, tag=7):
 
 
 class Extend(Struct, frozen=True, tag=8):
-    """These leases end `lease_ms` from now."""
+    """These leases end `lease_ms` from now. `begin_attempt`: from now on their expiry uses an attempt."""
 
     group: str
     ranges: tuple[LeasedRange, ...]
     lease_ms: int
+    begin_attempt: bool = False
+
+
+class Release(Struct, frozen=True, tag=35):
+    """These were not handled: the attempt is refunded and they are due at once."""
+
+    group: str
+    ranges: tuple[LeasedRange, ...]
 
 
 class Expire(Struct, frozen=True, tag=9):
@@ -337,6 +347,9 @@ Command = (
     | DeleteGroup
     | DropGroup
     | DropDeadLetters
+    | Release
+    | PutTopicPolicy
+    | JoinGroup
 )
 
 
@@ -358,6 +371,9 @@ _SINCE: dict[type[Struct], int] = {
     DeleteGroup: 7,
     DropGroup: 7,
     DropDeadLetters: 10,
+    Release: REFUNDS_VERSION,
+    PutTopicPolicy: REFUNDS_VERSION,
+    JoinGroup: REFUNDS_VERSION,
 }
 """Rules version that brought a command; the others are of the first, but for what `_version` says of their fields."""
 
@@ -385,6 +401,12 @@ def _version(command: Command) -> int:
         return 5 if command.ordered_by_key else 1
     if isinstance(command, RecordChecks) and any(check.asked or check.answered for check in command.checks):
         return 4
+    if (
+        (type(command) is Lease and command.refund_expired)
+        or (type(command) is Extend and command.begin_attempt)
+        or (type(command) is PutGroup and command.sets_policies)
+    ):
+        return REFUNDS_VERSION
     if (isinstance(command, Lease) and command.key_records_max) or (isinstance(command, PutGroup) and command.deletion):
         return 7
     since = _SINCE.get(type(command), 1)

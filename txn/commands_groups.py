@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from tallymq.txn.types import Struct
+from tallymq.txn.types import Struct, TopicPolicy
 
 
 class PutGroup(Struct, frozen=True, tag=16):
     """Any shard: a consumer group with these settings. The metadata shard holds the true copy.
 
     `new_only`: a group that is there already keeps its settings, whoever gave it those meanwhile. `deletion`: the last
-    one of a group of this name that the proposer knew of; a group that is older than that must go first.
+    one of a group of this name that the proposer knew of; a group that is older than that must go first. The group
+    keeps its topic policies, unless `sets_policies` replaces them with `policies`.
     """
 
     name: str
@@ -19,6 +20,26 @@ class PutGroup(Struct, frozen=True, tag=16):
     backoff_ms_max: int
     new_only: bool = False
     deletion: int = 0
+    sets_policies: bool = False
+    policies: tuple[TopicPolicy, ...] = ()
+
+
+class PutTopicPolicy(Struct, frozen=True, tag=36):
+    """Metadata shard: set a group's policy for one topic, or `remove` it. Other shards get it through PutGroup."""
+
+    name: str
+    policy: TopicPolicy
+    remove: bool = False
+
+
+class JoinGroup(Struct, frozen=True, tag=37):
+    """Any shard: give a group a position on each of these queues where it has none. Nothing is leased."""
+
+    group: str
+    topic: str
+    topic_id: int
+    queues: tuple[int, ...]
+    start_at_latest: bool
 
 
 class DeleteGroup(Struct, frozen=True, tag=32):

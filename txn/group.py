@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from msgspec.structs import replace
 
 from tallymq.txn import keys
-from tallymq.txn.commands_groups import PutGroup
+from tallymq.txn.answers import GroupInfo
+from tallymq.txn.commands_groups import PutGroup, PutTopicPolicy
 from tallymq.txn.draft import Draft
 from tallymq.txn.outcomes import Done, Refusal
-from tallymq.txn.state import GroupState
+from tallymq.txn.state import GroupState, TopicState
 
 ATTEMPTS_MAX_DEFAULT = 16
 LEASE_MS_DEFAULT = 30_000
 BACKOFF_MS_MIN_DEFAULT = 1_000
 BACKOFF_MS_MAX_DEFAULT = 300_000
+POLICIES_MAX = 256
+"""Topic policies of one group. They are stored with the group, which every lease command reads."""
 _NONE = GroupState(0, 0, 0, 0, 0)
+
+Settings = TypeVar("Settings", GroupState, GroupInfo)
 
 
 def default_group(name: str) -> PutGroup:
@@ -41,11 +48,45 @@ def put_group(draft: Draft, command: PutGroup) -> Done | Refusal:
         number = counts.group_number_next
         draft.put_counts(replace(counts, group_number_next=number + 1))
     settings = (command.attempts_max, command.lease_ms, command.backoff_ms_min, command.backoff_ms_max)
-    wanted = GroupState(number, *settings, deletion=command.deletion)
+    policies = command.policies if command.sets_policies else known.policies
+    wanted = GroupState(number, *settings, deletion=command.deletion, policies=policies)
     if wanted != known:
         draft.put(key, wanted)
         draft.metadata_changed()
     return Done()
+
+
+def put_topic_policy(draft: Draft, command: PutTopicPolicy) -> Done | Refusal:
+    """Set or remove a group's policy for one topic. At the limit, policies of topics that do not exist make way."""
+    group = present(draft, command.name)
+    if isinstance(group, Refusal):
+        return group
+    policies = [policy for policy in group.policies if policy.topic != command.policy.topic]
+    if not command.remove:
+        if len(policies) >= POLICIES_MAX:
+            policies = [policy for policy in policies if draft.get(keys.topic_key(policy.topic), TopicState)]
+        if len(policies) >= POLICIES_MAX:
+            return Refusal.OUT_OF_RANGE
+        policies.append(command.policy)
+    wanted = replace(group, policies=tuple(sorted(policies, key=lambda policy: policy.topic)))
+    if wanted != group:
+        draft.put(keys.group_key(command.name), wanted)
+        draft.metadata_changed()
+    return Done()
+
+
+def on_topic(group: Settings, topic: str) -> Settings:
+    """Return the group with the settings that are in effect on a topic."""
+    for policy in group.policies:
+        if policy.topic == topic:
+            return replace(
+                group,
+                attempts_max=policy.attempts_max,
+                lease_ms=policy.lease_ms or group.lease_ms,
+                backoff_ms_min=policy.backoff_ms_min,
+                backoff_ms_max=policy.backoff_ms_max,
+            )
+    return group
 
 
 def present(draft: Draft, name: str) -> GroupState | Refusal:

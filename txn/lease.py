@@ -2,7 +2,7 @@
 
 Rule 5: a message is leased to one consumer at a time, and every lease of a group on a queue has a token of its own,
 higher than all before it. On a queue that is ordered by key so is a key (`turn`), and the token is one of its attempts.
-Such a lease may hold several messages of a key.
+Such a lease may hold several messages of a key. A lease that holds a suspect (`retry`) holds nothing else.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ from msgspec.structs import replace
 
 from tallymq.txn import bits, keys, rules, turn
 from tallymq.txn.commands import Lease
+from tallymq.txn.commands_groups import JoinGroup
 from tallymq.txn.draft import Draft
-from tallymq.txn.group import present
-from tallymq.txn.outcomes import Leased, LeasedPiece, Refusal
+from tallymq.txn.group import on_topic, present
+from tallymq.txn.outcomes import Done, Leased, LeasedPiece, Refusal
 from tallymq.txn.piece import SPAN_MAX, cut_out, delete_piece, entries_at, overlapping, put_piece, within
-from tallymq.txn.state import CursorState, Mark, PieceState, QueueEntry, QueueState
+from tallymq.txn.state import CursorState, GroupState, Mark, PieceState, QueueEntry, QueueState
 from tallymq.txn.transaction import append_visible
 
 RECORDS_MAX = SPAN_MAX
@@ -106,6 +107,7 @@ def leased_piece(topic: str, queue: int, entry: QueueEntry, offset: int, count: 
         sequence=source.sequence,
         first_position=source.first_position,
         visible_ms=entry.visible_ms,
+        suspect=piece.suspect and piece.refund_expired,
     )
 
 
@@ -122,21 +124,16 @@ def lease(draft: Draft, command: Lease) -> Leased | Refusal:
         return Refusal.TOPIC_DELETING
     seat = keys.seat_of(queue.topic_id, command.queue, group.number)
     known = draft.get(keys.cursor_key(seat), CursorState)
-    cursor = known
-    if cursor is None:
-        start = queue.next_offset if command.start_at_latest else queue.first_offset
-        cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
-        if queue.ordered_by_key or group.deletion or rules.known(draft) >= COUNTED_ON_SINCE:
-            # Whoever still holds a lease of a group, or a topic, that was deleted must not speak for the one after it.
-            cursor = replace(cursor, lease_last=turn.first_token(draft.stamped_ms))
+    cursor = _new_cursor(draft, command, group, queue) if known is None else known
     room = Room(min(command.records_max, RECORDS_MAX), command.record_bytes_max, command.key_records_max)
     stamp = PieceState(
         first_offset=0,
         outstanding=b"",
         attempt=1,
         lease=cursor.lease_last + 1,
-        due_ms=draft.stamped_ms + (command.lease_ms or group.lease_ms),
+        due_ms=draft.stamped_ms + (command.lease_ms or on_topic(group, command.topic).lease_ms),
         consumer=command.consumer,
+        refund_expired=command.refund_expired,
     )
     cursor, again = _lease_waiting(draft, seat, cursor, stamp, room)
     lease_new = _lease_new_in_turn if cursor.ordered_by_key else _lease_new
@@ -147,6 +144,36 @@ def lease(draft: Draft, command: Lease) -> Leased | Refusal:
     if cursor is not known:
         draft.put(keys.cursor_key(seat), cursor)
     return Leased(tuple(found), next_due_ms(draft, seat, cursor), cursor.ordered_by_key)
+
+
+def join_group(draft: Draft, command: JoinGroup) -> Done | Refusal:
+    """Give a group a position on each queue where it has none: on all of them, or on none if it is refused."""
+    group = present(draft, command.group)
+    if isinstance(group, Refusal):
+        return group
+    append_visible(draft)
+    queues: dict[int, QueueState] = {}
+    for number in command.queues:
+        queue = draft.get(keys.queue_key(command.topic, number), QueueState)
+        if queue is None or queue.topic_id != command.topic_id:
+            return Refusal.METADATA_BEHIND
+        if queue.dropping:
+            return Refusal.TOPIC_DELETING
+        queues[number] = queue
+    for number, queue in queues.items():
+        key = keys.cursor_key(keys.seat_of(queue.topic_id, number, group.number))
+        if draft.get(key, CursorState) is None:
+            draft.put(key, _new_cursor(draft, command, group, queue))
+    return Done()
+
+
+def _new_cursor(draft: Draft, command: Lease | JoinGroup, group: GroupState, queue: QueueState) -> CursorState:
+    start = queue.next_offset if command.start_at_latest else queue.first_offset
+    cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
+    if queue.ordered_by_key or group.deletion or rules.known(draft) >= COUNTED_ON_SINCE:
+        # A token from a deleted group or topic must not be valid for its successor.
+        return replace(cursor, lease_last=turn.first_token(draft.stamped_ms))
+    return cursor
 
 
 def _lease_waiting(
@@ -161,7 +188,12 @@ def _lease_waiting(
         piece = draft.get(keys.piece_key(seat, last_offset), PieceState)
         assert piece is not None, "a waiting key without its piece"
         outstanding = bits.unpack(piece.outstanding)
-        leased = replace(stamp, first_offset=piece.first_offset, attempt=piece.attempt + 1)
+        if piece.suspect:
+            if found:
+                # It is the longest due now, so the next lease takes it.
+                break
+            room.records = 1
+        leased = replace(stamp, first_offset=piece.first_offset, attempt=piece.attempt + 1, suspect=piece.suspect)
         pieces, taken = read_pieces(draft, cursor.topic, seat[:12], leased, outstanding, room)
         if taken == 0:
             break
@@ -189,6 +221,8 @@ def _lease_behind(
     found: list[LeasedPiece] = []
     for first, count in behind:
         for last_offset, piece in list(overlapping(draft, seat, first, first + count)):
+            if piece.suspect:
+                return cursor, found
             wanted = within(piece, first, first + count)
             with_it = replace(leased, first_offset=piece.first_offset)
             pieces, taken = read_pieces(draft, cursor.topic, seat[:12], with_it, wanted, room)

@@ -46,12 +46,13 @@ from tallymq.txn.commands import (
     Publish,
     RaiseRules,
     RecordChecks,
+    Release,
     RemoveTopic,
     Resolve,
     TrimQueue,
     UndeleteTopic,
 )
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, PutGroup
+from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, JoinGroup, PutGroup, PutTopicPolicy
 from tallymq.txn.commands_nodes import BeginAdd, BeginRemove, BeginReplace, CancelOperation, EndOperation, Join, PutNode
 from tallymq.txn.draft import Draft
 from tallymq.txn.outcomes import Done, Refusal, Result
@@ -85,6 +86,8 @@ _COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     Acknowledge: acknowledgement.acknowledge,
     NegativeAcknowledge: acknowledgement.negative_acknowledge,
     Extend: acknowledgement.extend,
+    Release: acknowledgement.release,
+    JoinGroup: lease.join_group,
     Expire: timer.expire,
     EnsureQueue: ownership.ensure,
     DropQueue: ownership.drop,
@@ -101,6 +104,7 @@ _METADATA_COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     ConfirmDelete: topic.confirm,
     RemoveTopic: topic.remove,
     DeleteGroup: departure.delete,
+    PutTopicPolicy: group.put_topic_policy,
     PutNode: node.put,
     BeginAdd: operation.begin_add,
     Join: operation.join,

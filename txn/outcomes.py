@@ -41,6 +41,8 @@ class Refusal(Enum):
     TOPIC_DELETING = "TOPIC_DELETING"
     TOPIC_IN_DOUBT = "TOPIC_IN_DOUBT"
     GROUP_DELETING = "GROUP_DELETING"
+    OUT_OF_RANGE = "OUT_OF_RANGE"
+    """The group already has as many topic policies as it may have."""
     NOT_METADATA_SHARD = "NOT_METADATA_SHARD"
     METADATA_BEHIND = "METADATA_BEHIND"
     """The proposer knew less of the metadata shard than whoever decided about this shard's queues before it."""
@@ -114,7 +116,7 @@ class LeasedPiece(Struct, frozen=True):
     """Consecutive offsets leased together, all of one batch.
 
     `selected` has a bit for each record of the batch that is in the piece; position of the first record of the batch
-    within its frame is `first_position`.
+    within its frame is `first_position`. `suspect` is set only for a consumer that asked for refunds.
     """
 
     topic: str
@@ -130,6 +132,7 @@ class LeasedPiece(Struct, frozen=True):
     sequence: int
     first_position: int
     visible_ms: int
+    suspect: bool = False
 
 
 class Leased(Struct, frozen=True):

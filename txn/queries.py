@@ -137,7 +137,8 @@ def group_copies(view: View, after: str, limit: int) -> list[GroupCopy]:
 def _group_copy(name: str, state: GroupState) -> GroupCopy:
     settings = (state.attempts_max, state.lease_ms, state.backoff_ms_min, state.backoff_ms_max)
     is_there = state.number > 0 and not state.leaving
-    return GroupCopy(name, GroupInfo(name, *settings) if is_there else None, state.deletion, state.leaving)
+    info = GroupInfo(name, *settings, state.policies) if is_there else None
+    return GroupCopy(name, info, state.deletion, state.leaving)
 
 
 def queue(view: View, topic: str, queue: int) -> QueueInfo | None:
@@ -236,6 +237,15 @@ def dead_letters_past(view: View, until_ms: int, after: bytes, limit: int) -> tu
         if died_ms is not None and died_ms <= until_ms:
             found.append(Seat(cursor.group, cursor.topic, keys.number_at(key, 1), keys.seat_queue(key[1:])))
     return found, cursors[-1][0] if len(cursors) == limit else None
+
+
+def has_position(view: View, group: str, topic_id: int, queue: int) -> bool:
+    """Return whether a group has a position on a queue of the topic with this id."""
+    draft = reading(view)
+    state = draft.get(keys.group_key(group), GroupState)
+    if state is None or state.leaving:
+        return False
+    return draft.get(keys.cursor_key(keys.seat_of(topic_id, queue, state.number)), CursorState) is not None
 
 
 def has_something(view: View, group: str, topic: str, queue: int, now_ms: int) -> bool:

@@ -25,14 +25,15 @@ from tallymq.txn.commands import (
     LeasedRange,
     NegativeAcknowledge,
     RecordChecks,
+    Release,
     Resolution,
     Resolve,
     TrimQueue,
     records_of,
 )
-from tallymq.txn.commands_groups import DropDeadLetters, DropGroup
+from tallymq.txn.commands_groups import DropDeadLetters, DropGroup, JoinGroup
 from tallymq.txn.draft import Draft, reading
-from tallymq.txn.group import present
+from tallymq.txn.group import on_topic, present
 from tallymq.txn.lease import KEY_RECORDS_MAX, RECORDS_MAX
 from tallymq.txn.outcomes import Refusal
 from tallymq.txn.state import (
@@ -55,13 +56,14 @@ TRANSACTION_EFFORT_MAX = 16_384
 HALF_EFFORT = 2
 """Of a half batch that is decided as a whole, where its records need not be looked at."""
 
-AboutLeases = Acknowledge | NegativeAcknowledge | Extend
+AboutLeases = Acknowledge | NegativeAcknowledge | Extend | Release
 
 _STATED_EFFORTS: dict[type[Any], Callable[[Any], int]] = {
     DropDeadLetters: lambda command: command.limit,
     DropGroup: lambda command: command.limit,
     DropQueue: lambda command: command.limit,
     TrimQueue: lambda command: command.limit,
+    JoinGroup: lambda command: len(command.queues),
     RecordChecks: lambda command: len(command.checks),
     Inquire: lambda command: HALF_EFFORT * len(command.questions),
     Confirm: lambda command: len(command.confirmations),
@@ -174,7 +176,9 @@ def _of_piece(draft: Draft, due_ms: int, rest: bytes) -> tuple[int, int]:
     if cursor.ordered_by_key:
         return count if cursor.together else 1, count
     group = draft.get(keys.group_key(cursor.group), GroupState)
-    return 1, count if group is not None and piece.attempt >= group.attempts_max else 1
+    if group is None or piece.refund_expired:
+        return 1, 1
+    return 1, count if piece.attempt >= on_topic(group, cursor.topic).attempts_max else 1
 
 
 def _weigh_decisions(view: View, command: Decide, applied_index: int) -> Callable[[Decision], int]:
@@ -228,7 +232,7 @@ def _weigh_ranges(view: View, command: AboutLeases) -> Callable[[LeasedRange], i
     What fails takes with it what is leased behind it of its key. How much that is, is not looked up: what the group has
     leased on the queue goes back once at most, so each that is named stands for its share.
     """
-    if not isinstance(command, NegativeAcknowledge) or command.dead_letter:
+    if type(command) is not Release and (not isinstance(command, NegativeAcknowledge) or command.dead_letter):
         return lambda leased: leased.count
     draft = reading(view)
     named = Counter[tuple[str, int]]()

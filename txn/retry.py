@@ -1,4 +1,9 @@
-"""Messages whose delivery failed: they wait for their next attempt, or are dead letters after the last."""
+"""Leases that end without an acknowledgement.
+
+A failed message waits for its next attempt, or is a dead letter after the last. A message that was released, or whose
+lease expired with `refund_expired`, gets its attempt back and is due at once. The latter becomes a suspect: one of the
+lease's messages may have stopped the consumer, so each is leased alone until it is acknowledged or fails explicitly.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +11,7 @@ from msgspec.structs import replace
 
 from tallymq.txn import bits, keys, turn
 from tallymq.txn.draft import Draft
-from tallymq.txn.group import backoff_ms
+from tallymq.txn.group import backoff_ms, on_topic
 from tallymq.txn.piece import entries_at, in_runs, put_piece, span
 from tallymq.txn.state import CursorState, DeadState, GroupState, PieceState
 
@@ -27,14 +32,12 @@ def retry_or_bury(
     dead_letter: bool,
 ) -> CursorState:
     """Let leased messages, already cut out of their piece, wait until `due_ms` (0: the group's back-off) or die."""
+    group = on_topic(group, cursor.topic)
     parts = [(piece, outstanding)]
     if cursor.together and not dead_letter:
-        cursor, firsts = turn.step_back(draft, seat, cursor, piece, outstanding)
-        if firsts == 0:
+        cursor, outstanding, parts = _step_back(draft, seat, cursor, piece, outstanding)
+        if outstanding == 0:
             return cursor
-        if firsts != outstanding:
-            # What stepped back lies between them, and pieces must not reach over one another.
-            outstanding, parts = firsts, list(in_runs(piece, firsts))
     count = outstanding.bit_count()
     cursor = replace(cursor, leased=cursor.leased - count)
     if dead_letter or piece.attempt >= group.attempts_max:
@@ -44,10 +47,34 @@ def retry_or_bury(
         return turn.done(draft, seat, cursor, piece.first_offset, outstanding) if cursor.ordered_by_key else cursor
     due_ms = due_ms or draft.stamped_ms + backoff_ms(group, piece.attempt)
     for part, members in parts:
-        put_piece(draft, seat, members, replace(part, lease=0, consumer=0, due_ms=due_ms))
+        put_piece(draft, seat, members, replace(part, lease=0, consumer=0, due_ms=due_ms, refund_expired=False))
     if due_ms <= draft.stamped_ms:
         draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
     return replace(cursor, waiting=cursor.waiting + count)
+
+
+def refund(draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, outstanding: int) -> CursorState:
+    """Make leased messages, already cut out of their piece, due at once with the attempt count they had before."""
+    parts = [(piece, outstanding)]
+    if cursor.together:
+        cursor, outstanding, parts = _step_back(draft, seat, cursor, piece, outstanding)
+    for part, members in parts:
+        due = replace(
+            part, attempt=part.attempt - 1, lease=0, consumer=0, due_ms=draft.stamped_ms, refund_expired=False
+        )
+        put_piece(draft, seat, members, due)
+    draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
+    count = outstanding.bit_count()
+    return replace(cursor, leased=cursor.leased - count, waiting=cursor.waiting + count)
+
+
+def _step_back(
+    draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, outstanding: int
+) -> tuple[CursorState, int, list[tuple[PieceState, int]]]:
+    """Put messages back behind the first of their key; return the bits of those firsts, and the pieces they form."""
+    cursor, firsts = turn.step_back(draft, seat, cursor, piece, outstanding)
+    # What stepped back lies between the firsts, and pieces must not overlap.
+    return cursor, firsts, [(piece, firsts)] if firsts == outstanding else list(in_runs(piece, firsts))
 
 
 def bury(draft: Draft, seat: bytes, piece: PieceState, outstanding: int, reason: str) -> None:

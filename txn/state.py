@@ -11,6 +11,7 @@ from tallymq.txn.types import (
     Reference,
     Role,
     Struct,
+    TopicPolicy,
 )
 
 
@@ -59,6 +60,7 @@ class GroupState(Struct, frozen=True):
 
     `deletion`: index of the metadata shard at which a group of this name was last deleted, as far as this shard knows.
     `leaving`: this one is deleted, and what it left is being removed, from the key `left_from` on.
+    `policies`: its settings on single topics, sorted by topic.
     """
 
     number: int
@@ -69,6 +71,7 @@ class GroupState(Struct, frozen=True):
     deletion: int = 0
     leaving: bool = False
     left_from: bytes = b""
+    policies: tuple[TopicPolicy, ...] = ()
 
 
 class QueueState(Struct, frozen=True):
@@ -261,7 +264,8 @@ class PieceState(Struct, frozen=True):
     """Outstanding messages of a group that share attempt, lease and time; bit n is offset `first_offset` + n.
 
     Pieces of a group never overlap. `lease` 0: waiting until `due_ms`; otherwise leased until `due_ms`. Both 0: waiting
-    for others of their keys.
+    for others of their keys. `attempt` counts the deliveries that were not refunded, the current lease included.
+    `refund_expired`: the expiry of this lease is refunded. `suspect`: an earlier expiry was; they are leased singly.
     """
 
     first_offset: int
@@ -270,6 +274,8 @@ class PieceState(Struct, frozen=True):
     lease: int
     due_ms: int
     consumer: int
+    refund_expired: bool = False
+    suspect: bool = False
 
 
 class DeadState(Struct, frozen=True):

@@ -5,12 +5,14 @@ Rule 7: a timer does what is due now, if it still is; done again, it does nothin
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from tallymq.txn import bits, coordinator, delayed, frame, keys, line, transaction
 from tallymq.txn.commands import Expire
 from tallymq.txn.draft import Draft
 from tallymq.txn.outcomes import Expired
 from tallymq.txn.piece import delete_piece
-from tallymq.txn.retry import LEASE_ENDED, retry_or_bury
+from tallymq.txn.retry import LEASE_ENDED, refund, retry_or_bury
 from tallymq.txn.state import CursorState, GroupState, Mark, PieceState
 
 
@@ -73,8 +75,11 @@ def _end_piece(draft: Draft, due_ms: int, rest: bytes) -> int:
     assert group is not None, "a group stands on a queue, so it is there"
     delete_piece(draft, seat, last_offset, piece)
     outstanding = bits.unpack(piece.outstanding)
-    cursor = retry_or_bury(
-        draft, group, seat, cursor, piece, outstanding, due_ms=0, reason=LEASE_ENDED, dead_letter=False
-    )
+    if piece.refund_expired:
+        cursor = refund(draft, seat, cursor, replace(piece, suspect=True), outstanding)
+    else:
+        cursor = retry_or_bury(
+            draft, group, seat, cursor, piece, outstanding, due_ms=0, reason=LEASE_ENDED, dead_letter=False
+        )
     draft.put(keys.cursor_key(seat), cursor)
     return outstanding.bit_count() if cursor.together else 1

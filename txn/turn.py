@@ -90,7 +90,7 @@ def queue_up(
 
 def _behind(piece: PieceState) -> PieceState:
     """Return the piece as it is before the turn of its messages comes."""
-    return replace(piece, attempt=0, lease=0, due_ms=0, consumer=0)
+    return replace(piece, attempt=0, lease=0, due_ms=0, consumer=0, refund_expired=False)
 
 
 def following(draft: Draft, seat: bytes, offset: int, count: int) -> list[tuple[int, int]]:
@@ -135,7 +135,7 @@ def _call_back(
     """Take what is leased of a key, from the turn `start` on, out of its lease, but what has failed itself."""
     for last_offset, piece, members in _leased_behind(draft, seat, start, failed, outstanding):
         delete_piece(draft, seat, last_offset, piece)
-        left, behind = bits.unpack(piece.outstanding), _behind(piece)
+        left, behind = bits.unpack(piece.outstanding), replace(_behind(piece), suspect=failed.suspect)
         for number in bits.numbers(members):
             if below := left & bits.full(number):
                 put_piece(draft, seat, below, piece)

@@ -10,15 +10,17 @@ from typing import Protocol
 
 import msgspec
 
-RULES_VERSION = 10
+RULES_VERSION = 11
 """Version of the rules; an entry stamped with a greater one stops the shard rather than being guessed at.
 
 2: TrimQueue. 3: nodes and operations. 4: who was asked, and what was answered (CheckSent). 5: topics ordered by key. 6:
 transactions over several half batches. 7: several messages of a key in one lease, and groups that are deleted. 8: the
 leases of a queue that is made anew are numbered on (`lease.lease`), once all members know it (`rules`). 9: more than
-five nodes. 10: dead letters that end. An entry is stamped with the least version that can apply it
-(`commands.rules_version`).
+five nodes. 10: dead letters that end. 11: refunded attempts, JoinGroup and retry policies per topic. An entry is
+stamped with the least version that can apply it (`commands.rules_version`).
 """
+REFUNDS_VERSION = 11
+"""A leader commits RaiseRules with this version before a shard's first command of it; that raises the state format."""
 RULES_VERSION_KEPT = 8
 """What each shard keeps once all its members know it, and so the earliest that they can go back to. Version 9 is kept
 by its own commands alone: a cluster that never has more than five nodes can go back to the version before. So can one
@@ -30,6 +32,16 @@ class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     The garbage collector passes them over: what never changes is part of no cycle.
     """
+
+
+class TopicPolicy(Struct, frozen=True):
+    """A group's settings on one topic, which override the group's own. `lease_ms` 0: the group's."""
+
+    topic: str
+    attempts_max: int
+    lease_ms: int
+    backoff_ms_min: int
+    backoff_ms_max: int
 
 
 class Identity(Struct, frozen=True):

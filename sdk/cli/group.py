@@ -16,9 +16,12 @@ from tallymq.proto import admin_pb2 as admin
 
 def group_item(group: admin.Group) -> Item:
     """Return a consumer group as `-o json` prints it, without its queues."""
-    settings = group.settings
+    return {"name": group.name, **settings_item(group.settings)}
+
+
+def settings_item(settings: admin.GroupSettings) -> Item:
+    """Return a group's settings as `-o json` prints them."""
     return {
-        "name": group.name,
         "attempts_max": settings.attempts_max,
         "lease_ms": settings.lease_ms,
         "backoff_ms_min": settings.backoff_ms_min,
@@ -61,6 +64,7 @@ GROUP_COLUMNS = (
     Column("BACK-OFF FROM", "backoff_ms_min", show_duration, right=True),
     Column("BACK-OFF TO", "backoff_ms_max", show_duration, right=True),
 )
+TOPIC_SETTINGS_COLUMNS = (Column("SETTINGS FOR", "topic"), *GROUP_COLUMNS[1:])
 GROUP_QUEUE_COLUMNS = (
     Column("TOPIC", "topic"),
     Column("QUEUE", "queue", right=True),
@@ -119,10 +123,16 @@ def show(run: Run, name: str) -> None:
     item = {**group_item(found), "consumers": found.consumers}
     places = sorted(found.queues, key=lambda place: (place.topic, place.queue))
     queues = [group_queue_item(place) for place in places]
+    by_topic = [{"topic": each.topic, **settings_item(each.settings)} for each in found.topic_settings]
+    default = settings_item(found.default_settings if by_topic else found.settings)
     if run.printer.for_programs:
-        run.printer.one({**item, "queues": queues, "missing_shards": [*reply.missing_shards]}, ())
+        item |= {"queues": queues, "missing_shards": [*reply.missing_shards]}
+        run.printer.one({**item, "topic_settings": by_topic, "default_settings": default}, ())
         return
     run.printer.lines(item, (*GROUP_COLUMNS, Column("CONSUMERS HERE", "consumers")))
+    if by_topic:
+        run.printer.heading("")
+        run.printer.table([*by_topic, {"topic": "(other topics)", **default}], TOPIC_SETTINGS_COLUMNS)
     if queues:
         run.printer.heading("")
         run.printer.table(queues, GROUP_QUEUE_COLUMNS)

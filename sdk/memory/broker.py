@@ -125,6 +125,20 @@ class Broker:
             raise ConfigurationError(f"There is no order {order!r}.", hint='Use "key", or None.')
         self._core.create_topic(name, queues, ordered_by_key=order == "key")
 
+    def delete_topic(self, name: str) -> None:
+        """Delete a topic with its messages and dead letters, as `tallymq topic delete` does.
+
+        A broker that makes topics on demand makes it again as soon as a client asks for it.
+
+        Args:
+            name: The topic.
+
+        Raises:
+            UnknownTopic: There is no such topic.
+            TallyError: TOPIC_IN_DOUBT, while one of its transactions is in doubt. Nothing was deleted.
+        """
+        self._core.delete_topic(name)
+
     # Time.
 
     def advance(self, seconds: float) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tallymq.memory import words
+from tallymq.exceptions import TallyError, refusal_error
+from tallymq.memory import groups, words
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.txn import queries
 from tallymq.txn.commands import Lease
-from tallymq.txn.group import default_group
 from tallymq.txn.outcomes import Leased
 
 if TYPE_CHECKING:
@@ -39,8 +39,12 @@ class Subscription:
         """Take the start, then credit."""
         request = messaging_pb2.SubscribeRequest.FromString(raw)
         if request.HasField("start"):
+            try:
+                groups.join(self._core, request.start)
+            except TallyError as error:
+                self._core.refuse(self, error)
+                return
             self.start = request.start
-            self._core.apply(default_group(request.start.consumer_group))
             self._core.consumers.join(self)
         elif request.HasField("credit"):
             self._had_credit = True
@@ -68,6 +72,7 @@ class Subscription:
                 lease_ms=start.lease_ms,
                 start_at_latest=start.start_at == messaging_pb2.START_AT_LATEST,
                 key_records_max=start.key_records_max,
+                refund_expired=start.refund_expired,
             )
             result = self._core.apply(command)
             if not isinstance(result, Leased) or not result.pieces:
@@ -97,6 +102,11 @@ class Consumers:
         for those in self._by_topic.values():
             if subscription in those:
                 those.remove(subscription)
+
+    def end_all(self, topic: str) -> None:
+        """End the subscriptions of a topic that was deleted."""
+        for subscription in self._by_topic.pop(topic, []):
+            self._core.refuse(subscription, refusal_error("UNKNOWN_TOPIC"))
 
     def wake(self, topic: str) -> None:
         """Something came, or somebody has room."""

@@ -17,25 +17,35 @@ from google.protobuf.message import Message as Protobuf
 
 from tallymq._channel import ADMIN, MESSAGING
 from tallymq._records import check_name
-from tallymq.exceptions import ConfigurationError, Unavailable, refusal_error
-from tallymq.memory import joint, words
+from tallymq.exceptions import ConfigurationError, TallyError, Unavailable, refusal_error
+from tallymq.memory import groups, joint, words
 from tallymq.memory.checks import Checks, Session
 from tallymq.memory.consumers import Consumers, Subscription
 from tallymq.memory.faults import Faults
-from tallymq.memory.leases import acknowledge, extend, negative_acknowledge
+from tallymq.memory.leases import acknowledge, extend, negative_acknowledge, release
 from tallymq.memory.produce import Producing
 from tallymq.memory.shard import Shard
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.txn import queries
-from tallymq.txn.commands import Command, CreateTopic, EnsureQueue, Expire
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.outcomes import Expired, Refusal, Result, TopicMade
-from tallymq.txn.types import QueueGrew
+from tallymq.txn.commands import (
+    Command,
+    ConfirmDelete,
+    CreateTopic,
+    DeleteTopic,
+    DropQueue,
+    EnsureQueue,
+    Expire,
+    RaiseRules,
+    RemoveTopic,
+)
+from tallymq.txn.outcomes import Expired, QueueDropped, Refusal, Result, TopicMade
+from tallymq.txn.types import RULES_VERSION, QueueGrew
 
 if TYPE_CHECKING:
     from tallymq.memory.channel import Line, MemoryChannels
 
 TIMERS_AT_ONCE = 1_000
+REMOVED_AT_ONCE = 1_000
 KEPT_MS = 100 * 365 * 86_400_000
 """Messages are kept as long as the broker is."""
 
@@ -197,6 +207,13 @@ class Core:
             party.left()
             line.fail(ConnectionResetError("the broker in memory lost the connection, as the test asked"))
 
+    def refuse(self, party: Party, error: TallyError) -> None:
+        """End a stream with an error, as a node does. Called within a turn."""
+        line = self._parties.pop(party, None)
+        if line is not None:
+            party.left()
+            line.fail(error)
+
     def set_reachable(self, *, reachable: bool) -> None:
         """Break all connections and take none, or take them again."""
         with self.turn():
@@ -252,6 +269,27 @@ class Core:
                 place = (name, made.topic_id, queue, queues)
                 self.apply(EnsureQueue(*place, KEPT_MS, 0, self.shard.index, ordered_by_key))
 
+    def delete_topic(self, name: str) -> None:
+        """Delete a topic and end its subscriptions. Raises UnknownTopic, TallyError (TOPIC_IN_DOUBT)."""
+        with self.turn():
+            topic = queries.topic(self.shard.view, name)
+            if topic is None:
+                raise refusal_error("UNKNOWN_TOPIC")
+            queues = range(len(topic.queue_shards))
+            if any((info := queries.queue(self.shard.view, name, queue)) and info.in_doubt for queue in queues):
+                raise refusal_error("TOPIC_IN_DOUBT")
+            self.apply(DeleteTopic(name))
+            self.apply(ConfirmDelete(name, topic.topic_id, self.shard.index))
+            for queue in queues:
+                drop = DropQueue(name, topic.topic_id, queue, REMOVED_AT_ONCE, self.shard.index)
+                while self.apply(drop) == QueueDropped(complete=False):
+                    pass
+            self.apply(RemoveTopic(name, topic.topic_id))
+            # From now on lease tokens start from the time, so no token of this topic is valid for its successor.
+            self.apply(RaiseRules(RULES_VERSION))
+            self.skip_ms(1)
+            self.consumers.end_all(name)
+
     def has_messages(self, start: messaging_pb2.SubscribeStart, queue: int) -> bool:
         """Return whether a consumer's group would find something in a queue."""
         return queries.has_something(self.shard.view, start.consumer_group, start.topic, queue, self.now_ms)
@@ -287,21 +325,6 @@ def _route(core: Core, raw: bytes) -> messaging_pb2.RouteReply:
     )
 
 
-def _put_group(core: Core, raw: bytes) -> admin_pb2.PutGroupReply:
-    request = admin_pb2.PutGroupRequest.FromString(raw)
-    settings = request.settings
-    core.apply(
-        PutGroup(
-            request.name,
-            settings.attempts_max,
-            settings.lease_ms,
-            settings.backoff_ms_min,
-            settings.backoff_ms_max,
-        )
-    )
-    return admin_pb2.PutGroupReply(group=admin_pb2.Group(name=request.name, settings=settings))
-
-
 def _get_transaction(core: Core, raw: bytes) -> admin_pb2.GetTransactionReply:
     identity = admin_pb2.GetTransactionRequest.FromString(raw).transaction_id
     found = queries.transaction(core.shard.view, identity)
@@ -320,6 +343,8 @@ _CALLS: dict[str, Callable[[Core, bytes], Protobuf]] = {
     MESSAGING + "Acknowledge": acknowledge,
     MESSAGING + "NegativeAcknowledge": negative_acknowledge,
     MESSAGING + "Extend": extend,
-    ADMIN + "PutGroup": _put_group,
+    MESSAGING + "Release": release,
+    MESSAGING + "JoinGroup": groups.join_group,
+    ADMIN + "PutGroup": groups.put_group,
     ADMIN + "GetTransaction": _get_transaction,
 }

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from tallymq.exceptions import refusal_error
 from tallymq.memory import faults, words
 from tallymq.proto import messaging_pb2
-from tallymq.txn.commands import Acknowledge, Command, Extend, LeasedRange, NegativeAcknowledge
+from tallymq.txn.commands import Acknowledge, Command, Extend, LeasedRange, NegativeAcknowledge, Release
 from tallymq.txn.outcomes import RangesDone, Refusal
 
 if TYPE_CHECKING:
@@ -45,7 +45,15 @@ def negative_acknowledge(core: Core, raw: bytes) -> messaging_pb2.LeaseReply:
 def extend(core: Core, raw: bytes) -> messaging_pb2.LeaseReply:
     """The consumer needs more time."""
     request = messaging_pb2.ExtendRequest.FromString(raw)
-    return _answer(core, Extend(request.consumer_group, _ranges(request.ranges), request.lease_ms))
+    return _answer(
+        core, Extend(request.consumer_group, _ranges(request.ranges), request.lease_ms, request.begin_attempt)
+    )
+
+
+def release(core: Core, raw: bytes) -> messaging_pb2.LeaseReply:
+    """These messages were not handled."""
+    request = messaging_pb2.ReleaseRequest.FromString(raw)
+    return _answer(core, Release(request.consumer_group, _ranges(request.ranges)))
 
 
 def _ranges(given: Sequence[messaging_pb2.LeasedRange]) -> tuple[LeasedRange, ...]:

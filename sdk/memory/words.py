@@ -211,6 +211,7 @@ def delivery(piece: LeasedPiece, body: bytes, ordered_by_key: bool = False) -> f
         crc32c=crc32c,
         records=records,
         ordered_by_key=ordered_by_key,
+        suspect=piece.suspect,
     )
 
 

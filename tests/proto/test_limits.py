@@ -193,7 +193,7 @@ LIST_MAX = {
     "CommitRequest.handles": validation.DECISIONS_MAX, "RollBackRequest.handles": validation.DECISIONS_MAX,
     "AcknowledgeRequest.ranges": validation.RANGES_MAX, "NegativeAcknowledgeRequest.ranges": validation.RANGES_MAX,
     "ExtendRequest.ranges": validation.RANGES_MAX, "RouteRequest.topics": 256,
-    "ReleaseRequest.ranges": validation.RANGES_MAX, "RouteRequest.topics": 256,
+    "ReleaseRequest.ranges": validation.RANGES_MAX,
     "Participants.halves": joint_frames.PARTICIPANTS_MAX,
 }  # fmt: skip
 SHARDS_MAX = next(setting.high for setting in settings.SETTINGS if setting.key == "shards")

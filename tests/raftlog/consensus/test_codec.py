@@ -29,7 +29,7 @@ from tallymq.txn import commands as c
 from tallymq.txn.commands_nodes import needs_more_nodes
 from tallymq.txn.draft import decode, encode
 from tallymq.txn.state import Counts, FrameState, HalfState, Source
-from tallymq.txn.types import RULES_VERSION, Batch, Coordinator, Identity, Participant, Reference, Role
+from tallymq.txn.types import RULES_VERSION, Batch, Coordinator, Identity, Participant, Reference, Role, TopicPolicy
 
 MESSAGES = [
     AppendEntries(3, 4, 5, 2, 5),
@@ -108,7 +108,16 @@ JOINT = [
     c.Confirm((c.Confirmation(1, 2, LISTED[0]),)),
     c.RaiseRules(6),
 ]
-COMMANDS += JOINT
+POLICY = TopicPolicy("t", 1, 2, 3, 4)
+REFUNDS = [
+    c.Lease("g", "t", 1, 1, 100, 1 << 40, 30_000, False, key_records_max=16, refund_expired=True),
+    c.Extend("g", RANGES, 5, begin_attempt=True),
+    c.Release("g", RANGES),
+    c.PutGroup("g", 1, 2, 3, 4, sets_policies=True, policies=(POLICY, POLICY)),
+    c.PutTopicPolicy("g", POLICY, remove=True),
+    c.JoinGroup("g", "t", 5, (0, 1_023), start_at_latest=True),
+]
+COMMANDS += JOINT + REFUNDS
 NODES = (c.PutNode, c.BeginAdd, c.Join, c.BeginRemove, c.BeginReplace, c.CancelOperation, c.EndOperation)
 
 
@@ -302,9 +311,10 @@ def test_an_entry_is_stamped_with_the_least_version_of_the_rules_that_can_apply_
     ordered = [command for command in COMMANDS if c.rules_version([command]) == 5]
     assert [type(command) for command in ordered] == [c.Publish, c.Prepare, c.CreateTopic, c.EnsureQueue]
     assert {c.rules_version([command]) for command in JOINT} == {6}
-    assert [c.rules_version([command]) for command in COMMANDS if type(command) is c.Lease] == [1, 7]
+    assert [c.rules_version([command]) for command in COMMANDS if type(command) is c.Lease] == [1, 7, 11]
     assert [type(command) for command in COMMANDS if c.rules_version([command]) == 10] == [c.DropDeadLetters]
-    assert RULES_VERSION == 10
+    assert [command for command in COMMANDS if c.rules_version([command]) == 11] == REFUNDS
+    assert RULES_VERSION == 11
     assert c.rules_version([c.RaiseRules(8)]) == 8
 
 

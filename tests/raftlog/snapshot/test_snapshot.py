@@ -10,7 +10,7 @@ from tallymq.raftlog.keys import location_key
 from tallymq.raftlog.snapshot import SnapshotSettings
 from tallymq.raftlog.snapshot_messages import Ack, BodyPiece, Ending, Envelope, Installed, Offer, Pieces, Refused, Want
 from tallymq.raftlog.snapshot_receiver import Phase
-from tallymq.raftlog.state_format import MORE_NODES_FORMAT, STATE_FORMAT_MIN
+from tallymq.raftlog.state_format import STATE_FORMAT_MAX, STATE_FORMAT_MIN
 from tests.raftlog.snapshot.pair import SETTINGS, SHARD, TERM, Pair2, check_equal, fill, is_done, revived, started
 
 
@@ -245,7 +245,7 @@ def test_a_leader_of_an_older_term_is_refused() -> None:
 
 def test_a_state_of_another_format_is_refused() -> None:
     pair = Pair2()
-    for state_format in (STATE_FORMAT_MIN - 1, MORE_NODES_FORMAT + 1):
+    for state_format in (STATE_FORMAT_MIN - 1, STATE_FORMAT_MAX + 1):
         pair.b.snapshots.received("a", Envelope(SHARD, "a", "b", TERM, Offer(1, 50, 2, state_format=state_format)))
     assert [message for _, message in pair.sent] == [Refused(1), Refused(1)]
     assert pair.b.snapshots.receiver.stage is None

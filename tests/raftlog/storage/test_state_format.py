@@ -20,6 +20,7 @@ from tallymq.txn.commands import (
     NegativeAcknowledge,
     Prepare,
     Publish,
+    RaiseRules,
 )
 from tallymq.txn.commands_groups import DropDeadLetters, PutGroup
 from tallymq.txn.commands_nodes import BeginAdd, PutNode
@@ -189,8 +190,8 @@ def test_what_a_store_of_format_4_has_in_doubt_is_alone_and_no_part_of_a_transac
 
 
 def test_a_store_of_a_later_version_is_refused() -> None:
-    store = PowerCutStore([(state_format_key(), (state_format.MORE_NODES_FORMAT + 1).to_bytes(4, "little"))])
-    with pytest.raises(DirectoryFormatUnknown, match=f"format {state_format.MORE_NODES_FORMAT + 1}"):
+    store = PowerCutStore([(state_format_key(), (state_format.STATE_FORMAT_MAX + 1).to_bytes(4, "little"))])
+    with pytest.raises(DirectoryFormatUnknown, match=f"format {state_format.STATE_FORMAT_MAX + 1}"):
         bring_up_to_date(store)
 
 
@@ -255,7 +256,7 @@ def test_the_version_before_opens_a_store_until_a_sixth_node_may_come(monkeypatc
     bring_up_to_date(store)
     assert state_format.format_of(store) == 8
     # All that the version before knows.
-    monkeypatch.setattr(state_format, "MORE_NODES_FORMAT", 7)
+    monkeypatch.setattr(state_format, "STATE_FORMAT_MAX", 7)
     with pytest.raises(DirectoryFormatUnknown, match="states of format 8"):
         bring_up_to_date(store)
 
@@ -295,3 +296,22 @@ def test_a_snapshot_of_a_state_with_more_nodes_marks_the_store_that_it_comes_to(
     pair = started(5)
     pair.run(lambda: is_done(pair))
     assert state_format.format_of(pair.b.store) == 7
+
+
+def test_enabling_refunds_raises_the_format_and_nothing_lowers_it() -> None:
+    store, replica = of_five()
+    replica.apply(6, 1, entry(RaiseRules(8)))
+    assert state_format.format_of(store) == 7
+    replica.apply(7, 1, entry(RaiseRules(11)))
+    replica.apply(8, 1, entry(SIXTH))
+    bring_up_to_date(store)
+    assert state_format.format_of(store) == 9
+
+
+@pytest.mark.parametrize(("sender", "receiver"), [(9, 7), (8, 9)])
+def test_a_snapshot_raises_the_format_and_never_lowers_it(sender: int, receiver: int) -> None:
+    pair = started(5)
+    assert pair.a.store.write([state_format.format_pair(sender)])
+    assert pair.b.store.write([state_format.format_pair(receiver)])
+    pair.run(lambda: is_done(pair))
+    assert state_format.format_of(pair.b.store) == 9

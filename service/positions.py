@@ -1,0 +1,65 @@
+"""Fixes where a consumer group starts on the queues of a topic, without leasing anything."""
+
+from __future__ import annotations
+
+import asyncio
+
+import structlog
+
+from tallymq.service.cluster import Cluster
+from tallymq.service.errors import Refused
+from tallymq.service.groups import ensure_on_shard
+from tallymq.service.host import Shard
+from tallymq.service.upgrade import enable_refunds
+from tallymq.service.validation import LEASE_MS_MIN
+from tallymq.txn import queries
+from tallymq.txn.answers import TopicInfo
+from tallymq.txn.commands import Command, Lease
+from tallymq.txn.commands_groups import JoinGroup
+
+log = structlog.get_logger("tallymq.service.positions")
+
+
+async def join_shard(
+    cluster: Cluster, shard: Shard, group: str, topic: TopicInfo, *, latest: bool, fall_back: bool = True
+) -> None:
+    """Give a group a position on the topic's queues of a shard led here, where it has none. Raises Refused.
+
+    `fall_back`: during a rolling upgrade, use Lease commands instead of JoinGroup.
+    """
+    queues = tuple(
+        queue
+        for queue, number in enumerate(topic.queue_shards)
+        if number == shard.number and not queries.has_position(shard.view, group, topic.topic_id, queue)
+    )
+    if not queues:
+        return
+    await ensure_on_shard(cluster, shard, group)
+    commands: list[Command] = []
+    if await enable_refunds(cluster, shard):
+        commands = [JoinGroup(group, topic.name, topic.topic_id, queues, latest)]
+    elif latest and fall_back:
+        # A group's first lease at the end of a queue fixes its position and finds nothing. At the start of a queue it
+        # would take a message, and there the consumer's own first lease misses nothing.
+        commands = [
+            Lease(group, topic.name, queue, 0, 1, 0, LEASE_MS_MIN, start_at_latest=True)
+            for queue in queues
+            if not queries.has_position(shard.view, group, topic.topic_id, queue)
+        ]
+    for result in await asyncio.gather(*(cluster.require(shard, each) for each in commands), return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
+
+
+async def join_led_shards(cluster: Cluster, group: str, topic: TopicInfo, *, latest: bool) -> None:
+    """Try `join_shard` on all the topic's shards led here. Where it is refused, the first lease fixes the position."""
+
+    async def join(shard: Shard) -> None:
+        try:
+            # The fallback's leases would compete with the consumer's own.
+            await join_shard(cluster, shard, group, topic, latest=latest, fall_back=False)
+        except Refused as refused:
+            log.debug("group has no position yet", group=group, shard=shard.number, refusal=refused.name)
+
+    shards = [cluster.shards[number] for number in sorted(set(topic.queue_shards))]
+    await asyncio.gather(*(join(shard) for shard in shards if shard.is_leader))

@@ -1,0 +1,61 @@
+"""Releases messages that were leased for a subscription or a fetch that ended before they were sent."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+
+import structlog
+
+from tallymq.proto import frames_pb2
+from tallymq.service.calls import Draining
+from tallymq.service.cluster import Cluster
+from tallymq.service.errors import Refused
+from tallymq.service.leases import Leases
+from tallymq.service.member import Member
+from tallymq.service.tasks import Tasks
+from tallymq.txn.answers import TopicInfo
+from tallymq.txn.commands import LeasedRange
+
+DRAIN_WAIT_S = 2.0
+"""How long a draining node keeps a call open for its release. A shard without a quorum would never answer."""
+
+log = structlog.get_logger("tallymq.service.consumers")
+
+Unwritten = Callable[[], Sequence[frames_pb2.Delivery]]
+
+
+class Undelivered:
+    """Runs each release in a task of its own, because the call that it belongs to is usually being cancelled."""
+
+    def __init__(self, cluster: Cluster, leases: Leases, draining: Draining) -> None:
+        self._cluster = cluster
+        self._leases = leases
+        self._draining = draining
+        self._tasks = Tasks(lambda error: log.error("releasing undelivered messages failed", exc_info=error))
+
+    async def release(self, member: Member, topic: TopicInfo, unwritten: Unwritten) -> None:
+        """Release what `unwritten` returns once the Lease commands in flight for a paused member have ended.
+
+        Waits only while the node drains: it stops as soon as its last call has ended.
+        """
+        if not member.under_way and not unwritten():
+            return
+        task = self._tasks.start(self._release(member, topic, unwritten))
+        if self._draining.begun.is_set():
+            await asyncio.wait({task}, timeout=DRAIN_WAIT_S)
+
+    async def _release(self, member: Member, topic: TopicInfo, unwritten: Unwritten) -> None:
+        await member.until_settled()
+        by_shard = defaultdict[int, list[LeasedRange]](list)
+        for each in unwritten():
+            leased = LeasedRange(each.topic, each.queue, each.lease, each.first_offset, each.count)
+            by_shard[topic.queue_shards[each.queue]].append(leased)
+        await asyncio.gather(*(self._on_shard(number, member.group, ranges) for number, ranges in by_shard.items()))
+
+    async def _on_shard(self, number: int, group: str, ranges: list[LeasedRange]) -> None:
+        try:
+            await self._leases.release_on(self._cluster.shards[number], group, tuple(ranges))
+        except Refused as refused:
+            log.info("undelivered messages wait for their leases to expire", group=group, refusal=refused.name)

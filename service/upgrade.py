@@ -1,0 +1,30 @@
+"""When a leader may propose the commands of state machine version 11: refunds, JoinGroup and topic policies.
+
+The version is committed to a shard before its first such command. That entry raises the state format of the whole
+store, and with it of every snapshot that the node sends, so all nodes of the cluster must support the version, not only
+the shard's members. Once committed, it holds while a node is down, too.
+"""
+
+from __future__ import annotations
+
+from tallymq.service.cluster import Cluster
+from tallymq.service.host import Shard
+from tallymq.txn.commands import RaiseRules
+from tallymq.txn.queries_joint import rules_known
+from tallymq.txn.types import REFUNDS_VERSION
+
+
+async def enable_refunds(cluster: Cluster, shard: Shard) -> bool:
+    """Commit the version to a shard if all nodes support it; return whether it is in force there. Raises Refused."""
+    if rules_known(shard.view) >= REFUNDS_VERSION:
+        return True
+    if not shard.is_leader:
+        raise cluster.not_leader(shard)
+    # Every node is a member of the metadata shard.
+    metadata = cluster.metadata
+    if rules_known(metadata.view) < REFUNDS_VERSION and (
+        cluster.ignorant(metadata, REFUNDS_VERSION) or cluster.ignorant(shard, REFUNDS_VERSION)
+    ):
+        return False
+    await cluster.require(shard, RaiseRules(REFUNDS_VERSION))
+    return True
