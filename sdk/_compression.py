@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import importlib
 from typing import Any, Literal
 
+from tallymq._optional import load
 from tallymq.exceptions import ConfigurationError, DecodeError
 from tallymq.proto import messaging_pb2
 
@@ -17,7 +17,7 @@ PLAIN_BYTES_MAX = 16 * 1024 * 1024
 
 _NUMBERS = {"zstd": messaging_pb2.COMPRESSION_ZSTD, "lz4": messaging_pb2.COMPRESSION_LZ4}
 NAMES = {number: name for name, number in _NUMBERS.items()}
-_LIBRARIES = {"zstd": "zstandard", "lz4": "lz4.frame"}
+_LIBRARIES = {"zstd": ("zstandard", "ZstdDecompressor"), "lz4": ("lz4.frame", "LZ4FrameDecompressor")}
 
 
 def check_compression(name: str | None) -> None:
@@ -26,10 +26,7 @@ def check_compression(name: str | None) -> None:
         return
     if name not in _NUMBERS:
         raise ConfigurationError(f'compression is "zstd", "lz4" or None, not {name!r}.')
-    try:
-        _library(name)
-    except ModuleNotFoundError as error:
-        raise ConfigurationError(f'compression="{name}" needs {error.name}.', hint=_how_to_install(name)) from error
+    _library(name)
 
 
 def compress(record: messaging_pb2.Record, name: str) -> None:
@@ -58,10 +55,8 @@ def plain_body(record: messaging_pb2.Record) -> bytes:
         raise DecodeError(f"The body is compressed and {size} bytes without that; 1 to {PLAIN_BYTES_MAX} can be read.")
     try:
         library = _library(name)
-    except ModuleNotFoundError as error:
-        raise DecodeError(
-            f"The body is compressed with {name}, which needs {error.name}.", hint=_how_to_install(name)
-        ) from error
+    except ConfigurationError as error:
+        raise DecodeError(f"The body cannot be decompressed. {error.message}", hint=error.hint) from error
     try:
         body = (_from_zstd if name == "zstd" else _from_lz4)(library, record.body, size)
     except Exception as error:
@@ -86,8 +81,4 @@ def _from_lz4(library: Any, body: bytes, size: int) -> bytes | None:  # noqa: AN
 
 
 def _library(name: str) -> Any:  # noqa: ANN401 - a module
-    return importlib.import_module(_LIBRARIES[name])
-
-
-def _how_to_install(name: str) -> str:
-    return f"Install it with: pip install 'tallymq[{name}]'"
+    return load(*_LIBRARIES[name], purpose=f"Compression with {name}", install=f"tallymq[{name}]")

@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tallymq._optional import load
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone
 from tallymq.cli.interruption import terminated_as_interrupted
 from tallymq.cli.printer import Column, Item, show
 from tallymq.cli.values import duration, size
+from tallymq.exceptions import ConfigurationError
 from tallymq.load.offer import BODY_BYTES_MIN, GROUP, KINDS, Kind, Offer
 from tallymq.proto import admin_pb2 as admin
 
@@ -164,14 +166,11 @@ def _shared_out(offer: Offer, processes: int) -> list[Offer]:
 def _measured(run: Run, offers: Sequence[Offer], repeats: int, queues: int, keep: bool) -> tuple[list[Result], bool]:
     """Make the topic, measure, delete it; return what was found, and whether the topic could not be deleted."""
     try:
-        from tallymq.cli.bench_processes import measure
-    except ModuleNotFoundError as error:
-        raise Failure(
-            Exit.FAILURE,
-            f"Measuring needs {error.name}.",
-            hint="Install it with: pip install 'tallymq[bench]'",
-            definite=True,
-        ) from error
+        load("hdrh.histogram", "HdrHistogram", purpose="Measuring", install="tallymq[bench]")
+    except ConfigurationError as error:
+        raise Failure(Exit.FAILURE, error.message, hint=error.hint, definite=True) from error
+    from tallymq.cli.bench_processes import measure
+
     topic = offers[0].topic
     run.write(lambda stubs: stubs.admin.CreateTopic, admin.CreateTopicRequest(name=topic, queue_count=queues))
     is_left = False

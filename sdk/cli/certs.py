@@ -9,10 +9,12 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tallymq._optional import load
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column
+from tallymq.exceptions import ConfigurationError
 
 if TYPE_CHECKING:
     from tallymq.cli.authority import Authority
@@ -87,14 +89,11 @@ def _is_ip(text: str) -> bool:
 def _authority(directory: Path) -> Authority:
     try:
         # Only this command needs cryptography, and a plain client installs without it.
-        from tallymq.cli.authority import Authority
-    except ImportError:
-        raise Failure(
-            Exit.FAILURE,
-            "Making certificates needs the package cryptography, which is not installed; nothing was written.",
-            hint="pip install 'tallymq[certs]'",
-            definite=True,
-        ) from None
+        load("cryptography.x509", "Certificate", purpose="Making certificates", install="tallymq[certs]")
+    except ConfigurationError as error:
+        raise Failure(Exit.FAILURE, f"{error.message} Nothing was written.", hint=error.hint, definite=True) from error
+    from tallymq.cli.authority import Authority
+
     try:
         return Authority.open(directory)
     except OSError as error:

@@ -6,16 +6,13 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TextIO
-
-from rich import box
-from rich.cells import cell_len
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
+from typing import TYPE_CHECKING, TextIO
 
 from tallymq.cli.failure import Failure
 from tallymq.cli.values import plain_text
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 ROWS_WITH_LINES_MAX = 1_000
 """Rich lays a table out in milliseconds for each row: 10,000 topics took 26 s, and plain columns take less than one."""
@@ -87,6 +84,10 @@ class Printer:
 
     def table(self, items: Sequence[Item], columns: Sequence[Column]) -> None:
         """Print a table for people: with lines on a terminal, unless it is very long, else plain columns, never cut."""
+        # Imported here: rich is a fifth of the start-up time, and only tables need it.
+        from rich.cells import cell_len
+        from rich.console import Console
+
         rows = [[column.show(item.get(column.key)) for column in columns] for item in items]
         widths = [
             max(cell_len(cell) for cell in cells) for cells in zip((c.title for c in columns), *rows, strict=True)
@@ -146,6 +147,10 @@ class Printer:
         self.out.write(line + "\n")
 
     def _rich_table(self, console: Console, rows: Iterable[Sequence[str]], columns: Sequence[Column]) -> None:
+        from rich import box
+        from rich.table import Table
+        from rich.text import Text
+
         table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
         for column in columns:
             table.add_column(column.title, justify="right" if column.right else "left", overflow="fold")
@@ -154,6 +159,8 @@ class Printer:
         console.print(table)
 
     def _plain_table(self, rows: Sequence[Sequence[str]], columns: Sequence[Column], widths: Sequence[int]) -> None:
+        from rich.cells import cell_len
+
         titles = [column.title for column in columns]
         for row in [titles, *rows]:
             cells = []

@@ -113,7 +113,7 @@ def test_a_name_that_makes_no_file_is_usage(bare: Tallymq, tmp_path: Path, name:
 def test_without_cryptography_one_sentence_says_what_is_missing(
     bare: Tallymq, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(sys.modules, "tallymq.cli.authority", None)
+    monkeypatch.setitem(sys.modules, "cryptography.x509", None)
     failed = bare("certs", "node1", "--out", str(tmp_path))
     assert failed.code == 1
     assert "needs the package cryptography" in failed.err
