@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Callable, Sequence
 
 import click
 
 from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, every_page, pass_run
+from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.values import duration, show_duration, size, size_text, valid_text
 from tallymq.proto import admin_pb2 as admin
 
+QUEUES_DEFAULT = 4
+"""What the service gives a topic that is created without --queues."""
 _STATES = {admin.TOPIC_STATE_READY: "ready", admin.TOPIC_STATE_DELETING: "deleting"}
 _ORDERS = {admin.TOPIC_ORDER_NONE: "none", admin.TOPIC_ORDER_KEY: "key"}
 
@@ -48,6 +52,12 @@ def _show_size(value: object) -> str:
     return size_text(value) if isinstance(value, int) else "no limit"
 
 
+_OPTIONS: dict[str, tuple[str, Callable[[object], str]]] = {
+    "queue_count": ("--queues", str),
+    "order": ("--order", str),
+    "retention_ms": ("--retention", show_duration),
+    "retention_bytes": ("--retention-bytes", _show_size),
+}
 TOPIC_COLUMNS = (
     Column("NAME", "name"),
     Column("ID", "id", right=True),
@@ -98,16 +108,42 @@ def create(
 ) -> None:
     """Make the topic NAME.
 
-    One that exists with as many queues and the same order is left as it is, its retention too: the command can be
-    repeated.
+    An existing topic is never changed, so the command can be repeated. A different retention is reported on stderr;
+    a different number of queues or order is an error.
     """
     if retention == 0:
         raise click.UsageError("--retention must be longer than nothing.")
     chosen = admin.TOPIC_ORDER_KEY if order == "key" else admin.TOPIC_ORDER_NONE
     settings = admin.TopicSettings(retention_ms=retention or 0, retention_bytes=retention_bytes or 0, order=chosen)
     request = admin.CreateTopicRequest(name=name, queue_count=queues or 0, settings=settings)
-    reply = run.write(lambda stubs: stubs.admin.CreateTopic, request)
+    asked = {"queue_count": queues, "order": order, "retention_ms": retention, "retention_bytes": retention_bytes}
+    try:
+        reply = run.write(lambda stubs: stubs.admin.CreateTopic, request)
+    except Failure as failure:
+        if failure.name == "TOPIC_EXISTS":
+            with contextlib.suppress(Failure):
+                found = run.read(lambda stubs: stubs.admin.GetTopic, admin.GetTopicRequest(name=name)).topic
+                if differences := _differences(found, {**asked, "queue_count": queues or QUEUES_DEFAULT}):
+                    failure.message = f"Topic {name} exists with other settings: {differences}."
+        raise
+    if differences := _differences(reply.topic, asked):
+        run.printer.say(f"Topic {name} already exists and was not changed: {differences}.")
     run.printer.one(topic_item(reply.topic), TOPIC_COLUMNS)
+
+
+def _differences(found: admin.Topic, asked: Item) -> str:
+    """Describe the settings in which a topic differs from those asked for. None means that any value will do."""
+    item, parts = topic_item(found), []
+    for key, (option, show_value) in _OPTIONS.items():
+        actual, wanted = item[key], asked[key] or None
+        if asked[key] is not None and actual != wanted:
+            shown = show_value(actual), show_value(wanted)
+            if shown[0] == shown[1]:
+                # Rounding hid the difference.
+                unit = "ms" if key == "retention_ms" else " B"
+                shown = f"{actual}{unit}", f"{wanted}{unit}"
+            parts.append(f"{option} is {shown[0]}, not {shown[1]}")
+    return "; ".join(parts)
 
 
 @topic.command("list", examples=("tallymq topic list", "tallymq topic list -o json"))

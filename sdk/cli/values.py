@@ -27,6 +27,14 @@ _UNITS_BYTES = {
 }
 _SIZE = re.compile(r"(\d+)\s*([a-z]*)\Z", re.IGNORECASE)
 _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::(\d{1,5}))?\Z")
+# Lists what to escape. str.isprintable() also rejects joiners, wide spaces and emoji newer than the interpreter.
+_CONTROLS = re.compile(
+    r"(?P<flag>\U0001f3f4[\U000e0030-\U000e007a]{3,7}\U000e007f)"  # kept: a flag such as Scotland's is made of tags
+    r"|[\x00-\x1f\x7f-\x9f\u2028\u2029]"  # C0 and C1 controls, line and paragraph separators
+    r"|[\u202a-\u202e\u2066-\u206f]"  # bidirectional embeddings, overrides and isolates; deprecated controls
+    r"|[\ud800-\udfff\ufeff\ufff9-\ufffb\ufffe\uffff\u2061-\u2064\U000e0000-\U000e007f]"  # never visible writing
+    r"|(?<![^\x00-\x7f])\u200b"  # a zero-width space, except after non-ASCII text: Thai and Khmer separate words by it
+)
 CLIENT_PORT = 7070
 DURATION_MS_MAX = 36_525 * 86_400_000
 SIZE_BYTES_MAX = 2**63 - 1
@@ -144,5 +152,5 @@ def size_text(size_bytes: int) -> str:
 
 
 def plain_text(text: str) -> str:
-    """Return the text with control characters written as escapes: what others wrote must not steer a terminal."""
-    return "".join(char if char.isprintable() else char.encode("unicode_escape").decode("ascii") for char in text)
+    """Return the text with control characters escaped, so that other people's text cannot control the terminal."""
+    return _CONTROLS.sub(lambda found: found["flag"] or found[0].encode("unicode_escape").decode("ascii"), text)

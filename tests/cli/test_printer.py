@@ -24,6 +24,31 @@ def printed(out: io.StringIO) -> str:
     return out.getvalue()
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "\U0001f468\u200d\U0001f469\u200d\U0001f467 \u2764\ufe0f \U0001fae9",
+        "\U0001f3f4\U000e0067\U000e0062\U000e0073\U000e0063\U000e0074\U000e007f",
+        "\u0645\u06cc\u200c\u0631\u0648\u0645 \u05d0\u200f.",
+        "李\u3000雷 10\u00a0kg \u0e01\u200b\u0e02",
+    ],
+    ids=["emoji", "flag", "right to left", "spaces"],
+)
+def test_a_table_shows_ordinary_writing_unchanged(text: str) -> None:
+    out = io.StringIO()
+    Printer("table", out).table([{"name": text, "count": 1}], COLUMNS)
+    assert out.getvalue().splitlines()[1].startswith(text)
+
+
+@pytest.mark.parametrize(
+    "control", "\x00\n\r\x1b\x7f\x9b\u2028\u202a\u202e\u2066\u2069\u200b\udc80\U000e0041", ids=ascii
+)
+def test_a_table_escapes_control_characters(control: str) -> None:
+    out = io.StringIO()
+    Printer("table", out).table([{"name": f"a{control}b", "count": 1}], COLUMNS)
+    assert out.getvalue().splitlines()[1].startswith(f"a{ascii(control)[1:-1]}b")
+
+
 def test_a_wide_terminal_gets_a_table_with_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "100")
     text = printed(Terminal())

@@ -1,5 +1,7 @@
 """`tallymq topic` does what it says, prints it both ways, and exits as documented."""
 
+import pytest
+
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
 from tests.cli.canned import Canned, Refuse
@@ -58,6 +60,36 @@ def test_create_is_refused_where_the_topic_exists_otherwise(tallymq: Tallymq, se
         "  hint: Use it as it is, choose another name, or delete it first.\n"
         "  It certainly did not happen.\n"
     )
+
+
+@pytest.mark.parametrize(
+    ("options", "differences"),
+    [
+        (("--retention", "30d"), "--retention is 1d, not 30d"),
+        (("--retention-bytes", "0"), "--retention-bytes is 10.0 MiB, not no limit"),
+        (("--retention-bytes", "10485761"), "--retention-bytes is 10485760 B, not 10485761 B"),
+        (
+            ("--retention", "2h", "--retention-bytes", "1GiB"),
+            "--retention is 1d, not 2h; --retention-bytes is 10.0 MiB, not 1.0 GiB",
+        ),
+        ((), ""),
+    ],
+)
+def test_create_reports_how_an_existing_topic_differs_and_succeeds(
+    tallymq: Tallymq, server: Canned, options: tuple[str, ...], differences: str
+) -> None:
+    server.will("CreateTopic", admin.CreateTopicReply(topic=replies.topic()))
+    done = tallymq("topic", "create", "transfers", *options, "-o", "json")
+    remark = differences and f"Topic transfers already exists and was not changed: {differences}.\n"
+    assert (done.code, done.data, done.err) == (0, TOPIC_JSON, remark)
+
+
+def test_create_names_the_queues_and_order_that_conflict(tallymq: Tallymq, server: Canned) -> None:
+    server.will("CreateTopic", Refuse("TOPIC_EXISTS"))
+    server.will("GetTopic", admin.GetTopicReply(topic=replies.topic()))
+    refused = tallymq("topic", "create", "transfers", "--order", "key")
+    assert refused.code == 4
+    assert "exists with other settings: --queues is 2, not 4; --order is none, not key." in refused.err
 
 
 def test_show_says_which_shards_are_left_out(tallymq: Tallymq, server: Canned) -> None:
