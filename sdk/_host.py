@@ -8,16 +8,20 @@ import contextlib
 import inspect
 import logging
 import os
+import sys
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError, Future
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from tallymq._registry import Registry
 from tallymq._runtime import Runtime
 from tallymq._tasks import end_tasks
 from tallymq.exceptions import ClosedError, ConfigurationError
+
+if TYPE_CHECKING:
+    from tallymq._gevent import GreenletLoop
 
 log = logging.getLogger("tallymq")
 
@@ -34,10 +38,12 @@ class Host:
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
-        self._lock = threading.Lock()
+        self._lock: threading.Lock | None = None
         self._gate = threading.Lock()
         """Held for a moment by whoever gives the loop work or takes it away: nothing is given to a loop that ends."""
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._greenlet_loop: GreenletLoop | None = None
+        """The same loop, in a process that gevent has patched."""
         self._thread: threading.Thread | None = None
         self._runtime: Runtime | None = None
         self._closed = False
@@ -78,13 +84,24 @@ class Host:
             future.cancel()
             raise
 
+    def _lifecycle_lock(self) -> threading.Lock:
+        """Return the lock around starting and closing.
+
+        It is created on first use. gunicorn's gevent worker patches after the application was preloaded and forked,
+        and a lock from before that would block every greenlet, including the one that holds it.
+        """
+        with self._gate:
+            self._lock = self._lock or threading.Lock()
+            return self._lock
+
     def _started(self) -> Runtime:
-        with self._lock:
+        with self._lifecycle_lock():
             if self._closed:
                 raise ClosedError("The client is closed.")
             if self._runtime is not None:
                 return self._runtime
-            self._loop = asyncio.new_event_loop()
+            self._greenlet_loop = _new_greenlet_loop()
+            self._loop = self._greenlet_loop or asyncio.new_event_loop()
             self._thread = threading.Thread(target=self._serve, args=(self._loop,), name="tallymq", daemon=True)
             self._thread.start()
             try:
@@ -103,9 +120,11 @@ class Host:
             raise
         return runtime
 
-    @staticmethod
-    def _serve(loop: asyncio.AbstractEventLoop) -> None:
-        asyncio.set_event_loop(loop)
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._greenlet_loop is None:
+            asyncio.set_event_loop(loop)
+        else:
+            self._greenlet_loop.isolate()
         try:
             loop.run_forever()
         finally:
@@ -119,7 +138,7 @@ class Host:
         if loop is not None and self._thread is not None:
             loop.call_soon_threadsafe(loop.stop)
             self._thread.join()
-        self._thread = self._runtime = None
+        self._greenlet_loop = self._thread = self._runtime = None
 
     @property
     def started(self) -> bool:
@@ -129,7 +148,7 @@ class Host:
     def close(self) -> None:
         """Close the engine and end the thread, whatever fails. Idempotent; nothing can be done afterwards."""
         self._refuse_own_thread()
-        with self._lock:
+        with self._lifecycle_lock():
             self._closed = True
             try:
                 if self._runtime is not None:
@@ -139,12 +158,24 @@ class Host:
 
     def forked(self) -> None:
         """In the child: begin anew when next used. The parent's thread does not exist here, its lock may be held."""
-        self._lock = threading.Lock()
+        self._lock = None
         self._gate = threading.Lock()
+        if self._greenlet_loop is not None:
+            self._greenlet_loop.abandon()
         if self._runtime is not None:
             self._runtime.engine.channels.abandon()
             _abandoned.append((self._runtime, self._loop))
-        self._loop = self._thread = self._runtime = None
+        self._loop = self._greenlet_loop = self._thread = self._runtime = None
+
+
+def _new_greenlet_loop() -> GreenletLoop | None:
+    """Return a loop for a greenlet if gevent has turned threads into greenlets. Never imports gevent otherwise."""
+    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    if is_patched is None or not is_patched("threading"):
+        return None
+    from tallymq._gevent import GreenletLoop
+
+    return GreenletLoop()
 
 
 def watch_fork(holder: object) -> None:
