@@ -6,7 +6,6 @@ refused because of another caller's record.
 
 from __future__ import annotations
 
-import json
 import re
 import secrets
 import time
@@ -18,9 +17,10 @@ from typing import Any
 import xxhash
 
 from tallymq._compression import compress
+from tallymq._encoding import encode_body
 from tallymq.exceptions import refusal_error
 from tallymq.proto import messaging_pb2
-from tallymq.types import CONTENT_TYPE, JSON_TYPE, TEXT_TYPE, Body, Headers, utc_time
+from tallymq.types import CONTENT_TYPE, Body, Encoder, Headers, utc_time
 
 KEY_BYTES_MAX = 1_024
 TAG_BYTES_MAX = 255
@@ -62,18 +62,6 @@ def check_name(name: str, what: str) -> str:
     return name
 
 
-def encode_body(body: Body) -> tuple[bytes, bytes]:
-    """Return the bytes and their content type ("" for bytes)."""
-    if isinstance(body, bytes | bytearray | memoryview):
-        return bytes(body), b""
-    if isinstance(body, str):
-        return body.encode("utf-8"), TEXT_TYPE
-    try:
-        return json.dumps(body, ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode("utf-8"), JSON_TYPE
-    except (TypeError, ValueError) as error:
-        raise TypeError(f"A body is bytes, a string, or something JSON can hold: {error}.") from error
-
-
 def published(arguments: tuple[Any, ...], options: Mapping[str, object]) -> tuple[Any, str, Any]:
     """Return the session, or None, the topic and the body that publish() was given. Raises TypeError."""
     *session, topic, body = arguments if len(arguments) in {2, 3} else (None, None)
@@ -112,11 +100,13 @@ def outgoing(
     headers: Headers | None = None,
     priority: int = 0,
     deliver_at: datetime | None = None,
+    delay: timedelta | None = None,
     compression: str | None = None,
+    encoder: Encoder | None = None,
 ) -> Outgoing:
     """Check and encode one message. Raises the refusal the service would give."""
     check_name(topic, "Topic")
-    payload, content_type = encode_body(body)
+    payload, content_type = encode_body(body, encoder)
     key_bytes = _as_bytes(key, "A key")
     if len(key_bytes) > KEY_BYTES_MAX:
         raise refusal_error("KEY_TOO_LONG")
@@ -144,7 +134,7 @@ def outgoing(
     encoded = record.SerializeToString()
     if len(encoded) > RECORD_BYTES_MAX:
         raise refusal_error("BATCH_TOO_LARGE", f"The message is {len(encoded)} bytes; at most {RECORD_BYTES_MAX}.")
-    return Outgoing(topic, key_bytes, encoded, _delivery_time_ms(deliver_at))
+    return Outgoing(topic, key_bytes, encoded, _delivery_time_ms(deliver_at, delay))
 
 
 def _headers(headers: Headers | None, content_type: bytes) -> list[messaging_pb2.Header]:
@@ -163,9 +153,19 @@ def _headers(headers: Headers | None, content_type: bytes) -> list[messaging_pb2
     return [messaging_pb2.Header(name=name, value=value) for name, value in values.items()]
 
 
-def _delivery_time_ms(deliver_at: datetime | None) -> int:
+def _delivery_time_ms(deliver_at: datetime | None, delay: timedelta | None) -> int:
+    if delay is not None:
+        if deliver_at is not None:
+            raise TypeError("Give either delay or deliver_at, not both.")
+        if not isinstance(delay, timedelta):
+            raise TypeError(f"delay is a timedelta, not {type(delay).__name__}: write delay=timedelta(seconds=...).")
+        if delay > DELIVERY_AHEAD_MAX:
+            raise refusal_error("DELIVERY_TIME_TOO_FAR")
+        deliver_at = datetime.now(UTC) + delay if delay > timedelta(0) else None
     if deliver_at is None:
         return 0
+    if not isinstance(deliver_at, datetime):
+        raise TypeError(f"deliver_at is a datetime, not {type(deliver_at).__name__}; a timedelta goes in delay=.")
     if deliver_at.tzinfo is None:
         raise ValueError("deliver_at is an aware time; give it a time zone, for example datetime.now(UTC) + ...")
     if deliver_at - datetime.now(UTC) > DELIVERY_AHEAD_MAX:
@@ -263,6 +263,7 @@ def readable(record: messaging_pb2.Record) -> dict[str, object]:
     """
     return {
         "key": record.key.decode("utf-8", "replace"),
+        "key_bytes": record.key,
         "tag": record.tag,
         "keys": tuple(record.keys),
         "headers": {header.name: header.value for header in record.headers if header.name not in OUR_HEADERS},

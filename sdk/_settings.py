@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import re
 from dataclasses import dataclass
 from numbers import Real
 from typing import TYPE_CHECKING
 
 from tallymq._compression import Compression, check_compression
+from tallymq._optional import load
 from tallymq._records import check_name
 from tallymq.exceptions import ConfigurationError, Refused
-from tallymq.types import Tls
+from tallymq.types import Encoder, Tls
 
 if TYPE_CHECKING:
     from tallymq.memory.broker import Broker
@@ -26,6 +28,7 @@ FALLBACK_AFTER_S = 3.0
 """How long a transaction waits for a service that does not answer, before the outbox is used: users wait meanwhile."""
 CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX = 1_000, 86_400_000
 _CLUSTER = re.compile(r"[A-Za-z0-9._-]{0,63}")
+_PADDING = re.compile(r"\A[\s\u200b\ufeff]+|[\s\u200b\ufeff]+\Z")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,15 +50,16 @@ class Settings:
     compression: Compression | None = None
     cluster: str = ""
     """Name of the cluster that is meant; empty for that of the first node that answers."""
+    encoder: Encoder | None = None
 
 
 def addresses_of(url: str) -> tuple[str, ...]:
     """Return host:port of each node named in `tally://host:port,host2:port`. Raises ConfigurationError."""
-    scheme, separator, rest = url.partition("://")
+    scheme, separator, rest = _trimmed(url).partition("://")
     if not separator or scheme != "tally":
         raise ConfigurationError(f"{url!r} is not a TallyMQ address.", hint=ADDRESS_HINT)
     addresses = []
-    for part in rest.rstrip("/").split(","):
+    for part in map(_trimmed, rest.rstrip("/").split(",")):
         host, colon, port = part.rpartition(":")
         if not colon or part.endswith("]"):
             host, port = part, str(DEFAULT_PORT)
@@ -65,6 +69,20 @@ def addresses_of(url: str) -> tuple[str, ...]:
             )
         addresses.append(f"{host}:{port}")
     return tuple(dict.fromkeys(addresses))
+
+
+def _trimmed(text: str) -> str:
+    """Strip what copying and pasting adds: spaces of any kind, including no-break and zero-width ones, and a BOM."""
+    return _PADDING.sub("", text)
+
+
+def _check_encoder(encoder: object) -> None:
+    is_json_class = isinstance(encoder, type) and issubclass(encoder, json.JSONEncoder)
+    if is_json_class or not (encoder is None or callable(encoder)):
+        raise ConfigurationError(
+            f"encoder is a function of one value, not {encoder!r}.",
+            hint="For a JSONEncoder class, pass encoder=MyEncoder().default.",
+        )
 
 
 def check_seconds(name: str, value: object) -> None:
@@ -92,6 +110,7 @@ def settings_of(
     fallback_after_s: float = FALLBACK_AFTER_S,
     compression: Compression | None = None,
     cluster: str = "",
+    encoder: Encoder | None = None,
 ) -> Settings:
     """Check and return the settings. Raises ConfigurationError."""
     for name, value in (
@@ -121,6 +140,8 @@ def settings_of(
         raise ConfigurationError(f"fallback_after_s is above 0 and at most {TIMEOUT_S_MAX:g}, not {fallback_after_s}.")
     check_compression(compression)
     check_cluster(cluster)
+    _check_encoder(encoder)
+    url = _trimmed(url)
     broker = _broker_of(url) if url.startswith(MEMORY) else None
     addresses = (broker.url,) if broker is not None else addresses_of(url)
     return Settings(
@@ -136,14 +157,12 @@ def settings_of(
         fallback_after_s,
         compression,
         cluster,
+        encoder,
     )
 
 
 def _broker_of(url: str) -> Broker:
-    try:
-        from tallymq.memory.broker import broker_at
-    except ModuleNotFoundError as error:
-        raise ConfigurationError(
-            f"A broker in memory needs {error.name}.", hint="Install it with: pip install 'tallymq[memory]'"
-        ) from error
+    load("msgspec", "Struct", purpose="A broker in memory", install="tallymq[memory]")
+    from tallymq.memory.broker import broker_at
+
     return broker_at(url)

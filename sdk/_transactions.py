@@ -7,9 +7,9 @@ from typing import Unpack
 
 from tallymq._batcher import HalfHandle
 from tallymq._claims import Claim
-from tallymq._compression import Compression
 from tallymq._flows import Flow, Work, decide
 from tallymq._records import outgoing
+from tallymq._settings import Settings
 from tallymq.exceptions import AlreadyDecided, ConfigurationError, ForkedHandleError, HandleExpired
 from tallymq.types import Body, MessageOptions, Way
 
@@ -28,10 +28,10 @@ class Forkable:
 class BaseTransaction(Forkable):
     """Messages that become visible if, and only if, the database transaction commits."""
 
-    def __init__(self, work: Work, compression: Compression | None) -> None:
+    def __init__(self, work: Work, settings: Settings) -> None:
         super().__init__()
         self._work = work
-        self._compression = compression
+        self._settings = settings
         self._open = False
         self._was_entered = False
 
@@ -46,7 +46,8 @@ class BaseTransaction(Forkable):
         self._check_process()
         if not self._open:
             raise ConfigurationError("The transaction is not open.", hint="Publish inside the with block.")
-        self._work.outgoing.append(outgoing(topic, body, compression=self._compression, **options))
+        sent = outgoing(topic, body, compression=self._settings.compression, encoder=self._settings.encoder, **options)
+        self._work.outgoing.append(sent)
 
     @property
     def message_ids(self) -> list[str]:

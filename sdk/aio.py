@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-import signal
 from collections.abc import Awaitable, Coroutine, Generator
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
@@ -21,10 +20,11 @@ from tallymq._records import outgoing, published
 from tallymq._registry import Registry
 from tallymq._runtime import Runtime
 from tallymq._settings import settings_of
+from tallymq._signals import on_sigterm
 from tallymq._transactions import BaseHalf, BaseTransaction
 from tallymq.databases.stack import stack_of
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
-from tallymq.types import Body, MessageOptions, Receipt, Tls
+from tallymq.types import Body, Encoder, MessageOptions, Receipt, Tls
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncSession
@@ -62,6 +62,7 @@ class AsyncTally(Registry):
         fallback_after_s: float = 3.0,
         compression: Compression | None = None,
         cluster: str = "",
+        encoder: Encoder | None = None,
     ) -> None:
         settings = settings_of(
             url,
@@ -75,6 +76,7 @@ class AsyncTally(Registry):
             fallback_after_s=fallback_after_s,
             compression=compression,
             cluster=cluster,
+            encoder=encoder,
         )
         super().__init__(settings, checker, inbox, check_by)
         self._pid = os.getpid()
@@ -112,7 +114,7 @@ class AsyncTally(Registry):
         type.
         """
         session, topic, body = published(arguments, options)
-        sent = outgoing(topic, body, compression=self.settings.compression, **options)
+        sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         if session is None:
             return self._drive(_flows.publish(sent, self._timeout(timeout_s)))
         from tallymq.databases.binding import add
@@ -125,7 +127,7 @@ class AsyncTally(Registry):
     ) -> AsyncHalf:
         """Store a half message that you decide yourself; see Tally.prepare."""
         self._need_group("prepare()")
-        sent = outgoing(topic, body, compression=self.settings.compression, **options)
+        sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         claim = Claim()
         return AsyncHalf(self, await self._drive(_flows.prepare(sent, self._timeout(timeout_s), claim)), claim)
 
@@ -158,18 +160,18 @@ class AsyncTally(Registry):
         await (await self._opened()).start(self._timeout(timeout_s))
 
     async def run(self) -> None:
-        """Start, and stay until cancelled, SIGTERM, Ctrl-C or close(); then let handlers finish and close."""
-        self._end = asyncio.Event()
+        """Start, and wait until cancellation, SIGTERM, Ctrl-C or close(); then let handlers finish and close.
+
+        A SIGTERM handler of the program is still called, and is back in place when this returns. In a web server,
+        prefer start() and close(): requests can then still publish while the server drains.
+        """
+        end = self._end = asyncio.Event()
         loop = asyncio.get_running_loop()
-        # Not every loop or thread can have signal handlers (a RuntimeError of some kind); then cancelling is the way.
-        with suppress(RuntimeError, ValueError):
-            loop.add_signal_handler(signal.SIGTERM, self._end.set)
         try:
-            await self.start()
-            await self._end.wait()
+            with on_sigterm(lambda: loop.is_closed() or loop.call_soon_threadsafe(end.set)):
+                await self.start()
+                await end.wait()
         finally:
-            with suppress(RuntimeError, ValueError):
-                loop.remove_signal_handler(signal.SIGTERM)
             await self.close()
 
     async def close(self) -> None:
@@ -262,7 +264,7 @@ class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransa
     """A database transaction and its messages; see AsyncTally.transaction."""
 
     def __init__(self, tally: AsyncTally, work: Work) -> None:
-        super().__init__(work, tally.settings.compression)
+        super().__init__(work, tally.settings)
         self._tally = tally
 
     async def __aenter__(self) -> Self:

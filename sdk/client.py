@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import signal
 import threading
 from contextlib import AbstractContextManager
-from types import FrameType, TracebackType
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from tallymq import _flows
@@ -17,10 +16,11 @@ from tallymq._host import Host
 from tallymq._records import outgoing, published
 from tallymq._registry import Registry
 from tallymq._settings import settings_of
+from tallymq._signals import on_sigterm
 from tallymq._transactions import BaseHalf, BaseTransaction
 from tallymq.databases.stack import stack_of
 from tallymq.exceptions import ConfigurationError
-from tallymq.types import Body, MessageOptions, Receipt, Tls
+from tallymq.types import Body, Encoder, MessageOptions, Receipt, Tls
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
@@ -41,7 +41,8 @@ class Tally(Registry):
     database, and out of it, once and in the order of each key, when the service is back. `compression` ("zstd", "lz4";
     it needs the extra of that name) makes bodies of 1 KiB to 16 MiB smaller, where it does; consumers see them as they
     were. `cluster` is the name of the cluster that is meant: nodes of another take nothing. Without it that is the
-    cluster of the first node that answers. Nothing is connected before the first use or start().
+    cluster of the first node that answers. `encoder` converts values in a body that JSON has no type for: see
+    docs/guides/bodies.md. Nothing is connected before the first use or start().
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class Tally(Registry):
         fallback_after_s: float = 3.0,
         compression: Compression | None = None,
         cluster: str = "",
+        encoder: Encoder | None = None,
     ) -> None:
         settings = settings_of(
             url,
@@ -74,6 +76,7 @@ class Tally(Registry):
             fallback_after_s=fallback_after_s,
             compression=compression,
             cluster=cluster,
+            encoder=encoder,
         )
         super().__init__(settings, checker, inbox, check_by)
         self._host = Host(self)
@@ -101,12 +104,13 @@ class Tally(Registry):
     ) -> Receipt | None:
         """Store a message, or, given a bound SQLAlchemy session first, let it go out with the session's commit.
 
-        `body` is bytes, a string, or anything JSON can hold. Without a session the message is on stable storage of a
-        majority when this returns. With one, the commit raises what storing its messages raises, within the shortest
-        `timeout_s` of them. Raises TallyError, and TypeError for an argument of a wrong type.
+        `body` is bytes, a string, or a value to encode as JSON, such as a dict, a dataclass or a pydantic model.
+        Without a session the message is on stable storage of a majority when this returns. With one, the commit raises
+        what storing its messages raises, within the shortest `timeout_s` of them.
+        Raises TallyError, and TypeError for an argument of a wrong type.
         """
         session, topic, body = published(arguments, options)
-        sent = outgoing(topic, body, compression=self.settings.compression, **options)
+        sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         if session is None:
             return self._drive(_flows.publish(sent, self._timeout(timeout_s)))
         from tallymq.databases.binding import add
@@ -124,7 +128,7 @@ class Tally(Registry):
         group with a checker rolls it back. A client with neither leaves that to the others, after its own end.
         """
         self._need_group("prepare()")
-        sent = outgoing(topic, body, compression=self.settings.compression, **options)
+        sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         claim = Claim()
         return Half(self, self._drive(_flows.prepare(sent, self._timeout(timeout_s), claim)), claim)
 
@@ -161,27 +165,19 @@ class Tally(Registry):
         self._host.run(lambda runtime: runtime.start(self._timeout(timeout_s)))
 
     def run(self) -> None:
-        """Start, and stay until Ctrl-C, SIGTERM or close(); then let handlers finish and close."""
-        previous = self._take_signal()
-        try:
-            self.start()
-            while not self._end.wait(0.5):
+        """Start, and block until Ctrl-C, SIGTERM or close(); then let handlers finish and close.
+
+        A SIGTERM handler of the program is still called, and is back in place when this returns.
+        """
+        with on_sigterm(self._end.set):
+            try:
+                self.start()
+                while not self._end.wait(0.5):
+                    pass
+            except KeyboardInterrupt:
                 pass
-        except KeyboardInterrupt:
-            pass
-        finally:
-            self.close()
-            if previous is not None:
-                signal.signal(signal.SIGTERM, previous)
-
-    def _take_signal(self) -> Any:  # noqa: ANN401 - what signal.signal gives and takes
-        if threading.current_thread() is not threading.main_thread():
-            return None
-
-        def stop(_number: int, _frame: FrameType | None) -> None:
-            self._end.set()
-
-        return signal.signal(signal.SIGTERM, stop)
+            finally:
+                self.close()
 
     def close(self) -> None:
         """Let handlers finish within `shutdown_timeout_s`, send what is under way, close. Idempotent."""
@@ -217,7 +213,7 @@ class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
     """A database transaction and its messages; see Tally.transaction."""
 
     def __init__(self, tally: Tally, work: Work) -> None:
-        super().__init__(work, tally.settings.compression)
+        super().__init__(work, tally.settings)
         self._tally = tally
 
     def __enter__(self) -> Self:

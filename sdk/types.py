@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import json
+import math
 import random
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any, TypedDict, TypeVar, overload
 
 from tallymq.exceptions import ConfigurationError, DecodeError
 
-Body = bytes | str | dict[str, Any] | list[Any] | int | float | bool | None
-"""What can be sent: bytes as they are, a string as UTF-8, anything else as JSON."""
+Result = TypeVar("Result")
+
+Body = object
+"""A message body: bytes as they are, a string as UTF-8, anything else as JSON (see docs/guides/bodies.md)."""
+
+Encoder = Callable[[Any], Any]
+"""Converts a value that JSON has no type for. It raises TypeError to leave the value to the built-in conversions."""
 
 Headers = dict[str, str | bytes]
 """Names of 1 to 255 bytes; a string value is sent as UTF-8."""
@@ -26,7 +32,7 @@ class MessageOptions(TypedDict, total=False):
 
     `key` (at most 1,024 bytes): messages of one key go to one queue. `tag` (255 bytes), `keys` (16 of 255 bytes),
     `headers` (128, 32 KiB) and `priority` (0 to 9) are carried to the consumer; the service neither filters nor looks
-    up by them. `deliver_at` (aware, at most 40 days ahead): not before.
+    up by them. `deliver_at` (aware, at most 40 days ahead): not before. `delay`: the same, counted from the call.
     """
 
     key: str | bytes
@@ -35,6 +41,7 @@ class MessageOptions(TypedDict, total=False):
     headers: Headers
     priority: int
     deliver_at: datetime
+    delay: timedelta
 
 
 JSON_TYPE = b"application/json"
@@ -130,16 +137,42 @@ class Reject(Exception):
 
 
 class RetryLater(Exception):
-    """Raised by a handler: deliver again not before `delay_s` seconds."""
+    """Raised by a handler to have the message delivered again after a delay.
 
-    def __init__(self, delay_s: float, reason: str = "handler asked for a later attempt") -> None:
-        self.delay_s = delay_s
+    Args:
+        delay_s: The delay, in seconds or as a timedelta. The attribute `delay_s` is always in seconds.
+        reason: Recorded with the attempt.
+        delay: Another name for `delay_s`, to match `publish(delay=...)`.
+
+    Raises:
+        TypeError: There is not exactly one delay, or it is neither a finite number nor a timedelta.
+    """
+
+    def __init__(
+        self,
+        delay_s: float | timedelta | None = None,
+        reason: str = "handler asked for a later attempt",
+        *,
+        delay: timedelta | None = None,
+    ) -> None:
+        given = [each for each in (delay_s, delay) if each is not None]
+        seconds = [each.total_seconds() if isinstance(each, timedelta) else each for each in given]
+        if len(seconds) != 1 or not hasattr(seconds[0], "__float__") or not math.isfinite(seconds[0]):
+            raise TypeError(f"RetryLater takes one delay, as a timedelta or a finite number of seconds, not {given}.")
+        self.delay_s = seconds[0]
         super().__init__(reason)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default would pass the reason as the delay when the exception is copied or sent between processes.
+        return type(self).__new__, (type(self), *self.args), self.__dict__
 
 
 @dataclass(frozen=True, slots=True)
 class _Readable:
-    """What can be read of any message. Times are aware and UTC."""
+    """What can be read of any message. Times are aware and UTC.
+
+    `key_bytes` is the key exactly as published. `key` is its text, with U+FFFD in place of bytes that are not UTF-8.
+    """
 
     id: str
     topic: str
@@ -152,6 +185,11 @@ class _Readable:
     priority: int
     born_time: datetime | None
     attempt: int
+    key_bytes: bytes = field(default=b"", kw_only=True)
+
+    def __post_init__(self) -> None:
+        if not self.key_bytes and self.key:
+            object.__setattr__(self, "key_bytes", self.key.encode("utf-8", "surrogateescape"))
 
     @property
     def content_type(self) -> str:
@@ -171,6 +209,40 @@ class _Readable:
             return self.body.decode("utf-8")
         except UnicodeDecodeError as error:
             raise DecodeError(f"The body of message {self.id} is not UTF-8: {error.reason}.") from error
+
+    @overload
+    def as_(self, target: type[Result], /) -> Result: ...
+
+    @overload
+    def as_(self, target: object, /) -> Any: ...  # noqa: ANN401 - a union or another annotation that is not a class
+
+    def as_(self, target: Any, /) -> Any:
+        """Decode and validate the body, for example `message.as_(Transfer)` or `message.as_(list[Decimal])`.
+
+        Args:
+            target: A dataclass, a pydantic model or another type annotation. `bytes` gives the raw body, and `str`
+                the text of a body that was not published as JSON.
+
+        Returns:
+            An instance of `target`.
+
+        Raises:
+            DecodeError: The body does not fit. The error names the field and never quotes the body.
+            TypeError: `target` is not a type that JSON can be decoded into.
+        """
+        from tallymq._decoding import Mismatch, decode
+
+        if target is bytes:
+            return self.body
+        body = self.body
+        if isinstance(target, type) and issubclass(target, str) and "json" not in self.content_type:
+            # A string, which includes a member of a str Enum, is published as plain text.
+            body = json.dumps(self.text()).encode()
+        try:
+            return decode(body, target)
+        except Mismatch as mismatch:
+            name = target.__name__ if isinstance(target, type) else target
+            raise DecodeError(f"The body of message {self.id} is not a valid {name}: {mismatch}.") from None
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,7 +63,7 @@ BAD = """
 from tallymq import Tally
 
 tally = Tally(groop="bank")
-tally.publish("t", object())
+tally.publish("t", b"", delay=5)
 tally.publish("t", b"", kee="k")
 tally.prepare("t", b"").commit(5)
 """
