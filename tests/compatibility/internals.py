@@ -1,0 +1,8 @@
+"""The only imports of internal modules in this folder. Update them when those modules move."""
+
+from tallymq.cli.exits import Exit
+from tallymq.cli.program import root as CLI_ROOT  # noqa: N812 - a constant here
+from tallymq.django.client import KNOWN as DJANGO_SETTINGS
+from tallymq.service.settings import SETTINGS
+
+__all__ = ["CLI_ROOT", "DJANGO_SETTINGS", "SETTINGS", "Exit"]

@@ -1,0 +1,63 @@
+"""Where the recordings of each release are, and how to run released code next to the current code."""
+
+import io
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+import tomllib
+from collections.abc import Mapping
+from pathlib import Path
+
+from tests.conftest import ROOT
+
+RECORDINGS = Path(__file__).parent / "recordings"
+PROGRAM_S = 300
+
+
+def recordings(pattern: str) -> list[Path]:
+    """Return the recorded files of every release that match `pattern`."""
+    found = sorted(RECORDINGS.glob(f"*/{pattern}"))
+    assert found, f"no release has a recording {pattern}"
+    return found
+
+
+def recording_id(path: Path) -> str:
+    return f"{path.parent.name}-{path.name.partition('.')[0]}"
+
+
+def export(commit: str, folder: Path) -> dict[str, str]:
+    """Unpack a commit into `folder` and return the environment in which Python imports that TallyMQ."""
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        tar.extractall(folder, filter="data")
+    project = tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))
+    for package, source in sorted(project["tool"]["setuptools"]["package-dir"].items()):
+        shutil.copytree(folder / source, folder.joinpath("site", *package.split(".")))
+    code = {"PYTHONPATH": str(folder / "site"), "PYTHONDONTWRITEBYTECODE": ""}
+    imported = run_python(code, "-c", "import tallymq; print(tallymq.__file__)")
+    assert Path(imported.strip()).is_relative_to(folder), f"Python imports {imported} instead of {commit}"
+    return code
+
+
+def python_environment(code: Mapping[str, str]) -> dict[str, str]:
+    """Return the full environment of a helper program. An empty `code` selects the current code."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("TALLYMQ_")}
+    path = os.pathsep.join(filter(None, (code.get("PYTHONPATH"), str(ROOT))))
+    return {**inherited, **code, "PYTHONPATH": path, "PYTHONSAFEPATH": "1"}
+
+
+def run_python(code: Mapping[str, str], *arguments: object) -> str:
+    """Run Python with the given TallyMQ and return its output. It must succeed."""
+    ran = subprocess.run(
+        [sys.executable, *map(str, arguments)],
+        env=python_environment(code),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=PROGRAM_S,
+        check=False,
+    )
+    assert ran.returncode == 0, f"{arguments} ended with {ran.returncode}:\n{ran.stdout[-2000:]}{ran.stderr[-6000:]}"
+    return ran.stdout

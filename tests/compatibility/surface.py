@@ -1,0 +1,31 @@
+"""Writes the public surface of whichever TallyMQ Python imports: `surface.py PYPROJECT FOLDER OUTPUT`."""
+
+import json
+import re
+import sys
+import tomllib
+from pathlib import Path
+
+from tests.compatibility.surface_declared import declared
+from tests.compatibility.surface_observed import observed
+
+
+def packaging(pyproject: Path) -> dict:
+    project = tomllib.loads(pyproject.read_text(encoding="utf-8"))["project"]
+    oldest_python = int(re.search(r">=3\.(\d+)", project["requires-python"])[1])
+    return {
+        "package extras": {"at_least": sorted(project["optional-dependencies"])},
+        "package programs": {"at_least": sorted(project["scripts"])},
+        "package Python 3 minor versions": {"range": [oldest_python, None]},
+    }
+
+
+def main(pyproject: Path, folder: Path, output: Path) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
+    surface = packaging(pyproject) | declared() | observed(folder)
+    lines = [f"{json.dumps(name)}: {json.dumps(fact)}" for name, fact in sorted(surface.items())]
+    output.write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main(*map(Path, sys.argv[1:]))
