@@ -8,7 +8,6 @@ import contextlib
 import inspect
 import logging
 import os
-import sys
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from tallymq._registry import Registry
 from tallymq._runtime import Runtime
 from tallymq._tasks import end_tasks
+from tallymq._threads import are_greenlets
 from tallymq.exceptions import ClosedError, ConfigurationError
 
 if TYPE_CHECKING:
@@ -169,9 +169,8 @@ class Host:
 
 
 def _new_greenlet_loop() -> GreenletLoop | None:
-    """Return a loop for a greenlet if gevent has turned threads into greenlets. Never imports gevent otherwise."""
-    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
-    if is_patched is None or not is_patched("threading"):
+    """Return a loop for a greenlet if gevent has turned threads into greenlets."""
+    if not are_greenlets():
         return None
     from tallymq._gevent import GreenletLoop
 

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import queue
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from typing import Any, TypeVar
 
 Result = TypeVar("Result")
+
+
+def are_greenlets() -> bool:
+    """Tell whether gevent has turned threads into greenlets. Never imports gevent."""
+    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    return is_patched is not None and bool(is_patched("threading"))
 
 
 class _Piece(Future[Any]):
