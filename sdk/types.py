@@ -17,7 +17,7 @@ from tallymq.exceptions import ConfigurationError, DecodeError
 
 Result = TypeVar("Result")
 
-Body = object
+Body = bytes | str | object
 """A message body: bytes as they are, a string as UTF-8, anything else as JSON (see docs/guides/bodies.md)."""
 
 Encoder = Callable[[Any], Any]
