@@ -12,22 +12,27 @@ import logging
 import os
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 from google.protobuf.message import Message as Protobuf
 from google.rpc import error_details_pb2
-from grpclib.client import Channel, Stream
+from grpclib.client import Channel, Handler, Stream
 from grpclib.config import Configuration
 from grpclib.const import Cardinality, Status
 from grpclib.encoding.base import CodecBase
 from grpclib.encoding.proto import ProtoStatusDetailsCodec
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
+from grpclib.protocol import H2Protocol
+from h2.config import H2Configuration
+from h2.events import RemoteSettingsChanged
 from h2.exceptions import NoAvailableStreamIDError
 from h2.exceptions import ProtocolError as Http2Error
 
+from tallymq._dial import ADVERTISE_HINT, Resolver, connect_first, split_address
+from tallymq._keepalive import Keepalive
 from tallymq.exceptions import (
     OVERSIZE,
     ConfigurationError,
@@ -46,17 +51,22 @@ Reply = TypeVar("Reply", bound=Protobuf)
 
 MESSAGING = "/tallymq.v1.Messaging/"
 ADMIN = "/tallymq.v1.Admin/"
+HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 
-CONNECT_TIMEOUT_S = 5.0
 OPEN_TIMEOUT_S = 10.0
 """For opening a stream. grpclib waits for room to write, and does not hear of it where the connection is lost then."""
-HEAD_START_S = 0.25
-"""How long one address of a name is tried alone: a machine that is off does not refuse, and the next may be well."""
 WINDOW_BYTES = 16 * 1024 * 1024
 """Flow control: room for a few of the largest replies on one connection."""
+PINGS_PER_CALL = 2
+"""With gRPC's default policy, which nodes of release 0.1.0 have, a server drops a client at its fourth ping since the
+server last answered a call. A health check after every second ping resets that count."""
 
 BROKEN = (OSError, StreamTerminatedError, ProtocolError, Http2Error, TimeoutError, asyncio.IncompleteReadError)
 """What a lost connection looks like."""
+
+
+class Unreachable(ConnectionError):
+    """No connection could be made, so nothing was sent. The text is a full message that names the address."""
 
 
 class _Encoded(Protocol):
@@ -83,12 +93,99 @@ def _keep_alive(connection: socket.socket) -> None:
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
 
+class _Http2(H2Protocol):
+    """One HTTP/2 connection. It is in `live` while its socket is open, and closes itself if pings go unanswered.
+
+    grpclib's own keepalive is not used: it expires while the loop is blocked, and accepts only the ping's answer.
+    """
+
+    def __init__(
+        self, config: Configuration, h2_config: H2Configuration, origin: tuple[str, str], live: set[_Http2]
+    ) -> None:
+        super().__init__(Handler(), config, h2_config)
+        self._scheme, self._authority = origin
+        self._live = live
+        self._pings = 0
+        self._settled = asyncio.Event()
+        self._error: BaseException | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._transport = cast("asyncio.Transport", transport)
+        self._keepalive = Keepalive(self._ping, self._unsent, lambda: self.abort("no answer to a ping"))
+        self.processor.processors[RemoteSettingsChanged] = self._settings_received
+        # The peer may have reset it already; connection_lost follows then.
+        if (connection := transport.get_extra_info("socket")) is not None:
+            with contextlib.suppress(OSError):
+                self._descriptor = connection.fileno()
+                self._identity = os.fstat(self._descriptor)
+                self._live.add(self)
+                _keep_alive(connection)
+
+    def _settings_received(self, event: RemoteSettingsChanged) -> None:
+        self.processor.process_remote_settings_changed(event)
+        self._settled.set()
+
+    def data_received(self, data: bytes) -> None:
+        self._keepalive.received()
+        super().data_received(data)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._live.discard(self)
+        self._keepalive.stop()
+        self._error = exc
+        self._settled.set()
+        super().connection_lost(exc)
+
+    async def handshake(self) -> None:
+        """Wait for the server's SETTINGS: a frozen node or a proxy without a backend accepts, but sends none."""
+        await self._settled.wait()
+        if self.connection.is_closing():
+            raise ConnectionError(str(self._error or "the connection was closed during the HTTP/2 handshake"))
+
+    def abort(self, reason: str = "Connection closed") -> None:
+        """Fail the open calls and close the socket without flushing it."""
+        # A TLS transport may raise AttributeError once it is closed.
+        if not self.connection.is_closing():
+            self._transport.abort()
+        self.processor.close(reason)
+
+    def _unsent(self) -> int:
+        return 0 if self.connection.is_closing() else self._transport.get_write_buffer_size()
+
+    def _ping(self) -> None:
+        if self.connection.is_closing():
+            return
+        self._pings += 1
+        http2 = self.connection._connection
+        with contextlib.suppress(Http2Error):
+            http2.ping(self._pings.to_bytes(8))
+            if self._pings % PINGS_PER_CALL == 0:
+                # grpclib discards the reply, since the stream is not one of its own.
+                stream = http2.get_next_available_stream_id()
+                headers = {":method": "POST", ":scheme": self._scheme, ":path": HEALTH_CHECK}
+                headers |= {":authority": self._authority, "te": "trailers", "content-type": "application/grpc"}
+                http2.send_headers(stream, list(headers.items()))
+                # An empty request: the compression flag and a length of zero.
+                http2.send_data(stream, bytes(5), end_stream=True)
+        self.connection.flush()
+
+    def abandon(self) -> None:
+        """In a forked child: drop this process's copy of the socket, if the descriptor still refers to it.
+
+        The null device takes its place. Were the number freed, the inherited transport could later close another file.
+        """
+        with contextlib.suppress(OSError):
+            if os.path.samestat(os.fstat(self._descriptor), self._identity):
+                with Path(os.devnull).open("rb") as null:
+                    os.dup2(null.fileno(), self._descriptor, inheritable=False)
+
+
 class _Connection(Channel):
-    """A channel that knows its socket, so that a forked child can let go of it, and that lasts as long as a program."""
+    """A channel that reconnects for as long as the program runs. `hint` is added to its connection errors."""
 
-    file_number: int | None = None
-
-    def __init__(self, host: str, port: int, credentials: Credentials | None) -> None:
+    def __init__(self, address: str, credentials: Credentials | None, hint: str) -> None:
+        host, port = split_address(address)
         super().__init__(
             host,
             port,
@@ -97,31 +194,69 @@ class _Connection(Channel):
             status_details_codec=ProtoStatusDetailsCodec(),
             config=Configuration(http2_connection_window_size=WINDOW_BYTES, http2_stream_window_size=WINDOW_BYTES),
         )
+        self.address = address
         self._credentials = credentials
+        self._hint = hint
+        self._resolver = Resolver(host, port)
+        self.live: set[_Http2] = set()
+        self.connecting: asyncio.Task[None] | None = None
+        self.trouble = ""
+        """Why there is no connection, from the start of an attempt until one succeeds."""
 
-    async def __connect__(self) -> Any:  # noqa: ANN401 - grpclib's own type, not exported
+    async def __connect__(self) -> H2Protocol:
+        """Return the open connection, connecting if needed. Raises Unreachable."""
         if self._protocol is not None and self._connected:
             try:
                 self._protocol.connection._connection.get_next_available_stream_id()
             except NoAvailableStreamIDError:
                 # HTTP/2 numbers the calls of a connection, 2^30 at most: with a thousand a second that is 12 days.
                 self._protocol.processor.close("The connection has no number left for another call")
-        return await super().__connect__()
+        if not self._connected:
+            if self.connecting is None or self.connecting.done():
+                self.trouble = self.trouble or self._describe("no answer")
+                self.connecting = asyncio.create_task(self._connect())
+            # Callers share the attempt, and it outlives them: connecting may take longer than any one call waits.
+            attempt = self.connecting
+            await asyncio.wait([attempt])
+            if not attempt.cancelled():
+                attempt.result()
+        if self._protocol is None or not self._connected:
+            raise Unreachable(self.trouble or f"{self.address} cannot be reached: the connection was closed.")
+        return self._protocol
 
-    async def _create_connection(self) -> Any:  # noqa: ANN401 - grpclib's own type, not exported
-        self.file_number = None
+    def _describe(self, reason: str) -> str:
+        return f"{self.address} cannot be reached: {reason}. {self._hint}".rstrip()
+
+    async def _connect(self) -> None:
+        try:
+            before, self.trouble = self.trouble, self._describe("the name server has not answered yet")
+            ips = await self._resolver.resolve()
+            self.trouble = before
+            self._protocol = await connect_first(ips, self._connect_to, _Http2.abort)
+            self.trouble = ""
+        except OSError as error:
+            self.trouble = self._describe(str(error) or "no answer")
+
+    async def _connect_to(self, ip: str) -> _Http2:
         context = None if self._credentials is None else self._credentials.context()
-        # Of the loops that programs choose some cannot do this.
-        can_race = isinstance(self._loop, asyncio.BaseEventLoop)
-        several: dict[str, Any] = {"happy_eyeballs_delay": HEAD_START_S} if can_race else {}
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            transport, protocol = await self._loop.create_connection(
-                self._protocol_factory, self._host, self._port, ssl=context, **several
-            )
-        connection = transport.get_extra_info("socket")
-        _keep_alive(connection)
-        self.file_number = connection.fileno()
+        _, protocol = await self._loop.create_connection(
+            lambda: _Http2(self._config, self._h2_config, (self._scheme, self._authority), self.live),
+            ip,
+            self._port,
+            ssl=context,
+            server_hostname=None if context is None else self._host,
+        )
+        try:
+            await protocol.handshake()
+        except BaseException:
+            protocol.abort()
+            raise
         return protocol
+
+    def close(self) -> None:
+        if self.connecting is not None:
+            self.connecting.cancel()
+        super().close()
 
 
 class Credentials:
@@ -199,8 +334,10 @@ class OpenStream(Generic[Reply]):
         await self._stream.send_message(message)
 
     async def end(self) -> None:
-        """Say that no more will be sent."""
-        await self._stream.end()
+        """Half-close: send no more, but `read` continues until the server ends the stream. Raises one of BROKEN."""
+        # Unlike grpclib's other operations, its end() would not notice a lost connection while it waits to write.
+        with self._stream._wrapper:
+            await self._stream.end()
 
     async def read(self) -> Reply | None:
         """Return the next message, None at the end. Raises TallyError, or one of BROKEN."""
@@ -219,22 +356,24 @@ class NodeChannel:
     """
 
     def __init__(self, address: str, credentials: Credentials | None, channels: Channels) -> None:
-        host, _, port = address.rpartition(":")
         self.address = address
         self._channels = channels
-        self._channel = _Connection(host.strip("[]"), int(port), credentials)
+        self._channel = _Connection(address, credentials, "" if address in channels.seeds else ADVERTISE_HINT)
 
     async def unary(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
         """Make one call. Raises TallyError: Unavailable where it was not sent, OutcomeUnknown where no answer came."""
+        was_connected = False
         try:
             async with asyncio.timeout(timeout_s):
                 await self._channel.__connect__()
+                was_connected = True
                 return await self._call(path, request, reply_type)
         except GRPCError as error:
             raise error_of_status(error) from error
         except BROKEN as error:
-            if self._channel.file_number is None:
-                raise Unavailable(f"{self.address} cannot be reached: {str(error) or 'no answer'}.") from error
+            if not was_connected:
+                reason = str(error) or self._channel.trouble or f"{self.address} cannot be reached: no answer."
+                raise Unavailable(reason) from error
             raise OutcomeUnknown(f"{self.address} did not answer: {str(error) or 'time-out'}.") from error
 
     async def _call(self, path: str, request: Protobuf, reply_type: type[Reply]) -> Reply:
@@ -248,6 +387,7 @@ class NodeChannel:
     @asynccontextmanager
     async def stream(self, path: str, reply_type: type[Reply]) -> AsyncIterator[OpenStream[Reply]]:
         """Open a stream; leaving ends it. Raises one of BROKEN."""
+        await self._channel.__connect__()
         request = self._request(path, Cardinality.STREAM_STREAM, bytes, reply_type)
         try:
             async with request as stream:
@@ -278,9 +418,8 @@ class NodeChannel:
 
         Only this process's copy of the socket is closed; otherwise the service would think a parent that died is alive.
         """
-        if self._channel.file_number is not None:
-            with contextlib.suppress(OSError):
-                os.close(self._channel.file_number)
+        for protocol in self._channel.live:
+            protocol.abandon()
 
 
 class Channels:
@@ -288,9 +427,12 @@ class Channels:
 
     cluster = ""
     """Name of the cluster that they are to lead to: the one told, else that of the first node that answers."""
+    _connections: Collection[_Connection] = ()
 
-    def __init__(self, tls: Tls | None, cluster: str = "") -> None:
+    def __init__(self, tls: Tls | None, cluster: str = "", seeds: Collection[str] = ()) -> None:
         self.cluster = cluster
+        self.seeds = seeds
+        """The addresses that the program gave. Any other address was advertised by a node."""
         self._credentials = None if tls is None else Credentials(tls)
         self._channels: dict[str, NodeChannel] = {}
 
@@ -299,7 +441,12 @@ class Channels:
         channel = self._channels.get(address)
         if channel is None:
             channel = self._channels[address] = NodeChannel(address, self._credentials, self)
+            self._connections = (*self._connections, channel._channel)
         return channel
+
+    def troubles(self) -> dict[str, str]:
+        """Return, by address, why the latest connection attempt has not succeeded."""
+        return {each.address: each.trouble for each in self._connections if each.trouble}
 
     def keep_to(self, cluster: str) -> None:
         """Take note of whose node answers. Raises Refused if another is meant, which nodes of earlier builds do not."""
@@ -318,6 +465,11 @@ class Channels:
         for channel in self._channels.values():
             channel.close()
         self._channels.clear()
+
+    async def wait_closed(self) -> None:
+        """Wait until the connection attempts that close() cancelled have ended."""
+        attempts = [each.connecting for each in self._connections if each.connecting is not None]
+        await asyncio.gather(*attempts, return_exceptions=True)
 
     def abandon(self) -> None:
         """See NodeChannel.abandon."""

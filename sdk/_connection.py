@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 
 from tallymq._batcher import Frame
-from tallymq._channel import BROKEN, MESSAGING, NodeChannel, OpenStream
+from tallymq._channel import BROKEN, MESSAGING, NodeChannel, OpenStream, Unreachable
 from tallymq.exceptions import TallyError, Unavailable
 from tallymq.proto import messaging_pb2
 
@@ -72,6 +72,8 @@ class ProduceLink:
                 was_idle = await self._exchange(stream)
         except TallyError as error:
             problem = error
+        except Unreachable as error:
+            problem = Unavailable(str(error))
         except BROKEN as error:
             problem = Unavailable(f"{self.address} cannot be reached: {str(error) or type(error).__name__}.")
         except asyncio.CancelledError:

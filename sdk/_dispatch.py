@@ -191,7 +191,7 @@ class Dispatcher:
         self._retry_later(frame, error)
 
     def _follow(self, frame: Frame, address: str) -> None:
-        moved = bool(address) and address != frame.address
+        moved = bool(address) and self._routes.reachable(address) != frame.address
         self._routes.learn_leader(frame.lane.shard, address if moved else "")
         if moved and frame.attempts < FOLLOWED_AT_ONCE:
             frame.attempts += 1
@@ -233,7 +233,7 @@ class Dispatcher:
             late = [item for item in frame.items if item.deadline <= now]
             left = [item.deadline for item in frame.items if item.deadline > now]
             # The frame goes on for the others, always the same bytes: what is late may still be stored with them.
-            _answers.fail(late, OutcomeUnknown("No answer came in time.") if left else late_error(frame))
+            _answers.fail(late, OutcomeUnknown("No answer came in time.") if left else self._late_error(frame))
             if not left:
                 self._forget(frame)
                 return
@@ -247,6 +247,12 @@ class Dispatcher:
                 self._links[frame.address].forget(frame)
                 frame.doubtful |= frame.sent
                 self._retry_later(frame, Unavailable(f"{frame.address} does not answer."))
+
+    def _late_error(self, frame: Frame) -> TallyError:
+        if frame.address and not frame.sent and (trouble := self._channels.troubles().get(frame.address)):
+            # The frame is still waiting for the connection to its leader.
+            frame.problem = Unavailable(f"It could not be sent in time. {trouble}")
+        return late_error(frame)
 
     def _forget(self, frame: Frame) -> None:
         if frame.address:

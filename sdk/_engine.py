@@ -44,7 +44,9 @@ class Engine:
         self.settings = settings
         self.loop = asyncio.get_running_loop()
         self.channels = (
-            Channels(settings.tls, settings.cluster) if settings.broker is None else settings.broker.channels()
+            Channels(settings.tls, settings.cluster, settings.addresses)
+            if settings.broker is None
+            else settings.broker.channels()
         )
         self.routes = Routes(settings.addresses, self.channels)
         self.instance = _new_instance()
@@ -318,8 +320,9 @@ class Engine:
         now = self.loop.time()
         busy = False
         for lane in self._lanes.values():
-            late = lane.take_late(now)
-            _answers.fail(late, Unavailable("It was not sent in time: the service is slow or cannot be reached."))
+            if late := lane.take_late(now):
+                message = f"It was not sent in time: the service is slow or cannot be reached.{self.routes.trouble}"
+                _answers.fail(late, Unavailable(message))
             for frame in list(lane.under_way):
                 self._dispatcher.look_after(frame, now)
             busy = busy or bool(lane) or bool(lane.under_way)
@@ -347,9 +350,12 @@ class Engine:
             except TallyError as error:
                 if not error.retryable or left_s <= 0:
                     if error.name == "NOT_LEADER":
-                        raise Unavailable(f"No node that leads was found in time. {error.message}") from error
+                        raise Unavailable(
+                            f"No node that leads was found in time. {error.message}{self.routes.trouble}"
+                        ) from error
                     raise
-                address = getattr(error, "leader_address", "")
+                hint = getattr(error, "leader_address", "")
+                address = hint and self.routes.reachable(hint)
             attempt += 1
             await asyncio.sleep(jitter(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(attempt, 10))))
 
@@ -388,6 +394,7 @@ class Engine:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self.routes.close()
         self.channels.close()
+        await self.channels.wait_closed()
 
 
 def _nothing() -> None:

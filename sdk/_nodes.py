@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from tallymq._channel import BROKEN
+from tallymq._channel import BROKEN, Unreachable
 from tallymq._routes import FRESH_S, Routes
 from tallymq.exceptions import TallyError
 from tallymq.types import jitter
@@ -16,6 +16,9 @@ log = logging.getLogger("tallymq")
 PAUSE_S_MIN = 0.1
 PAUSE_S_MAX = 5.0
 UNKNOWN_PAUSE_S = 0.5
+WARN_AFTER_S = 3.0
+"""Warn once a node has been unreachable for this long: a consumer that only waits gets no error."""
+WARN_EVERY_S = 300.0
 
 
 class PerNode:
@@ -64,16 +67,22 @@ class PerNode:
             await asyncio.sleep(jitter(UNKNOWN_PAUSE_S))
 
     async def _keep(self, address: str) -> None:
+        loop = asyncio.get_running_loop()
         pause_s = PAUSE_S_MIN
+        warn_time: float | None = None
 
         def opened() -> None:
             nonlocal pause_s
             pause_s = PAUSE_S_MIN
 
         while True:
+            began, next_warning, warn_time = loop.time(), warn_time, None
             try:
                 await self._serve(address, opened)
                 problem = "ended"
+            except Unreachable as error:
+                problem = str(error)
+                warn_time = self._unreachable(error, next_warning or began + WARN_AFTER_S)
             except (TallyError, *BROKEN) as error:
                 problem = str(error) or type(error).__name__
             except Exception:
@@ -82,3 +91,14 @@ class PerNode:
             log.info("%s at %s: %s; opened again soon", self._what, address, problem)
             await asyncio.sleep(jitter(pause_s))
             pause_s = min(PAUSE_S_MAX, pause_s * 2)
+
+    def _unreachable(self, error: Unreachable, warn_time: float) -> float:
+        """Warn if `warn_time` (loop time) has come; return when the next warning is due."""
+        if len(self._routes.node_addresses()) == 1:
+            # The only node may answer at another of the program's addresses.
+            self._routes.refresh_soon()
+        now = asyncio.get_running_loop().time()
+        if now < warn_time:
+            return warn_time
+        log.warning("%s is waiting for a node: %s", self._what, error)
+        return now + WARN_EVERY_S

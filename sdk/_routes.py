@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 from tallymq._channel import MESSAGING, Channels
 from tallymq._clock import ServiceClock
+from tallymq._dial import without_wildcard
 from tallymq.exceptions import ClosedError, Refused, TallyError, Unavailable, refusal_error
 from tallymq.proto import messaging_pb2
 from tallymq.types import jitter
@@ -53,6 +54,9 @@ class Routes:
         self._denied: set[str] = set()
         """Topics that the last answer knew nothing of."""
         self.addresses: dict[str, str] = {}
+        """Where this client reaches each node, by name."""
+        self._replaced: dict[str, str] = {}
+        """In a cluster of one node: its advertised address, mapped to the address at which it answered."""
         self.leaders: dict[int, str] = {}
         self.leaderless: dict[int, Leaderless] = {}
         self._asked: dict[str, int] = {}
@@ -69,7 +73,7 @@ class Routes:
     def emptied(self) -> Routes:
         """Return a map that knows whom to ask, and nothing of who leads."""
         made = Routes(self._seeds, self._channels)
-        made.addresses, made._has_warned = self.addresses, self._has_warned
+        made.addresses, made._replaced, made._has_warned = self.addresses, self._replaced, self._has_warned
         return made
 
     def known(self) -> list[str]:
@@ -78,13 +82,20 @@ class Routes:
 
     @property
     def trouble(self) -> str:
-        """Why no node answers, as the end of a message; empty if one did."""
-        return f" Last: {' '.join(self._problems.values())}" if self._problems else ""
+        """Which nodes do not answer and why, as the end of a message; empty if there are none."""
+        in_use = self.node_addresses() or self._seeds
+        problems = {address: why for address, why in self._channels.troubles().items() if address in in_use}
+        problems |= self._problems
+        return f" Last: {' '.join(problems.values())}" if problems else ""
+
+    def reachable(self, advertised: str) -> str:
+        """Return the address at which this client reaches the node that advertises this one."""
+        return self._replaced.get(advertised) or without_wildcard(advertised, self._last_good or self._seeds[0])
 
     def learn_leader(self, shard: int, address: str) -> None:
         """A refusal named the leader ("" if it did not know)."""
         if address:
-            self._led(shard, address)
+            self._led(shard, self.reachable(address))
         else:
             self.leaders.pop(shard, None)
             self._not_led(shard, asks=0)
@@ -225,11 +236,20 @@ class Routes:
             return sorted(known, key=lambda address: self._asked.get(address, 0))
         return list(dict.fromkeys([self._last_good, *known] if self._last_good else known))
 
+    def _take_nodes(self, answered: str, advertised: dict[str, str]) -> None:
+        # A single node is the one that just answered, perhaps through a port mapping that it does not know of.
+        self._replaced = dict.fromkeys(advertised.values(), answered) if len(advertised) == 1 else {}
+        known = self.addresses
+        self.addresses = {node: at for node, told in advertised.items() if (at := self.reachable(told))}
+        for node, at in self.addresses.items():
+            if len(advertised) > 1 and node not in known and at != advertised[node]:
+                log.warning("%s advertises %s, so %s is tried. Set its `advertise`.", node, advertised[node], at)
+
     def _take(self, address: str, reply: messaging_pb2.RouteReply, names: list[str]) -> None:
         self._last_good, self._has_warned = address, False
         self._problems.clear()
         self.clock.told(reply.time_ms, by_leader=False)
-        self.addresses = {node.node: node.client_address for node in reply.nodes}
+        self._take_nodes(address, {node.node: node.client_address for node in reply.nodes})
         for shard in reply.shards:
             address = self.addresses.get(shard.leader, "")
             known_term = self._terms.get(shard.shard, 0)

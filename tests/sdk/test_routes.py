@@ -40,7 +40,8 @@ class Knowing(messaging_pb2_grpc.MessagingServicer):
         return messaging_pb2.RouteReply(
             cluster=self.cluster,
             shards=[messaging_pb2.RouteShard(shard=shard, leader=name, term=1) for shard, name in self.leaders.items()],
-            nodes=[messaging_pb2.RouteNode(node="node-2", client_address=self.address)],
+            # Two, since a client ignores the address that a single node advertises.
+            nodes=[messaging_pb2.RouteNode(node=name, client_address=self.address) for name in ("node-2", "node-3")],
         )
 
 
@@ -95,12 +96,12 @@ async def test_a_node_of_another_cluster_that_has_got_the_address_of_one_of_ours
         routes = Routes((seed, address), channels)
         routes._last_good, routes.leaders = address, {0: address}
         await routes.refresh()
-        assert routes.addresses == {"node-2": address}
+        assert routes.node_addresses() == {address}
     # While ours are away it is not believed either.
     for asked in (routes, routes.emptied()):
         with pytest.raises(Unavailable, match="it is of 'theirs', the call is for 'ours'"):
             await asked.refresh()
-        assert asked.addresses == {"node-2": address}
+        assert asked.node_addresses() == {address}
     channels.close()
 
 

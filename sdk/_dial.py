@@ -1,0 +1,166 @@
+"""From host:port to a connection: resolves the name off the event loop and races its addresses."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import socket
+import threading
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import Future
+from itertools import zip_longest
+from typing import Any, TypeVar
+
+Connected = TypeVar("Connected")
+
+RESOLVE_TIMEOUT_S = 15.0
+"""How long one connection attempt waits for the resolver. The lookup continues, and the next attempt uses it."""
+SLOW_LOOKUP_S = 1.0
+"""After this long, use the previous addresses, or query IPv4 and IPv6 separately."""
+CONNECT_TIMEOUT_S = 5.0
+"""For one IP address, including its handshakes."""
+HEAD_START_S = 0.25
+"""How long an IP address is tried before the next one is tried too."""
+ADDRESSES_MAX = 32
+
+ADVERTISE_HINT = "If that node is running, set its `advertise` to an address that this client can reach."
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """Return the host, without brackets, and the port of host:port."""
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+def without_wildcard(advertised: str, answered: str) -> str:
+    """Replace the host 0.0.0.0 or [::], which older nodes may advertise, by the host of the address that answered."""
+    host, _, port = advertised.rpartition(":")
+    ip = _ip_of(host.strip("[]"))
+    return f"{answered.rpartition(':')[0]}:{port}" if ip is not None and ip.is_unspecified else advertised
+
+
+def _ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        return ipaddress.ip_address(host)
+    except ValueError:
+        return None
+
+
+class Resolver:
+    """Resolves one host name, on at most three daemon threads.
+
+    The loop's executor is not used: getaddrinfo cannot be interrupted, so a hanging lookup would take a thread from the
+    application and delay its exit.
+    """
+
+    def __init__(self, host: str, port: int) -> None:
+        self._host = host
+        self._port = port
+        self._lookups: dict[int, Future[list[str]]] = {}
+        self._previous: list[str] = []
+
+    async def resolve(self) -> list[str]:
+        """Return the IP addresses to try, in order. Raises OSError."""
+        if _ip_of(self._host) is not None:
+            return [self._host]
+        both = self._start(socket.AF_UNSPEC)
+        if found := await _first_result([both], SLOW_LOOKUP_S) or self._previous:
+            return found
+        # Some name servers drop or fail the queries of one address family, which spoils the combined lookup.
+        if found := await _first_result(
+            [both, self._start(socket.AF_INET), self._start(socket.AF_INET6)], RESOLVE_TIMEOUT_S
+        ):
+            return found
+        error = both.exception() if both.done() else "the name server does not answer"
+        raise OSError(f"the name cannot be resolved ({getattr(error, 'strerror', None) or error})")
+
+    def _start(self, family: int) -> Future[list[str]]:
+        """Return the running lookup for this address family, starting one if there is none."""
+        lookup = self._lookups.get(family)
+        if lookup is None or lookup.done():
+            lookup = Future()
+            try:
+                threading.Thread(target=self._look_up, args=(family, lookup), name="tallymq-dns", daemon=True).start()
+            except RuntimeError as error:
+                # The process is out of threads, or exiting.
+                lookup.set_exception(error)
+            self._lookups[family] = lookup
+        return lookup
+
+    def _look_up(self, family: int, lookup: Future[list[str]]) -> None:
+        try:
+            found = _interleaved(socket.getaddrinfo(self._host, self._port, family, socket.SOCK_STREAM))
+        except Exception as error:  # noqa: BLE001 - passed to the waiting caller; a malformed name is no OSError
+            if family == socket.AF_UNSPEC and getattr(error, "errno", None) == socket.EAI_NONAME:
+                # The name was removed, so its addresses may belong to another service by now.
+                self._previous = []
+            lookup.set_exception(error)
+        else:
+            self._previous = found
+            lookup.set_result(found)
+
+
+def _interleaved(entries: Sequence[tuple[Any, ...]]) -> list[str]:
+    """Return the IP addresses of getaddrinfo's entries with the families alternating, as either may have no route."""
+    by_family: dict[int, list[str]] = {}
+    for family, *_, address in entries:
+        has_scope = family == socket.AF_INET6 and address[3]
+        by_family.setdefault(family, []).append(f"{address[0]}%{address[3]}" if has_scope else address[0])
+    return list(dict.fromkeys(ip for ips in zip_longest(*by_family.values()) for ip in ips if ip))[:ADDRESSES_MAX]
+
+
+async def _first_result(lookups: Sequence[Future[list[str]]], timeout_s: float) -> list[str]:
+    """Return the addresses of the first lookup that succeeds; none if all fail or the time runs out."""
+    loop = asyncio.get_running_loop()
+    finished: asyncio.Queue[Future[list[str]]] = asyncio.Queue()
+
+    def report(lookup: Future[list[str]]) -> None:
+        # A lookup may outlive the loop.
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(finished.put_nowait, lookup)
+
+    for lookup in lookups:
+        lookup.add_done_callback(report)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            for _ in lookups:
+                lookup = await finished.get()
+                if lookup.exception() is None and lookup.result():
+                    return lookup.result()
+    return []
+
+
+async def connect_first(
+    ips: Sequence[str],
+    connect: Callable[[str], Coroutine[Any, Any, Connected]],
+    discard: Callable[[Connected], object],
+) -> Connected:
+    """Run `connect` for each address, staggered, and return the first success. Later successes go to `discard`.
+
+    Raises the error of the last attempt to fail.
+    """
+
+    async def attempt(ip: str) -> Connected:
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            return await connect(ip)
+
+    untried = deque(ips)
+    running: set[asyncio.Task[Connected]] = set()
+    try:
+        while True:
+            if untried:
+                running.add(asyncio.create_task(attempt(untried.popleft())))
+            timeout_s = HEAD_START_S if untried else None
+            done, _ = await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                running.remove(task)
+                if task.exception() is None or not (running or untried):
+                    return task.result()
+    finally:
+        for task in running:
+            task.cancel()
+            task.add_done_callback(lambda late: late.cancelled() or late.exception() or discard(late.result()))
+        if running:
+            await asyncio.wait(running)

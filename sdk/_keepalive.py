@@ -1,0 +1,58 @@
+"""Decides when to ping a quiet connection and when to give it up."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+PING_AFTER_S = 10.0
+"""Ping a connection on which nothing has arrived for this long."""
+PING_TIMEOUT_S = 10.0
+PING_TIMEOUT_STEPS = 10
+"""The timeout is counted in steps, between which the loop reads its sockets. However long the loop is blocked or the
+process is paused, that costs one step, so an answer that waits in the socket is not mistaken for silence."""
+
+
+class Keepalive:
+    """The timers of one connection. `unsent` returns the size of its write buffer; `expire` closes it."""
+
+    def __init__(self, ping: Callable[[], None], unsent: Callable[[], int], expire: Callable[[], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._ping = ping
+        self._unsent = unsent
+        self._expire = expire
+        self._received_time = self._loop.time()
+        self._awaits_answer = False
+        self._timer = self._loop.call_later(PING_AFTER_S, self._ping_if_quiet)
+
+    def received(self) -> None:
+        """Note that bytes arrived. Any bytes count: the answer to a ping may be queued behind a large reply."""
+        self._received_time = self._loop.time()
+        self._awaits_answer = False
+
+    def stop(self) -> None:
+        """Cancel the timers."""
+        self._timer.cancel()
+
+    def _ping_if_quiet(self) -> None:
+        left_s = self._received_time + PING_AFTER_S - self._loop.time()
+        if left_s > 0:
+            self._timer = self._loop.call_later(left_s, self._ping_if_quiet)
+            return
+        self._awaits_answer = True
+        self._ping()
+        self._wait(PING_TIMEOUT_STEPS)
+
+    def _wait(self, steps: int) -> None:
+        self._timer = self._loop.call_later(PING_TIMEOUT_S / PING_TIMEOUT_STEPS, self._check, steps - 1, self._unsent())
+
+    def _check(self, steps_left: int, unsent_before: int) -> None:
+        if not self._awaits_answer:
+            self._ping_if_quiet()
+        elif self._unsent() < unsent_before:
+            # The ping is queued behind a large request on a slow link that still makes progress.
+            self._wait(PING_TIMEOUT_STEPS)
+        elif steps_left:
+            self._wait(steps_left)
+        else:
+            self._expire()
