@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-import socket
+import asyncio
+import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
+from urllib.parse import quote
 
 import grpc
 
+from tallymq._dial import ADVERTISE_HINT, Resolver, connect_first, split_address, without_wildcard
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, failure_of_call
 from tallymq.proto import CLUSTER_KEY
@@ -31,12 +35,21 @@ ELECTION_PAUSE_S = 0.25
 
 CONNECT_TIMEOUT_S = 5.0
 """How long to wait for one server before the next is asked."""
+IDLE_S = 5.0
+"""A connection that was unused for longer, as during a prompt, is replaced: a proxy may have dropped it silently."""
+PING_MS = 10_000
+"""Ping after this long without an answer to a call, and wait as long for the ping's answer."""
 
 _CHANNEL_OPTIONS = (
     # Proxies are for the web; a cluster is addressed directly.
     ("grpc.enable_http_proxy", 0),
     # Room for a reply of the largest batch and what stands around it.
     ("grpc.max_receive_message_length", 16 * 1024 * 1024),
+    ("grpc.keepalive_time_ms", PING_MS),
+    ("grpc.keepalive_timeout_ms", PING_MS),
+    ("grpc.http2.ping_timeout_ms", PING_MS),
+    # Otherwise a new channel may reuse the dead connection of an old one.
+    ("grpc.use_local_subchannel_pool", 1),
 )
 
 
@@ -68,32 +81,72 @@ def _file_bytes(path: Path) -> bytes:
 
 
 class Stubs:
-    """The two services at one address."""
+    """The two services at one address, whose host resolves to `ips`. gRPC races those and keeps the first to answer."""
 
-    def __init__(self, address: str, credentials: grpc.ChannelCredentials | None) -> None:
+    def __init__(self, address: str, ips: list[str], credentials: grpc.ChannelCredentials | None) -> None:
         self.address = address
+        self.used_s = time.monotonic()
+        target = _target(ips, split_address(address)[1])
+        # The server's certificate is checked against the authority.
+        options = (*_CHANNEL_OPTIONS, ("grpc.default_authority", address))
         self.channel = (
-            grpc.secure_channel(address, credentials, options=_CHANNEL_OPTIONS)
+            grpc.secure_channel(target, credentials, options=options)
             if credentials
-            else grpc.insecure_channel(address, options=_CHANNEL_OPTIONS)
+            else grpc.insecure_channel(target, options=options)
         )
         self.admin = AdminStub(self.channel)
         self.messaging = MessagingStub(self.channel)
 
+    def is_silent(self, timeout_s: float) -> bool:
+        """Return whether a health check times out. Any other outcome is left for the real call to report."""
+        try:
+            self.channel.unary_unary("/grpc.health.v1.Health/Check", None, None)(b"", timeout=timeout_s)
+        except grpc.RpcError as error:
+            return error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        return False
 
-def why_silent(address: str, timeout_s: float) -> str:
-    """Return why nothing accepts connections at host:port, or "" where something does.
+
+def _target(ips: list[str], port: int) -> str:
+    """Return the gRPC target for these IP addresses. A target has one address family, so a mix is written as IPv6."""
+    if not any(":" in ip for ip in ips):
+        return "ipv4:" + ",".join(f"{ip}:{port}" for ip in ips)
+    return "ipv6:" + ",".join(f"[{quote(ip, safe=':') if ':' in ip else f'::ffff:{ip}'}]:{port}" for ip in ips)
+
+
+@cache
+def _resolver(address: str) -> Resolver:
+    """One for each address, so that a command that runs for long shares slow lookups and keeps the last result."""
+    return Resolver(*split_address(address))
+
+
+def resolve(address: str, timeout_s: float) -> list[str]:
+    """Return the IP addresses of host:port. Raises OSError."""
+    try:
+        return _run(_resolver(address).resolve(), timeout_s)
+    except TimeoutError:
+        raise OSError("the name server does not answer") from None
+
+
+def check_accepts(ips: list[str], port: int, timeout_s: float) -> None:
+    """Raise OSError unless one of the addresses accepts a connection.
 
     Asked before the first call to a server: what fails here certainly did not happen, and the system says why.
     """
-    host, _, port = address.rpartition(":")
-    try:
-        socket.create_connection((host.strip("[]"), int(port)), timeout=timeout_s).close()
-    except TimeoutError:
-        return "no answer"
-    except OSError as error:
-        return (error.strerror or type(error).__name__).lower()
-    return ""
+
+    async def connect(ip: str) -> None:
+        transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, ip, port)
+        transport.close()
+
+    _run(connect_first(ips, connect, lambda _: None), timeout_s)
+
+
+def _run(work: Coroutine[Any, Any, Reply], timeout_s: float) -> Reply:
+    async def limited() -> Reply:
+        async with asyncio.timeout(timeout_s):
+            return await work
+
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        return runner.run(limited())
 
 
 Choose: TypeAlias = "Callable[[Stubs], grpc.UnaryUnaryMultiCallable[Request, Reply]]"
@@ -129,7 +182,10 @@ class Connection:
     def _ask(self, choose: Choose[Request, Reply], request: Request, *, writes: bool) -> Reply:
         course = _Course(self.servers, self._last_good, self.timeout_ms, writes=writes)
         while (address := course.next_address()) is not None:
-            if reason := self._why_silent(address, course.left_s()):
+            if address in self._stubs and time.monotonic() - self._stubs[address].used_s > IDLE_S:
+                self._stubs.pop(address).channel.close()
+            is_reused = address in self._stubs
+            if not is_reused and (reason := self._connect(address, course)):
                 course.unreachable(address, reason)
                 continue
             stubs = self._stubs[address]
@@ -139,20 +195,38 @@ class Connection:
                 reply = choose(stubs)(request, timeout=max(0.001, course.left_s()), metadata=self._metadata)
             except grpc.RpcError as error:
                 self.changing = False
-                course.failed(failure_of_call(error, address=address, writes=writes))
+                failure = failure_of_call(error, address=address, writes=writes)
+                if failure.retryable and not failure.code:
+                    # The failure is gRPC's, not a node's: the connection may be dead, or the name may have moved.
+                    self._stubs.pop(address).channel.close()
+                    if is_reused:
+                        course.to_ask.append(address)
+                failure.leader_address = without_wildcard(failure.leader_address, address)
+                course.failed(failure)
                 continue
+            finally:
+                stubs.used_s = time.monotonic()
             self.changing = False
             self._last_good = address
             return reply
         raise course.failure()
 
-    def _why_silent(self, address: str, left_s: float) -> str:
-        if address in self._stubs:
-            return ""
-        reason = why_silent(address, min(CONNECT_TIMEOUT_S, left_s))
-        if not reason:
-            self._stubs[address] = Stubs(address, self._credentials)
-        return reason
+    def _connect(self, address: str, course: _Course) -> str:
+        """Open a channel to the address; return why that failed, or ""."""
+        try:
+            ips = resolve(address, course.patience_s())
+            check_accepts(ips, split_address(address)[1], min(CONNECT_TIMEOUT_S, course.patience_s()))
+        except TimeoutError:
+            return "no answer"
+        except OSError as error:
+            return (os.strerror(error.errno) if error.errno else str(error)).lower()
+        stubs = Stubs(address, ips, self._credentials)
+        # A server that accepts but stays silent must not use up the time of the others.
+        if course.to_ask and stubs.is_silent(course.patience_s()):
+            stubs.channel.close()
+            return "no answer"
+        self._stubs[address] = stubs
+        return ""
 
 
 class _Course:
@@ -172,6 +246,10 @@ class _Course:
 
     def left_s(self) -> float:
         return max(0.0, self.deadline_s - time.monotonic())
+
+    def patience_s(self) -> float:
+        """Return how long one step of connecting may take, leaving time for the servers that are still to be asked."""
+        return min(CONNECT_TIMEOUT_S, self.left_s() / 2) if self.to_ask else self.left_s()
 
     def next_address(self) -> str | None:
         if not self.to_ask and not self.ended and self.last is not None and self.last.name == "NOT_LEADER":
@@ -218,6 +296,9 @@ class _Course:
             waited = f"for {self.timeout_ms / 1000:g} s none of the servers knew who does"
             self.last.message = f"No node leads: {waited}. The last one said: {self.last.message}"
             self.last.hint = "A majority of the nodes must run and reach each other: tallymq cluster health says."
+        elif self.last.name == "NOT_LEADER" and (reason := self.silent.get(self.last.leader_address)):
+            self.last.message = f"The leader cannot be reached at {self.last.leader_address} ({reason})."
+            self.last.hint = ADVERTISE_HINT
         return self.last
 
     def _nobody(self) -> Failure:

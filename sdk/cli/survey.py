@@ -6,15 +6,15 @@ gives no answer is part of the result, with the reason, so that a node nobody re
 
 from __future__ import annotations
 
-import socket
 import time
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from tallymq._dial import ADVERTISE_HINT, without_wildcard
 from tallymq.cli.command import PAGE, Run
-from tallymq.cli.connection import Connection
+from tallymq.cli.connection import Connection, resolve
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here
 from tallymq.proto import admin_pb2 as admin
@@ -22,6 +22,8 @@ from tallymq.proto import admin_pb2 as admin
 ASK_MS_MAX = 5_000
 """How long a node has for all that it is asked; `--timeout` may make it less."""
 ASKED_AT_ONCE_MAX = 64
+RESOLVE_S = 2.0
+"""How long to wait for a name that is resolved only to compare two addresses."""
 
 
 @dataclass
@@ -122,6 +124,9 @@ def _ask(address: str, way: Connection) -> Answer:
         itself = way.read(lambda stubs: stubs.admin.GetNode, admin.GetNodeRequest())
         after_s = time.time()
         nodes = way.read(lambda stubs: stubs.admin.ListNodes, admin.ListNodesRequest()).nodes
+        for status in nodes:
+            if (usable := without_wildcard(status.client_address, address)) != status.client_address:
+                status.client_address = address if status.node == itself.node.node else usable
         return Answer(
             node=itself.node.node,
             address=address,
@@ -163,9 +168,11 @@ def _joined(by_address: dict[str, Answer]) -> Survey:
         else:
             named.setdefault(answer.node, answer)
     addresses = {status.node: status for answer in named.values() for status in answer.nodes}
+    # A node that answers at another address than it advertises suggests a port mapping, which may hide the others.
+    is_mapped = any(name in addresses and addresses[name].client_address != named[name].address for name in named)
     for name, status in addresses.items():
         if name not in named:
-            named[name] = _missing(name, status.client_address, by_address.get(status.client_address))
+            named[name] = _missing(name, status.client_address, by_address.get(status.client_address), is_mapped)
     known = {answer.address for answer in named.values()}
     unclear = [answer for answer in by_address.values() if answer.silent and answer.address not in known]
     # Only for those: where names cannot be resolved each of them takes many seconds.
@@ -177,17 +184,18 @@ def _joined(by_address: dict[str, Answer]) -> Survey:
 
 def _places(address: str) -> set[str]:
     """Return an address in every spelling: as it is, and as host names of it resolve (localhost is 127.0.0.1)."""
-    host, _, port = address.rpartition(":")
+    port = address.rpartition(":")[2]
     try:
-        found = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM)
-    except OSError:
+        return {address, *(f"{ip}:{port}" for ip in resolve(address, RESOLVE_S))}
+    except (OSError, ValueError):
         return {address}
-    return {address, *(f"{each[4][0]}:{port}" for each in found)}
 
 
-def _missing(name: str, address: str, there: Answer | None) -> Answer:
+def _missing(name: str, address: str, there: Answer | None, is_mapped: bool) -> Answer:
     if not address:
         return Answer(name, "", silent="nobody says where clients reach it")
+    if there is not None and there.silent and is_mapped:
+        return Answer(name, address, silent=f"{there.silent}. {ADVERTISE_HINT.rstrip('.')}")
     if there is None or there.silent:
         return Answer(name, address, silent=there.silent if there else "it was not asked")
     return Answer(name, address, silent=f"{there.node} of cluster {there.cluster} answers there")

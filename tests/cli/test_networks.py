@@ -1,0 +1,90 @@
+"""The command line behind proxies and port mappings, and with unreliable name servers."""
+
+import socket
+import threading
+from contextlib import closing
+
+import pytest
+
+from tallymq._dial import split_address
+from tallymq.cli import connection
+from tallymq.cli.connection import Connection
+from tallymq.proto import admin_pb2 as admin
+from tests.cli.canned import Canned, Refuse, canned_server
+from tests.cli.conftest import Tallymq
+from tests.support.ports import free_port
+from tests.support.tcp_proxy import TcpProxy, serve_name
+
+NAME = "nodes.example"
+TOPICS = admin.ListTopicsReply()
+
+
+def list_topics(way: Connection) -> admin.ListTopicsReply:
+    return way.read(lambda stubs: stubs.admin.ListTopics, admin.ListTopicsRequest())
+
+
+@pytest.mark.parametrize("noticed_by", ["idleness", "a ping"])
+def test_a_connection_that_a_proxy_forgot_is_replaced(
+    server: Canned, noticed_by: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "IDLE_S", 0.0 if noticed_by == "idleness" else 600.0)
+    ping_ms = 600_000 if noticed_by == "idleness" else 1_000
+    options = [(name, ping_ms if value == connection.PING_MS else value) for name, value in connection._CHANNEL_OPTIONS]
+    monkeypatch.setattr(connection, "_CHANNEL_OPTIONS", options)
+    server.will("ListTopics", TOPICS)
+    with TcpProxy(server.address) as proxy, closing(Connection((proxy.address,), None, 30_000, "")) as way:
+        list_topics(way)
+        proxy.forget()
+        assert list_topics(way) == TOPICS
+
+
+def test_a_server_that_accepts_but_stays_silent_is_passed_over(
+    bare: Tallymq, server: Canned, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "CONNECT_TIMEOUT_S", 0.2)
+    server.will("ListTopics", TOPICS)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        assert bare("--server", f"127.0.0.1:{silent.getsockname()[1]},{server.address}", "topic", "list").code == 0
+
+
+@pytest.mark.parametrize("ips", [["127.0.0.2", "127.0.0.1"], ["::1", "127.0.0.2", "127.0.0.1"]])
+def test_a_silent_address_of_a_name_is_passed_over(
+    bare: Tallymq, server: Canned, ips: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serve_name(monkeypatch, NAME, lambda _: ips)
+    server.will("ListTopics", TOPICS)
+    port = split_address(server.address)[1]
+    with socket.create_server(("127.0.0.2", port)):
+        assert bare("--server", f"{NAME}:{port}", "topic", "list").code == 0
+
+
+def test_a_hanging_lookup_ends_with_the_timeout(bare: Tallymq, monkeypatch: pytest.MonkeyPatch) -> None:
+    released = threading.Event()
+    serve_name(monkeypatch, NAME, lambda _: (released.wait(60), [])[1])
+    failed = bare("--server", NAME, "--timeout", "200ms", "topic", "list")
+    released.set()
+    assert (failed.code, "the name server does not answer" in failed.err) == (5, True)
+
+
+def test_an_unreachable_leader_names_the_setting(tallymq: Tallymq, server: Canned) -> None:
+    hidden = f"127.0.0.1:{free_port()}"
+    server.will("CreateTopic", Refuse("NOT_LEADER", leader_address=hidden))
+    failed = tallymq("topic", "create", "transfers", "--timeout", "1s", "-o", "json")
+    assert failed.error["message"] == f"The leader cannot be reached at {hidden} (connection refused)."
+    assert ("`advertise`" in failed.error["hint"], failed.error["definite"]) == (True, True)
+
+
+def test_a_leader_that_advertises_a_wildcard_is_tried_at_the_host_that_answered(server: Canned) -> None:
+    with canned_server() as leader, closing(Connection((server.address,), None, 30_000, "")) as way:
+        server.will("ListTopics", Refuse("NOT_LEADER", leader_address=leader.address.replace("127.0.0.1", "0.0.0.0")))
+        leader.will("ListTopics", TOPICS)
+        list_topics(way)
+        assert way._last_good == leader.address
+
+
+def test_nodes_hidden_by_a_port_mapping_name_the_setting(tallymq: Tallymq, server: Canned) -> None:
+    nodes = [admin.NodeStatus(node=name, client_address=f"127.0.0.1:{free_port()}") for name in ("a", "b")]
+    server.will("GetNode", admin.GetNodeReply(node=nodes[0], cluster="ours"))
+    server.will("ListNodes", admin.ListNodesReply(nodes=nodes))
+    server.will("ListShards", admin.ListShardsReply())
+    assert tallymq("node", "list", "-o", "json").out.count("`advertise`") == 1
