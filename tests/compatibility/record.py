@@ -4,6 +4,7 @@ import argparse
 import tempfile
 from pathlib import Path
 
+from tests.compatibility import directories, tables
 from tests.compatibility.releases import RECORDINGS, export, run_python
 
 
@@ -12,7 +13,7 @@ def record_surface(code: dict[str, str], scratch: Path, output: Path) -> None:
     run_python(code, "-m", "tests.compatibility.surface", pyproject, scratch, output / "surface.json")
 
 
-PARTS = {"surface": record_surface}
+PARTS = {"surface": record_surface, "directories": directories.record, "tables": tables.record}
 
 
 def main() -> None:

@@ -1,0 +1,120 @@
+"""The current code opens the data directories that a release wrote, finds everything, and continues."""
+
+import re
+import tarfile
+from datetime import timedelta
+
+import pytest
+
+from tallymq import Decision, Tally
+from tests.compatibility import archives
+from tests.compatibility.directories import PHASES, lasting_state, momentary_state
+from tests.compatibility.releases import recording_id, recordings
+from tests.compatibility.wire import Wire, leased_range
+from tests.support.waiting import wait_for
+
+DIRECTORIES = [
+    pytest.param(path, id=recording_id(path), marks=[pytest.mark.long] if "six-nodes" in path.name else [])
+    for path in recordings("*.data.tar.xz")
+]
+# (body, attempt) of everything that each topic's group has still to receive.
+REMAINING = {
+    "plain": [
+        (body, 1)
+        for body in (
+            "published", "delayed", "committed", "committed 0", "committed 1", "to commit", "to commit 0", "to commit 1"
+        )
+    ],
+    "work": [("leased", 2), ("retried", 2), ("unread", 1)],
+    "ordered": [("leased", 2), ("behind the lease", 1), ("to commit", 1), ("behind the transaction", 1)],
+}  # fmt: skip
+
+
+def recorded_part(found, recorded):
+    """Return `found` without the keys that `recorded` lacks, such as fields added since."""
+    if isinstance(found, dict) and isinstance(recorded, dict):
+        return {name: recorded_part(found[name], value) for name, value in recorded.items() if name in found}
+    if isinstance(found, list) and isinstance(recorded, list) and len(found) == len(recorded):
+        return list(map(recorded_part, found, recorded))
+    return found
+
+
+def check_lasting_state(wire, recorded):
+    found = lasting_state(wire)
+    assert recorded_part(found, recorded) == recorded
+    assert [name for name in found.keys() - recorded.keys() if not name.startswith("message ")] == []
+
+
+def decide(half):
+    return Decision.COMMIT if half.text().startswith("to commit") else Decision.ROLLBACK
+
+
+def consume(wire, group, topic):
+    """Acknowledge messages until the group is at the end of the topic, and return them as (body, attempt)."""
+    received = []
+
+    def is_at_end():
+        for delivery in wire.fetch(group, topic):
+            received.extend((record.body.decode(), delivery.attempt) for record in delivery.records.records)
+            wire.settle("Acknowledge", group, leased_range(delivery))
+        queues = wire.call("GetTopic", name=topic).topic.queues
+        floors = [each.floor_offset for each in wire.call("GetGroup", name=group).group.queues if each.topic == topic]
+        pending = sum(each.in_doubt + each.delayed + each.held for each in queues)
+        return not pending and sum(floors) == sum(each.next_offset for each in queues)
+
+    wait_for(f"the end of {topic}", is_at_end)
+    return received
+
+
+@pytest.mark.parametrize("archive", DIRECTORIES)
+def test_years_later_everything_is_there_and_pending_work_completes(archive, tmp_path):
+    cluster, notes = archives.unpack(archive, tmp_path)
+    with cluster:
+        archives.start(cluster)
+        assert all(node.gauge("tallymq_log_start_read_bytes") > 0 for node in cluster.nodes)
+        with Wire(cluster) as wire:
+            check_lasting_state(wire, notes["lasting"])
+            for phase in PHASES:
+                with Tally(cluster.url, group=phase) as tally:
+                    for kind in REMAINING:
+                        tally.check(f"{phase}-{kind}")(decide)
+                    tally.start()
+                    tally.publish(f"{phase}-ordered", "new", key="k")
+                    received = {kind: consume(wire, phase, f"{phase}-{kind}") for kind in REMAINING}
+                assert sorted(received["plain"]) == sorted(REMAINING["plain"])
+                assert sorted(received["work"]) == REMAINING["work"]
+                assert received["ordered"] == [*REMAINING["ordered"], ("new", 1)]
+            continued = lasting_state(wire) | momentary_state(wire)
+
+        # The directories now mix what both versions wrote.
+        for node in cluster.nodes:
+            node.kill()
+        cluster.start()
+        with Wire(cluster) as wire:
+            assert lasting_state(wire) | momentary_state(wire) == continued
+
+
+@pytest.mark.needs_faketime
+@pytest.mark.parametrize("archive", recordings("one-node.data.tar.xz"), ids=recording_id)
+def test_an_hour_later_leases_retries_and_delays_still_hold(archive, tmp_path):
+    cluster, notes = archives.unpack(archive, tmp_path)
+    cluster.nodes[0].environment = archives.clock_at(archives.RECORDED_AT + timedelta(hours=1))
+    with cluster:
+        archives.start(cluster)
+        with Wire(cluster) as wire:
+            check_lasting_state(wire, notes["lasting"])
+            assert recorded_part(momentary_state(wire), notes["momentary"]) == notes["momentary"]
+            for phase in PHASES:
+                (delivery,) = wait_for("a delivery", lambda phase=phase: wire.fetch(phase, f"{phase}-work"))
+                assert [record.body for record in delivery.records.records] == [b"unread"]
+                assert wire.fetch(phase, f"{phase}-ordered") == []
+                wire.settle("Acknowledge", phase, notes["leases"][phase])
+
+
+@pytest.mark.parametrize("archive", recordings("*.tar.xz"), ids=recording_id)
+def test_recordings_are_small_and_hold_no_keys_or_paths(archive):
+    assert archive.stat().st_size < 100_000
+    with tarfile.open(archive) as tar:
+        for member in filter(tarfile.TarInfo.isfile, tar):
+            content = tar.extractfile(member).read().rstrip(b"\0")
+            assert not re.search(rb"PRIVATE KEY|/(tmp|home|root|usr|var)/", content), member.name
