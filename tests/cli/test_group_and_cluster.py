@@ -30,10 +30,29 @@ def test_group_show_tells_how_far_it_is_behind(tallymq: Tallymq, server: Canned)
     shown = tallymq("group", "show", "accounting", "-o", "json")
     place = {"topic": "transfers", "queue": 0, "floor_offset": 3, "next_offset": 8, "end_offset": 10, "lag": 7}
     counts = {"leased": 4, "waiting": 1, "behind": 2, "dead_letters": 6}
-    assert shown.data == {**GROUP_JSON, "consumers": 2, "queues": [{**place, **counts}], "missing_shards": []}
+    settings = {"topic_settings": [], "default_settings": {k: v for k, v in GROUP_JSON.items() if k != "name"}}
+    assert shown.data == {
+        **GROUP_JSON,
+        **settings,
+        "consumers": 2,
+        "queues": [{**place, **counts}],
+        "missing_shards": [],
+    }
     assert tallymq("group", "show", "accounting").out.endswith(
         "transfers      0           3     8   10    7       4        1       2             6\n"
     )
+
+
+def test_group_show_lists_the_settings_of_single_topics(tallymq: Tallymq, server: Canned) -> None:
+    group = replies.group()
+    group.topic_settings.add(topic="mail", settings=admin.GroupSettings(attempts_max=3))
+    group.default_settings.attempts_max = 16
+    server.will("GetGroup", admin.GetGroupReply(group=group))
+    shown = tallymq("group", "show", "accounting", "-o", "json").data
+    assert [(each["topic"], each["attempts_max"]) for each in shown["topic_settings"]] == [("mail", 3)]
+    assert shown["default_settings"]["attempts_max"] == 16
+    *_, mail, others = tallymq("group", "show", "accounting").out.splitlines()
+    assert (mail.split()[:2], others.split()[:3]) == (["mail", "3"], ["(other", "topics)", "16"])
 
 
 def test_group_show_of_an_unknown_group_is_not_found(tallymq: Tallymq, server: Canned) -> None:

@@ -9,12 +9,15 @@ joint      coordinate 1:7 pay/0*3 pay/1*2 to=1.3.0,2.5.1 (then as prepare; shard
            take-part 1:8 pay/0*3 of=4.1:7 [until=60s] (shard.instance:sequence of the coordinator)
            inquire 1.3.0 of=4.1:7 [until=60s] [group=G] [principal=P]
            resolve 3.0 of=4.1:7 commit|rollback [group=G] [principal=P]; confirm 9.0 of=1.3.0,2.5.1
-lease      lease G pay/0 [consumer=1] [records=100] [bytes=100000] [lease=30s] [latest]
+lease      lease G pay/0 [consumer=1] [records=100] [bytes=100000] [lease=30s] [latest] [refund]
+           join-group G pay queues=0,1 [id=1] [latest]
 range      acknowledge G pay/0 2:5-7 3:9-9 (token:first-last); nack, extend the same [delay=] [reason=] [dead] [lease=]
+           [begin]; release the same
 queue      ensure pay/0 [id=1] [queues=2] [keep=7d] [metadata=0] [ordered]; drop pay/0 [id=1] [limit=100] [metadata=0]
            (limit 0 marks only; metadata is how far the proposer had applied the metadata shard)
            trim pay/0 to=5 [id=1] [limit=100]
 group      group G [attempts=3] [lease=30s] [backoff=1s..8s] [new] [deletion=N]; delete-group G
+           policy G pay [attempts=3] [lease=0s] [backoff=1s..8s] [remove]; group G policies=pay,mail (1 attempt each)
            drop-group G deletion=N [limit=100] (the metadata shard's entry that deleted it)
 topic      confirm-delete pay [id=1] deletion=N (the entry that began it)
 node       put-node n1 [zone=a] [at=n1]; add-node n4 [token=secret] [lifetime=60s] [zone=a]
@@ -54,15 +57,16 @@ from tallymq.txn.commands import (
     Question,
     RaiseRules,
     RecordChecks,
+    Release,
     RemoveTopic,
     Resolution,
     Resolve,
     TrimQueue,
     UndeleteTopic,
 )
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, PutGroup
+from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, JoinGroup, PutGroup, PutTopicPolicy
 from tallymq.txn.commands_nodes import BeginAdd, BeginRemove, BeginReplace, CancelOperation, EndOperation, Join, PutNode
-from tallymq.txn.types import Batch, Coordinator, Identity, OperationStage, Participant
+from tallymq.txn.types import Batch, Coordinator, Identity, OperationStage, Participant, TopicPolicy
 
 UNITS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
@@ -211,6 +215,7 @@ def _lease(words: Words) -> Command:
         lease_ms=words.ms("lease", "0s"),
         start_at_latest="latest" in words.alone,
         key_records_max=words.number("key", 0),
+        refund_expired="refund" in words.alone,
     )
 
 
@@ -234,7 +239,20 @@ def _put_group(words: Words) -> Command:
     low, high = words.named.get("backoff", "1s..8s").split("..")
     times = (words.ms("lease", "30s"), duration_ms(low), duration_ms(high))
     is_new_only, deletion = "new" in words.alone, words.number("deletion", 0)
-    return PutGroup(words.alone[0], words.number("attempts", 3), *times, new_only=is_new_only, deletion=deletion)
+    policies = tuple(TopicPolicy(topic, 1, 0, 0, 0) for topic in words.named.get("policies", "").split(",") if topic)
+    attempts = words.number("attempts", 3)
+    return PutGroup(words.alone[0], attempts, *times, is_new_only, deletion, "policies" in words.named, policies)
+
+
+def _policy(words: Words) -> Command:
+    backoff = map(duration_ms, words.named.get("backoff", "1s..8s").split(".."))
+    policy = TopicPolicy(words.alone[1], words.number("attempts", 3), words.ms("lease", "0s"), *backoff)
+    return PutTopicPolicy(words.alone[0], policy, remove="remove" in words.alone)
+
+
+def _join_group(words: Words) -> Command:
+    queues = tuple(int(queue) for queue in words.named["queues"].split(","))
+    return JoinGroup(words.alone[0], words.alone[1], words.number("id", 1), queues, "latest" in words.alone)
 
 
 def _ensure(words: Words) -> Command:
@@ -312,7 +330,10 @@ VERBS: dict[str, Callable[[Words], Command]] = {
     "lease": _lease,
     "acknowledge": lambda words: Acknowledge(words.alone[0], _ranges(words)),
     "nack": _nack,
-    "extend": lambda words: Extend(words.alone[0], _ranges(words), words.ms("lease", "0s")),
+    "extend": lambda words: Extend(words.alone[0], _ranges(words), words.ms("lease", "0s"), "begin" in words.alone),
+    "release": lambda words: Release(words.alone[0], _ranges(words)),
+    "join-group": _join_group,
+    "policy": _policy,
     "expire": lambda words: Expire(words.number("limit", 100)),
     "group": _put_group,
     "delete-group": lambda words: DeleteGroup(words.alone[0]),

@@ -110,6 +110,7 @@ def _outcome(outcome: DecisionOutcome) -> str:
 def piece_line(piece: LeasedPiece, lease: str = "lease") -> str:
     """One piece, leased or looked at. `lease`: what its number is called; a token where it is one of its keys too."""
     held = f" attempt {piece.attempt} {lease} {piece.lease} until {clock(piece.lease_until_ms)}" if piece.lease else ""
+    held += " suspect" if piece.suspect else ""
     reference = piece.reference
     where = f"{piece.instance}:{piece.sequence} in {reference.index}.{reference.batch}"
     last = piece.first_offset + piece.count - 1

@@ -214,9 +214,7 @@ def decisions(rpc: str) -> list[tuple[str, Make]]:
 
 
 def ranges(rpc: str) -> list[tuple[str, Make]]:
-    kind = {"Acknowledge": M.AcknowledgeRequest, "NegativeAcknowledge": M.NegativeAcknowledgeRequest}.get(
-        rpc, M.ExtendRequest
-    )
+    kind = getattr(M, rpc + "Request")
     extra = {"lease_ms": 5_000} if rpc == "Extend" else {}
 
     def make(known: Known, group: str = "bank-b", **changes: int | str) -> Message:
@@ -267,7 +265,17 @@ TABLE: list[tuple[str, str, Make]] = [
     *[("Prepare", name, make) for name, make in PREPARED + PREPARE],
     *[(rpc, name, make) for rpc in ("Commit", "RollBack") for name, make in decisions(rpc)],
     *[("Fetch", name, make) for name, make in FETCH],
-    *[(rpc, name, make) for rpc in ("Acknowledge", "NegativeAcknowledge", "Extend") for name, make in ranges(rpc)],
+    *[
+        (rpc, name, make)
+        for rpc in ("Acknowledge", "NegativeAcknowledge", "Extend", "Release")
+        for name, make in ranges(rpc)
+    ],
+    ("JoinGroup", "MALFORMED_REQUEST", lambda _: b"\x0a"),
+    ("JoinGroup", "MISSING_FIELD", lambda _: M.JoinGroupRequest(topic="transfers")),
+    ("JoinGroup", "ILLEGAL_NAME", lambda _: M.JoinGroupRequest(consumer_group="g", topic="a b")),
+    ("JoinGroup", "UNKNOWN_TOPIC", lambda _: M.JoinGroupRequest(consumer_group="g", topic="nowhere")),
+    ("JoinGroup", "UNKNOWN_QUEUE", lambda _: M.JoinGroupRequest(consumer_group="g", topic="transfers", shard=99)),
+    ("JoinGroup", "OUT_OF_RANGE", lambda _: M.JoinGroupRequest(consumer_group="g", topic="transfers", start_at=2)),
     (
         "NegativeAcknowledge",
         "TEXT_TOO_LONG",

@@ -1,0 +1,215 @@
+"""Releases, expiry refunds, and what becomes of leased messages when a subscription or fetch ends."""
+
+import asyncio
+
+import grpc
+import pytest
+
+from tallymq.proto import admin_pb2
+from tallymq.service import calls
+from tallymq.txn import queries
+from tallymq.txn.commands import Lease, rules_version
+from tests.service.running import SECONDS, error_info
+from tests.service.test_consuming import M, Subscriber, fetch, leased, publish, texts_of
+from tests.support.waiting import until
+
+GROUP, TOPIC = "bank-b", "transfers"
+LONG_MS = 600_000
+
+
+async def one_queue(node):
+    """Create the topic and return the shard of its one queue."""
+    return node.host.shards[(await node.create_topic(queue_count=1)).queue_shards[0]]
+
+
+def standing(shard):
+    found = queries.group_queue(shard.view, GROUP, TOPIC, 0)
+    return found and (found.leased, found.waiting)
+
+
+async def fetched(node, **fields):
+    return (await node.messaging.Fetch(fetch(wait_ms=30_000, **fields), timeout=SECONDS)).deliveries
+
+
+async def release(node, delivery):
+    request = M.ReleaseRequest(consumer_group=GROUP, ranges=[leased(delivery)])
+    return list((await node.messaging.Release(request, timeout=SECONDS)).results)
+
+
+async def begin_attempt(node, delivery):
+    request = M.ExtendRequest(consumer_group=GROUP, ranges=[leased(delivery)], lease_ms=1_000, begin_attempt=True)
+    assert (await node.messaging.Extend(request, timeout=SECONDS)).results == [M.LEASE_RESULT_OK]
+
+
+def expire_leases(node, shard):
+    shard.stamped_ms = shard.clock_ms + 2 * LONG_MS
+    node.node.leadership(shard.number, True)
+
+
+def hold_leases(shard):
+    """Apply Lease commands, but keep them in flight until the returned event is set."""
+    plain, answer = shard.propose, asyncio.Event()
+    settle = shard._settle
+    tasks = []
+
+    async def later(*arguments):
+        await answer.wait()
+        settle(*arguments)
+
+    def propose(command, bodies=()):
+        if isinstance(command, Lease):
+            shard._settle = lambda *arguments: tasks.append(asyncio.create_task(later(*arguments)))
+        try:
+            return plain(command, bodies)
+        finally:
+            shard._settle = settle
+
+    shard.propose = propose
+    return answer
+
+
+async def test_released_messages_go_to_a_waiting_consumer_in_the_same_attempt(node):
+    await one_queue(node)
+    await publish(node, "a", "b")
+    (first,) = await fetched(node, lease_ms=LONG_MS)
+    other = await Subscriber(node, consumer=2, lease_ms=LONG_MS).start()
+    assert await release(node, first) == [M.LEASE_RESULT_OK]
+    again = (await other.read()).delivery
+    assert (texts_of([again]), again.attempt, again.lease > first.lease) == (["a", "b"], 1, True)
+    assert await release(node, first) == [M.LEASE_RESULT_LOST]
+    await other.stream.write(M.SubscribeRequest(release=M.ReleaseRequest(consumer_group=GROUP, ranges=[leased(again)])))
+    replies = [await other.read(), await other.read()]
+    assert [reply.delivery.attempt for reply in replies if reply.HasField("delivery")] == [1]
+
+
+async def test_of_an_expired_lease_only_the_message_whose_attempt_began_is_given_up(instant):
+    shard = await one_queue(instant)
+    await instant.admin.PutGroup(admin_pb2.PutGroupRequest(name=GROUP, settings={"attempts_max": 1}))
+    await publish(instant, "a", "poison", "c")
+    consumer = await Subscriber(instant, refund_expired=True, lease_ms=LONG_MS).start()
+    assert not (await consumer.read()).delivery.suspect
+    expire_leases(instant, shard)
+    suspects = [(await consumer.read()).delivery for _ in range(3)]
+    assert [(each.count, each.attempt, each.suspect) for each in suspects] == [(1, 1, True)] * 3
+    await begin_attempt(instant, suspects[1])
+    expire_leases(instant, shard)
+    assert await consumer.texts(2) == ["a", "c"]
+    await until(lambda: [each.offset for each in queries.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9)] == [1])
+
+
+async def test_a_message_that_cannot_be_read_is_not_refunded_for_ever(instant):
+    shard = await one_queue(instant)
+    await instant.admin.PutGroup(admin_pb2.PutGroupRequest(name=GROUP, settings={"attempts_max": 1}))
+    await publish(instant, "damaged")
+    shard._bodies.clear()
+    consumer = await Subscriber(instant, refund_expired=True, lease_ms=LONG_MS).start()
+    await until(lambda: standing(shard) == (1, 0))
+    expire_leases(instant, shard)
+    await until(lambda: any(getattr(command, "begin_attempt", False) for command in shard.commands))
+    expire_leases(instant, shard)
+    await until(lambda: queries.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9))
+    consumer.stream.cancel()
+
+
+async def test_nothing_new_is_proposed_until_every_node_supports_it(first):
+    first.host.rules["node-3"] = 10
+    shard = await one_queue(first)
+    join = M.JoinGroupRequest(consumer_group=GROUP, topic=TOPIC, shard=shard.number, start_at=M.START_AT_LATEST)
+    await publish(first, "before")
+    await first.messaging.JoinGroup(join, timeout=SECONDS)
+    await publish(first, "after")
+    put = admin_pb2.PutGroupRequest(name=GROUP, topic=TOPIC, settings={"attempts_max": 7, "backoff_ms_min": 1})
+    assert (await first.admin.PutGroup(put)).group_wide
+    assert queries.group(first.host.shards[0].view, GROUP).attempts_max == 7
+    (delivery,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS, start_at=M.START_AT_LATEST)
+    assert await release(first, delivery) == [M.LEASE_RESULT_OK]
+    (again,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS)
+    assert (texts_of([again]), again.attempt, again.suspect) == (["after"], 2, False)
+    await begin_attempt(first, again)
+    assert rules_version(command for each in first.host.shards.values() for command in each.commands) <= 10
+
+
+async def test_refunds_stay_in_force_while_a_node_is_down(first):
+    await one_queue(first)
+    await publish(first, "a")
+    (delivery,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS)
+    first.host.connected -= {"node-3"}
+    first.node.parts.cluster._told_rules.clear()
+    await release(first, delivery)
+    assert [each.attempt for each in await fetched(first)] == [1]
+
+
+async def test_a_half_closed_subscription_is_sent_what_was_being_leased(instant):
+    shard = await one_queue(instant)
+    consumer = await Subscriber(instant, lease_ms=LONG_MS).start()
+    await publish(instant, "a")
+    assert await consumer.texts(1) == ["a"]
+    answer = hold_leases(shard)
+    await publish(instant, "b")
+    await consumer.stream.done_writing()
+    (subscription,) = instant.node.parts.consumers._subscriptions
+    await until(lambda: subscription.member.is_paused)
+    await publish(instant, "c")
+    answer.set()
+    assert await consumer.texts(1) == ["b"]
+    assert await consumer.read() is grpc.aio.EOF
+    assert standing(shard) == (2, 0)
+
+
+@pytest.mark.parametrize("ending", ["cancelled fetch", "cancelled subscription", "drain"])
+async def test_a_lease_in_flight_is_released_when_its_call_ends(instant, ending):
+    shard = await one_queue(instant)
+    consumers = instant.node.parts.consumers
+    await instant.messaging.JoinGroup(M.JoinGroupRequest(consumer_group=GROUP, topic=TOPIC, shard=shard.number))
+    await publish(instant, "a")
+    answer = hold_leases(shard)
+    if ending == "cancelled fetch":
+        call = instant.messaging.Fetch(fetch(lease_ms=LONG_MS))
+    else:
+        call = (await Subscriber(instant, lease_ms=LONG_MS).start()).stream
+    await until(lambda: standing(shard) == (1, 0))
+    if ending == "drain":
+        instant.node.parts.draining.begun.set()
+    else:
+        call.cancel()
+    await until(lambda: not consumers._subscriptions and not consumers._fetches)
+    answer.set()
+    await until(lambda: standing(shard) == (0, 1))
+    if ending == "drain":
+        with pytest.raises(grpc.aio.AioRpcError) as ended:
+            await call.read()
+        assert error_info(ended.value).reason == "SHUTTING_DOWN"
+
+
+@pytest.mark.parametrize(("ending", "still_leased"), [("cancel", 0), ("drain", 1)])
+async def test_deliveries_behind_a_blocked_write_are_released(instant, monkeypatch, ending, still_leased):
+    async def blocked(*_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(calls.Writer, "write", blocked)
+    shard = await one_queue(instant)
+    await publish(instant, "a", "b", "c")
+    consumer = await Subscriber(instant, lease_ms=LONG_MS, delivery_records_max=1).start()
+    await until(lambda: standing(shard) == (3, 0))
+    if ending == "drain":
+        instant.node.parts.draining.begun.set()
+    else:
+        consumer.stream.cancel()
+    await until(lambda: standing(shard) == (still_leased, 3 - still_leased))
+
+
+async def test_calls_about_a_deleted_topic_do_not_touch_its_successor(first):
+    await one_queue(first)
+    await publish(first, "old")
+    consumer = await Subscriber(first, lease_ms=LONG_MS).start()
+    old = (await consumer.read()).delivery
+    await first.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name=TOPIC), timeout=SECONDS)
+    for call in (consumer.read(), release(first, old)):
+        with pytest.raises(grpc.aio.AioRpcError) as refused:
+            await call
+        assert error_info(refused.value).reason == "UNKNOWN_TOPIC"
+    shard = first.host.shards[(await first.create_topic(queue_count=3)).queue_shards[0]]
+    await publish(first, "new", queue_count=3)
+    await fetched(first, lease_ms=LONG_MS)
+    assert await release(first, old) == [M.LEASE_RESULT_LOST]
+    assert standing(shard) == (1, 0)
