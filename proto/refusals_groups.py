@@ -1,4 +1,4 @@
-"""Refusals about deleting consumer groups. Rows of the one table in `refusals`."""
+"""Refusals about consumer groups. Rows of the one table in `refusals`."""
 
 from __future__ import annotations
 
@@ -10,6 +10,11 @@ RULES = (
         "The group was deleted, and what it left is being removed.",
         "Try again: it takes moments, and then the name is free.",
         retryable=True,
+    ),
+    _refusal(
+        "TXN-039 TOO_MANY_POLICIES FAILED_PRECONDITION",
+        "The group already has retry policies for 256 topics.",
+        "Use another group for this topic, or leave out its retry policy so that the group's settings apply.",
     ),
 )
 

@@ -11,7 +11,7 @@ from tallymq.service.cluster import Cluster
 from tallymq.service.consumers import Consumers
 from tallymq.service.copies import dead_letters, group_copy, group_page, has_left, shards_of
 from tallymq.service.dead_letters import DROPPED_AT_ONCE
-from tallymq.service.errors import Refused, from_outcome
+from tallymq.service.errors import Refused
 from tallymq.service.groups import deletion_of, ensure_true_copy, is_news
 from tallymq.service.groups import put_group as to_command
 from tallymq.service.host import Shard
@@ -33,8 +33,8 @@ from tallymq.service.watching import wait_until
 from tallymq.txn import queries
 from tallymq.txn.answers import DeadLetterInfo, GroupCopy, GroupInfo
 from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy
-from tallymq.txn.group import POLICIES_MAX, default_group
-from tallymq.txn.outcomes import DeadLettersDropped, Refusal
+from tallymq.txn.group import default_group
+from tallymq.txn.outcomes import DeadLettersDropped
 from tallymq.txn.types import TopicPolicy
 
 ATTEMPTS_MAX = 1_000
@@ -94,11 +94,7 @@ class AdminGroups:
             request.topic, given.attempts_max, request.settings.lease_ms, given.backoff_ms_min, given.backoff_ms_max
         )
         command = PutTopicPolicy(request.name, policy, remove=not request.HasField("settings"))
-        result = await self._cluster.ask(self._cluster.metadata, command)
-        if result is Refusal.OUT_OF_RANGE:
-            raise Refused("OUT_OF_RANGE", f"{request.name} already has settings for {POLICIES_MAX} topics")
-        if isinstance(result, Refusal):
-            raise from_outcome(result)
+        await self._cluster.require(self._cluster.metadata, command)
         info = await self._known(request.name)
         return admin_pb2.PutGroupReply(group=replies.group_with_policies(info, [request.topic]))
 

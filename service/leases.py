@@ -21,6 +21,7 @@ from tallymq.service.validation import (
     check_ranges,
     check_text,
 )
+from tallymq.txn import queries
 from tallymq.txn.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
 from tallymq.txn.outcomes import RangesDone, Refusal
 from tallymq.txn.queries_effort import AboutLeases, ranges_in_portions
@@ -60,7 +61,7 @@ class Leases:
         """The consumer needs more time."""
         check_range(request.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms")
         shard, ranges = self._place(request)
-        begin_attempt = request.begin_attempt and await enable_refunds(self._cluster, shard)
+        begin_attempt = request.begin_attempt and await self._can_refund(shard, request.consumer_group)
         return await self._propose(shard, Extend(request.consumer_group, ranges, request.lease_ms, begin_attempt))
 
     async def release(self, request: messaging_pb2.ReleaseRequest, _principal: str) -> messaging_pb2.LeaseReply:
@@ -70,9 +71,13 @@ class Leases:
 
     async def release_on(self, shard: Shard, group: str, ranges: tuple[LeasedRange, ...]) -> messaging_pb2.LeaseReply:
         """Release ranges of one shard; during a rolling upgrade, cut their leases short instead. Raises Refused."""
-        if await enable_refunds(self._cluster, shard):
+        if await self._can_refund(shard, group):
             return await self._propose(shard, Release(group, ranges))
         return await self._propose(shard, Extend(group, ranges, LEASE_MS_MIN))
+
+    async def _can_refund(self, shard: Shard, group: str) -> bool:
+        # A request for an unknown group is refused, and must not raise the shard's version first.
+        return queries.group(shard.view, group) is not None and await enable_refunds(self._cluster, shard)
 
     def _place(self, request: LeaseRequest) -> tuple[Shard, tuple[LeasedRange, ...]]:
         """Return the one shard that all ranges are of, and the ranges as the rules know them."""

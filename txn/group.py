@@ -66,7 +66,7 @@ def put_topic_policy(draft: Draft, command: PutTopicPolicy) -> Done | Refusal:
         if len(policies) >= POLICIES_MAX:
             policies = [policy for policy in policies if draft.get(keys.topic_key(policy.topic), TopicState)]
         if len(policies) >= POLICIES_MAX:
-            return Refusal.OUT_OF_RANGE
+            return Refusal.TOO_MANY_POLICIES
         policies.append(command.policy)
     wanted = replace(group, policies=tuple(sorted(policies, key=lambda policy: policy.topic)))
     if wanted != group:

@@ -125,5 +125,5 @@ def test_at_the_limit_of_topic_policies_only_those_of_missing_topics_make_way():
     shard, topics = Shard(), [f"topic-{number}" for number in range(POLICIES_MAX - 1)]
     shard.apply(PutGroup("g", 1, 1, 1, 1), *(CreateTopic(topic, (0,), 0, 0) for topic in [*topics, "last"]))
     shard.apply(*map(put, [*topics, "missing"]))
-    assert shard.apply(put("last"), put("last"), put("too-many")) == (Done(), Done(), Refusal.OUT_OF_RANGE)
+    assert shard.apply(put("last"), put("last"), put("too-many")) == (Done(), Done(), Refusal.TOO_MANY_POLICIES)
     assert [policy.topic for policy in queries.group(shard.view, "g").policies] == sorted([*topics, "last"])

@@ -1263,14 +1263,19 @@ type Group struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Its name. [name, 1 to 255 bytes]
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Its settings.
+	// Its settings. If the same topic_settings are in effect on all its topics, those; ListGroups does not know which
+	// topics a group reads, and considers only those in topic_settings.
 	Settings *GroupSettings `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
 	// Where it stands on each queue, in GetGroupReply only. [one for each queue of the topics it reads]
 	Queues []*GroupQueue `protobuf:"bytes,3,rep,name=queues,proto3" json:"queues,omitempty"`
 	// Consumers connected to the node that answers, in GetGroupReply only. [consumers, 0 to 1,000,000]
-	Consumers     uint32 `protobuf:"varint,4,opt,name=consumers,proto3" json:"consumers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Consumers uint32 `protobuf:"varint,4,opt,name=consumers,proto3" json:"consumers,omitempty"`
+	// Topics on which the group has a retry policy of its own, by name; not in ListGroupsReply. [0 to 256 elements]
+	TopicSettings []*GroupTopicSettings `protobuf:"bytes,5,rep,name=topic_settings,json=topicSettings,proto3" json:"topic_settings,omitempty"`
+	// The settings on all other topics; set only if topic_settings is.
+	DefaultSettings *GroupSettings `protobuf:"bytes,6,opt,name=default_settings,json=defaultSettings,proto3" json:"default_settings,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Group) Reset() {
@@ -1331,6 +1336,75 @@ func (x *Group) GetConsumers() uint32 {
 	return 0
 }
 
+func (x *Group) GetTopicSettings() []*GroupTopicSettings {
+	if x != nil {
+		return x.TopicSettings
+	}
+	return nil
+}
+
+func (x *Group) GetDefaultSettings() *GroupSettings {
+	if x != nil {
+		return x.DefaultSettings
+	}
+	return nil
+}
+
+// A group's settings on one topic. They override those of the group.
+type GroupTopicSettings struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the topic. [name, 1 to 255 bytes]
+	Topic string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The settings in effect on it.
+	Settings      *GroupSettings `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupTopicSettings) Reset() {
+	*x = GroupTopicSettings{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupTopicSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupTopicSettings) ProtoMessage() {}
+
+func (x *GroupTopicSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupTopicSettings.ProtoReflect.Descriptor instead.
+func (*GroupTopicSettings) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *GroupTopicSettings) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *GroupTopicSettings) GetSettings() *GroupSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
 // Where a group stands on a queue.
 type GroupQueue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1359,7 +1433,7 @@ type GroupQueue struct {
 
 func (x *GroupQueue) Reset() {
 	*x = GroupQueue{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[13]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1371,7 +1445,7 @@ func (x *GroupQueue) String() string {
 func (*GroupQueue) ProtoMessage() {}
 
 func (x *GroupQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[13]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1384,7 +1458,7 @@ func (x *GroupQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupQueue.ProtoReflect.Descriptor instead.
 func (*GroupQueue) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{13}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GroupQueue) GetTopic() string {
@@ -1456,14 +1530,19 @@ type PutGroupRequest struct {
 	// Its name. [name, 1 to 255 bytes]
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// All its settings.
-	Settings      *GroupSettings `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	Settings *GroupSettings `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	// Empty: the settings are the group's. Otherwise they apply to this topic only, which need not exist, and override the
+	// group's, also later ones; lease_ms 0 then means the group's. A topic without `settings` removes the override. A group
+	// has settings for at most 256 topics (TOO_MANY_POLICIES); at the limit, those of topics that do not exist are
+	// dropped. [name, 0 to 255 bytes]
+	Topic         string `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PutGroupRequest) Reset() {
 	*x = PutGroupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[14]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1475,7 +1554,7 @@ func (x *PutGroupRequest) String() string {
 func (*PutGroupRequest) ProtoMessage() {}
 
 func (x *PutGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[14]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1488,7 +1567,7 @@ func (x *PutGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroupRequest.ProtoReflect.Descriptor instead.
 func (*PutGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{14}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PutGroupRequest) GetName() string {
@@ -1505,18 +1584,27 @@ func (x *PutGroupRequest) GetSettings() *GroupSettings {
 	return nil
 }
 
+func (x *PutGroupRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
 // The group as it is now.
 type PutGroupReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The group.
-	Group         *Group `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The group; if a topic was given, with the settings in effect on that topic.
+	Group *Group `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// A topic was given, but a node runs an older version: the settings were applied to the whole group.
+	GroupWide     bool `protobuf:"varint,2,opt,name=group_wide,json=groupWide,proto3" json:"group_wide,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PutGroupReply) Reset() {
 	*x = PutGroupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[15]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1528,7 +1616,7 @@ func (x *PutGroupReply) String() string {
 func (*PutGroupReply) ProtoMessage() {}
 
 func (x *PutGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[15]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1541,7 +1629,7 @@ func (x *PutGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroupReply.ProtoReflect.Descriptor instead.
 func (*PutGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{15}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PutGroupReply) GetGroup() *Group {
@@ -1549,6 +1637,13 @@ func (x *PutGroupReply) GetGroup() *Group {
 		return x.Group
 	}
 	return nil
+}
+
+func (x *PutGroupReply) GetGroupWide() bool {
+	if x != nil {
+		return x.GroupWide
+	}
+	return false
 }
 
 // Asks for all groups.
@@ -1564,7 +1659,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[16]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1576,7 +1671,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[16]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1589,7 +1684,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{16}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListGroupsRequest) GetAfter() string {
@@ -1617,7 +1712,7 @@ type ListGroupsReply struct {
 
 func (x *ListGroupsReply) Reset() {
 	*x = ListGroupsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[17]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +1724,7 @@ func (x *ListGroupsReply) String() string {
 func (*ListGroupsReply) ProtoMessage() {}
 
 func (x *ListGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[17]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +1737,7 @@ func (x *ListGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsReply.ProtoReflect.Descriptor instead.
 func (*ListGroupsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{17}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListGroupsReply) GetGroups() []*Group {
@@ -1663,7 +1758,7 @@ type GetGroupRequest struct {
 
 func (x *GetGroupRequest) Reset() {
 	*x = GetGroupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[18]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1675,7 +1770,7 @@ func (x *GetGroupRequest) String() string {
 func (*GetGroupRequest) ProtoMessage() {}
 
 func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[18]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1688,7 +1783,7 @@ func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupRequest.ProtoReflect.Descriptor instead.
 func (*GetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{18}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetGroupRequest) GetName() string {
@@ -1713,7 +1808,7 @@ type GetGroupReply struct {
 
 func (x *GetGroupReply) Reset() {
 	*x = GetGroupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[19]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1725,7 +1820,7 @@ func (x *GetGroupReply) String() string {
 func (*GetGroupReply) ProtoMessage() {}
 
 func (x *GetGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[19]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1738,7 +1833,7 @@ func (x *GetGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupReply.ProtoReflect.Descriptor instead.
 func (*GetGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{19}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetGroupReply) GetGroup() *Group {
@@ -1774,7 +1869,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[20]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +1881,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[20]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +1894,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{20}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteGroupRequest) GetName() string {
@@ -1818,7 +1913,7 @@ type DeleteGroupReply struct {
 
 func (x *DeleteGroupReply) Reset() {
 	*x = DeleteGroupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[21]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1830,7 +1925,7 @@ func (x *DeleteGroupReply) String() string {
 func (*DeleteGroupReply) ProtoMessage() {}
 
 func (x *DeleteGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[21]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1843,7 +1938,7 @@ func (x *DeleteGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupReply.ProtoReflect.Descriptor instead.
 func (*DeleteGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{21}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{22}
 }
 
 // Asks for the dead letters of a group.
@@ -1861,7 +1956,7 @@ type ListDeadLettersRequest struct {
 
 func (x *ListDeadLettersRequest) Reset() {
 	*x = ListDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[22]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1873,7 +1968,7 @@ func (x *ListDeadLettersRequest) String() string {
 func (*ListDeadLettersRequest) ProtoMessage() {}
 
 func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[22]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1886,7 +1981,7 @@ func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{22}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListDeadLettersRequest) GetGroup() string {
@@ -1923,7 +2018,7 @@ type ListDeadLettersReply struct {
 
 func (x *ListDeadLettersReply) Reset() {
 	*x = ListDeadLettersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[23]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1935,7 +2030,7 @@ func (x *ListDeadLettersReply) String() string {
 func (*ListDeadLettersReply) ProtoMessage() {}
 
 func (x *ListDeadLettersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[23]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1948,7 +2043,7 @@ func (x *ListDeadLettersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersReply.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{23}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListDeadLettersReply) GetDeadLetters() []*DeadLetter {
@@ -1984,7 +2079,7 @@ type DeleteDeadLettersRequest struct {
 
 func (x *DeleteDeadLettersRequest) Reset() {
 	*x = DeleteDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[24]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +2091,7 @@ func (x *DeleteDeadLettersRequest) String() string {
 func (*DeleteDeadLettersRequest) ProtoMessage() {}
 
 func (x *DeleteDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[24]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +2104,7 @@ func (x *DeleteDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*DeleteDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{24}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteDeadLettersRequest) GetGroup() string {
@@ -2058,7 +2153,7 @@ type DeleteDeadLettersReply struct {
 
 func (x *DeleteDeadLettersReply) Reset() {
 	*x = DeleteDeadLettersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[25]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2070,7 +2165,7 @@ func (x *DeleteDeadLettersReply) String() string {
 func (*DeleteDeadLettersReply) ProtoMessage() {}
 
 func (x *DeleteDeadLettersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[25]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2083,7 +2178,7 @@ func (x *DeleteDeadLettersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteDeadLettersReply.ProtoReflect.Descriptor instead.
 func (*DeleteDeadLettersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{25}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DeleteDeadLettersReply) GetDeleted() uint64 {
@@ -2135,7 +2230,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[26]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2242,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[26]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2255,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{26}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -2227,7 +2322,7 @@ type BrowseRequest struct {
 
 func (x *BrowseRequest) Reset() {
 	*x = BrowseRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[27]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2239,7 +2334,7 @@ func (x *BrowseRequest) String() string {
 func (*BrowseRequest) ProtoMessage() {}
 
 func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[27]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2252,7 +2347,7 @@ func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseRequest.ProtoReflect.Descriptor instead.
 func (*BrowseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{27}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *BrowseRequest) GetTopic() string {
@@ -2310,7 +2405,7 @@ type BrowseReply struct {
 
 func (x *BrowseReply) Reset() {
 	*x = BrowseReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[28]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2322,7 +2417,7 @@ func (x *BrowseReply) String() string {
 func (*BrowseReply) ProtoMessage() {}
 
 func (x *BrowseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[28]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2335,7 +2430,7 @@ func (x *BrowseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseReply.ProtoReflect.Descriptor instead.
 func (*BrowseReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{28}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BrowseReply) GetDeliveries() []*Delivery {
@@ -2363,7 +2458,7 @@ type GetMessageRequest struct {
 
 func (x *GetMessageRequest) Reset() {
 	*x = GetMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[29]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2375,7 +2470,7 @@ func (x *GetMessageRequest) String() string {
 func (*GetMessageRequest) ProtoMessage() {}
 
 func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[29]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2388,7 +2483,7 @@ func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageRequest.ProtoReflect.Descriptor instead.
 func (*GetMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{29}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetMessageRequest) GetMessageId() []byte {
@@ -2415,7 +2510,7 @@ type GetMessageReply struct {
 
 func (x *GetMessageReply) Reset() {
 	*x = GetMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[30]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2522,7 @@ func (x *GetMessageReply) String() string {
 func (*GetMessageReply) ProtoMessage() {}
 
 func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[30]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2535,7 @@ func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageReply.ProtoReflect.Descriptor instead.
 func (*GetMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{30}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetMessageReply) GetTransaction() *Transaction {
@@ -2503,7 +2598,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[31]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2515,7 +2610,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[31]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2528,7 +2623,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{31}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Transaction) GetTransactionId() []byte {
@@ -2633,7 +2728,7 @@ type TransactionEvent struct {
 
 func (x *TransactionEvent) Reset() {
 	*x = TransactionEvent{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[32]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +2740,7 @@ func (x *TransactionEvent) String() string {
 func (*TransactionEvent) ProtoMessage() {}
 
 func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[32]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +2753,7 @@ func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionEvent.ProtoReflect.Descriptor instead.
 func (*TransactionEvent) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{32}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TransactionEvent) GetKind() TransactionEventKind {
@@ -2738,7 +2833,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[33]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +2845,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[33]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +2858,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{33}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListTransactionsRequest) GetInDoubt() bool {
@@ -2827,7 +2922,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[34]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2839,7 +2934,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[34]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2852,7 +2947,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{34}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*Transaction {
@@ -2901,7 +2996,7 @@ type GetTransactionRequest struct {
 
 func (x *GetTransactionRequest) Reset() {
 	*x = GetTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[35]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +3008,7 @@ func (x *GetTransactionRequest) String() string {
 func (*GetTransactionRequest) ProtoMessage() {}
 
 func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[35]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +3021,7 @@ func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{35}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetTransactionRequest) GetTransactionId() []byte {
@@ -2949,7 +3044,7 @@ type GetTransactionReply struct {
 
 func (x *GetTransactionReply) Reset() {
 	*x = GetTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[36]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2961,7 +3056,7 @@ func (x *GetTransactionReply) String() string {
 func (*GetTransactionReply) ProtoMessage() {}
 
 func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[36]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2974,7 +3069,7 @@ func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionReply.ProtoReflect.Descriptor instead.
 func (*GetTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{36}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetTransactionReply) GetTransaction() *Transaction {
@@ -3002,7 +3097,7 @@ type CheckTransactionRequest struct {
 
 func (x *CheckTransactionRequest) Reset() {
 	*x = CheckTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[37]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3014,7 +3109,7 @@ func (x *CheckTransactionRequest) String() string {
 func (*CheckTransactionRequest) ProtoMessage() {}
 
 func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[37]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3027,7 +3122,7 @@ func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionRequest.ProtoReflect.Descriptor instead.
 func (*CheckTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{37}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CheckTransactionRequest) GetTransactionId() []byte {
@@ -3049,7 +3144,7 @@ type CheckTransactionReply struct {
 
 func (x *CheckTransactionReply) Reset() {
 	*x = CheckTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[38]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3156,7 @@ func (x *CheckTransactionReply) String() string {
 func (*CheckTransactionReply) ProtoMessage() {}
 
 func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[38]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3169,7 @@ func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionReply.ProtoReflect.Descriptor instead.
 func (*CheckTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{38}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CheckTransactionReply) GetSessions() uint32 {
@@ -3101,7 +3196,7 @@ type DecideTransactionRequest struct {
 
 func (x *DecideTransactionRequest) Reset() {
 	*x = DecideTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[39]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3113,7 +3208,7 @@ func (x *DecideTransactionRequest) String() string {
 func (*DecideTransactionRequest) ProtoMessage() {}
 
 func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[39]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3126,7 +3221,7 @@ func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DecideTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{39}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DecideTransactionRequest) GetTransactionId() []byte {
@@ -3168,7 +3263,7 @@ type DecideTransactionReply struct {
 
 func (x *DecideTransactionReply) Reset() {
 	*x = DecideTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3180,7 +3275,7 @@ func (x *DecideTransactionReply) String() string {
 func (*DecideTransactionReply) ProtoMessage() {}
 
 func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3193,7 +3288,7 @@ func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionReply.ProtoReflect.Descriptor instead.
 func (*DecideTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{40}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DecideTransactionReply) GetTransaction() *Transaction {
@@ -3212,7 +3307,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3224,7 +3319,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3237,7 +3332,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{41}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{42}
 }
 
 // The cluster as the node asked knows it.
@@ -3259,7 +3354,7 @@ type GetClusterStatusReply struct {
 
 func (x *GetClusterStatusReply) Reset() {
 	*x = GetClusterStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3271,7 +3366,7 @@ func (x *GetClusterStatusReply) String() string {
 func (*GetClusterStatusReply) ProtoMessage() {}
 
 func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3284,7 +3379,7 @@ func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusReply.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{42}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetClusterStatusReply) GetCluster() string {
@@ -3343,7 +3438,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3355,7 +3450,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3368,7 +3463,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{43}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *NodeStatus) GetNode() string {
@@ -3438,7 +3533,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3450,7 +3545,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3463,7 +3558,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{44}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ShardStatus) GetShard() uint32 {
@@ -3531,7 +3626,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3638,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3651,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{45}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{46}
 }
 
 // All nodes, as the node asked knows them: ask each with GetNode for what only it can say of itself.
@@ -3574,7 +3669,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3586,7 +3681,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3599,7 +3694,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{46}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListNodesReply) GetCluster() string {
@@ -3637,7 +3732,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +3744,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +3757,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{47}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -3694,7 +3789,7 @@ type GetNodeReply struct {
 
 func (x *GetNodeReply) Reset() {
 	*x = GetNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3706,7 +3801,7 @@ func (x *GetNodeReply) String() string {
 func (*GetNodeReply) ProtoMessage() {}
 
 func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3719,7 +3814,7 @@ func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReply.ProtoReflect.Descriptor instead.
 func (*GetNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{48}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GetNodeReply) GetCluster() string {
@@ -3786,7 +3881,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3798,7 +3893,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3811,7 +3906,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{49}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *NodeReport) GetVersion() string {
@@ -3943,7 +4038,7 @@ type GroupLag struct {
 
 func (x *GroupLag) Reset() {
 	*x = GroupLag{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3955,7 +4050,7 @@ func (x *GroupLag) String() string {
 func (*GroupLag) ProtoMessage() {}
 
 func (x *GroupLag) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3968,7 +4063,7 @@ func (x *GroupLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLag.ProtoReflect.Descriptor instead.
 func (*GroupLag) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{50}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GroupLag) GetGroup() string {
@@ -4010,7 +4105,7 @@ type DeadLetterCounts struct {
 
 func (x *DeadLetterCounts) Reset() {
 	*x = DeadLetterCounts{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4022,7 +4117,7 @@ func (x *DeadLetterCounts) String() string {
 func (*DeadLetterCounts) ProtoMessage() {}
 
 func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4035,7 +4130,7 @@ func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCounts.ProtoReflect.Descriptor instead.
 func (*DeadLetterCounts) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{51}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DeadLetterCounts) GetGroups() []*DeadLetterCount {
@@ -4058,7 +4153,7 @@ type DeadLetterCount struct {
 
 func (x *DeadLetterCount) Reset() {
 	*x = DeadLetterCount{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4070,7 +4165,7 @@ func (x *DeadLetterCount) String() string {
 func (*DeadLetterCount) ProtoMessage() {}
 
 func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4083,7 +4178,7 @@ func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCount.ProtoReflect.Descriptor instead.
 func (*DeadLetterCount) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{52}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DeadLetterCount) GetGroup() string {
@@ -4113,7 +4208,7 @@ type CertificateStatus struct {
 
 func (x *CertificateStatus) Reset() {
 	*x = CertificateStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4220,7 @@ func (x *CertificateStatus) String() string {
 func (*CertificateStatus) ProtoMessage() {}
 
 func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4233,7 @@ func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateStatus.ProtoReflect.Descriptor instead.
 func (*CertificateStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{53}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CertificateStatus) GetShownTo() string {
@@ -4168,7 +4263,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4180,7 +4275,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4288,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListShardsRequest) GetFirstShard() uint32 {
@@ -4225,7 +4320,7 @@ type ListShardsReply struct {
 
 func (x *ListShardsReply) Reset() {
 	*x = ListShardsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4237,7 +4332,7 @@ func (x *ListShardsReply) String() string {
 func (*ListShardsReply) ProtoMessage() {}
 
 func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4250,7 +4345,7 @@ func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsReply.ProtoReflect.Descriptor instead.
 func (*ListShardsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListShardsReply) GetCluster() string {
@@ -4285,7 +4380,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4297,7 +4392,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4310,7 +4405,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetShardRequest) GetShard() uint32 {
@@ -4335,7 +4430,7 @@ type GetShardReply struct {
 
 func (x *GetShardReply) Reset() {
 	*x = GetShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4347,7 +4442,7 @@ func (x *GetShardReply) String() string {
 func (*GetShardReply) ProtoMessage() {}
 
 func (x *GetShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4360,7 +4455,7 @@ func (x *GetShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardReply.ProtoReflect.Descriptor instead.
 func (*GetShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetShardReply) GetCluster() string {
@@ -4413,7 +4508,7 @@ type ShardReport struct {
 
 func (x *ShardReport) Reset() {
 	*x = ShardReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4425,7 +4520,7 @@ func (x *ShardReport) String() string {
 func (*ShardReport) ProtoMessage() {}
 
 func (x *ShardReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4438,7 +4533,7 @@ func (x *ShardReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReport.ProtoReflect.Descriptor instead.
 func (*ShardReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ShardReport) GetStatus() *ShardStatus {
@@ -4532,7 +4627,7 @@ type PeerCopy struct {
 
 func (x *PeerCopy) Reset() {
 	*x = PeerCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4544,7 +4639,7 @@ func (x *PeerCopy) String() string {
 func (*PeerCopy) ProtoMessage() {}
 
 func (x *PeerCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4557,7 +4652,7 @@ func (x *PeerCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCopy.ProtoReflect.Descriptor instead.
 func (*PeerCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PeerCopy) GetNode() string {
@@ -4640,7 +4735,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4652,7 +4747,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4665,7 +4760,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Operation) GetOperation() uint64 {
@@ -4783,7 +4878,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4795,7 +4890,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4808,7 +4903,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PlanStep) GetKind() PlanStepKind {
@@ -4856,7 +4951,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4868,7 +4963,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4881,7 +4976,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AddNodeRequest) GetNode() string {
@@ -4927,7 +5022,7 @@ type AddNodeReply struct {
 
 func (x *AddNodeReply) Reset() {
 	*x = AddNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4939,7 +5034,7 @@ func (x *AddNodeReply) String() string {
 func (*AddNodeReply) ProtoMessage() {}
 
 func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4952,7 +5047,7 @@ func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeReply.ProtoReflect.Descriptor instead.
 func (*AddNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AddNodeReply) GetSteps() []*PlanStep {
@@ -4989,7 +5084,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +5096,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +5109,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -5044,7 +5139,7 @@ type RemoveNodeReply struct {
 
 func (x *RemoveNodeReply) Reset() {
 	*x = RemoveNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5056,7 +5151,7 @@ func (x *RemoveNodeReply) String() string {
 func (*RemoveNodeReply) ProtoMessage() {}
 
 func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5069,7 +5164,7 @@ func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*RemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RemoveNodeReply) GetSteps() []*PlanStep {
@@ -5105,7 +5200,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5117,7 +5212,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5130,7 +5225,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReplaceNodeRequest) GetNode() string {
@@ -5183,7 +5278,7 @@ type ReplaceNodeReply struct {
 
 func (x *ReplaceNodeReply) Reset() {
 	*x = ReplaceNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5195,7 +5290,7 @@ func (x *ReplaceNodeReply) String() string {
 func (*ReplaceNodeReply) ProtoMessage() {}
 
 func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5208,7 +5303,7 @@ func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeReply.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReplaceNodeReply) GetSteps() []*PlanStep {
@@ -5247,7 +5342,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5259,7 +5354,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5272,7 +5367,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -5309,7 +5404,7 @@ type TransferShardReply struct {
 
 func (x *TransferShardReply) Reset() {
 	*x = TransferShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5321,7 +5416,7 @@ func (x *TransferShardReply) String() string {
 func (*TransferShardReply) ProtoMessage() {}
 
 func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5334,7 +5429,7 @@ func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardReply.ProtoReflect.Descriptor instead.
 func (*TransferShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *TransferShardReply) GetSteps() []*PlanStep {
@@ -5364,7 +5459,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5376,7 +5471,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5389,7 +5484,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListOperationsRequest) GetBefore() uint64 {
@@ -5417,7 +5512,7 @@ type ListOperationsReply struct {
 
 func (x *ListOperationsReply) Reset() {
 	*x = ListOperationsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5429,7 +5524,7 @@ func (x *ListOperationsReply) String() string {
 func (*ListOperationsReply) ProtoMessage() {}
 
 func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5442,7 +5537,7 @@ func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsReply.ProtoReflect.Descriptor instead.
 func (*ListOperationsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListOperationsReply) GetOperations() []*Operation {
@@ -5463,7 +5558,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5475,7 +5570,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5488,7 +5583,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *GetOperationRequest) GetOperation() uint64 {
@@ -5509,7 +5604,7 @@ type GetOperationReply struct {
 
 func (x *GetOperationReply) Reset() {
 	*x = GetOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5521,7 +5616,7 @@ func (x *GetOperationReply) String() string {
 func (*GetOperationReply) ProtoMessage() {}
 
 func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5534,7 +5629,7 @@ func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationReply.ProtoReflect.Descriptor instead.
 func (*GetOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *GetOperationReply) GetOperation() *Operation {
@@ -5557,7 +5652,7 @@ type CancelOperationRequest struct {
 
 func (x *CancelOperationRequest) Reset() {
 	*x = CancelOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5569,7 +5664,7 @@ func (x *CancelOperationRequest) String() string {
 func (*CancelOperationRequest) ProtoMessage() {}
 
 func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5582,7 +5677,7 @@ func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *CancelOperationRequest) GetOperation() uint64 {
@@ -5612,7 +5707,7 @@ type CancelOperationReply struct {
 
 func (x *CancelOperationReply) Reset() {
 	*x = CancelOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5624,7 +5719,7 @@ func (x *CancelOperationReply) String() string {
 func (*CancelOperationReply) ProtoMessage() {}
 
 func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5637,7 +5732,7 @@ func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationReply.ProtoReflect.Descriptor instead.
 func (*CancelOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *CancelOperationReply) GetSteps() []*PlanStep {
@@ -5663,7 +5758,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5675,7 +5770,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5688,7 +5783,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
 }
 
 // The cluster's authority.
@@ -5702,7 +5797,7 @@ type GetAuthorityReply struct {
 
 func (x *GetAuthorityReply) Reset() {
 	*x = GetAuthorityReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5714,7 +5809,7 @@ func (x *GetAuthorityReply) String() string {
 func (*GetAuthorityReply) ProtoMessage() {}
 
 func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5727,7 +5822,7 @@ func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityReply.ProtoReflect.Descriptor instead.
 func (*GetAuthorityReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *GetAuthorityReply) GetAuthority() string {
@@ -5764,7 +5859,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5776,7 +5871,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5789,7 +5884,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -5874,7 +5969,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5886,7 +5981,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5899,7 +5994,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *JoinReply) GetCertificate() string {
@@ -5971,7 +6066,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5983,7 +6078,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5996,7 +6091,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Setting) GetName() string {
@@ -6065,12 +6160,17 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fattempts_max\x18\x01 \x01(\rR\vattemptsMax\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12$\n" +
 	"\x0ebackoff_ms_min\x18\x03 \x01(\rR\fbackoffMsMin\x12$\n" +
-	"\x0ebackoff_ms_max\x18\x04 \x01(\rR\fbackoffMsMax\"\xa0\x01\n" +
+	"\x0ebackoff_ms_max\x18\x04 \x01(\rR\fbackoffMsMax\"\xad\x02\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
 	"\bsettings\x18\x02 \x01(\v2\x19.tallymq.v1.GroupSettingsR\bsettings\x12.\n" +
 	"\x06queues\x18\x03 \x03(\v2\x16.tallymq.v1.GroupQueueR\x06queues\x12\x1c\n" +
-	"\tconsumers\x18\x04 \x01(\rR\tconsumers\"\x88\x02\n" +
+	"\tconsumers\x18\x04 \x01(\rR\tconsumers\x12E\n" +
+	"\x0etopic_settings\x18\x05 \x03(\v2\x1e.tallymq.v1.GroupTopicSettingsR\rtopicSettings\x12D\n" +
+	"\x10default_settings\x18\x06 \x01(\v2\x19.tallymq.v1.GroupSettingsR\x0fdefaultSettings\"a\n" +
+	"\x12GroupTopicSettings\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x125\n" +
+	"\bsettings\x18\x02 \x01(\v2\x19.tallymq.v1.GroupSettingsR\bsettings\"\x88\x02\n" +
 	"\n" +
 	"GroupQueue\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
@@ -6083,12 +6183,15 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x06leased\x18\x06 \x01(\x04R\x06leased\x12\x18\n" +
 	"\awaiting\x18\a \x01(\x04R\awaiting\x12!\n" +
 	"\fdead_letters\x18\b \x01(\x04R\vdeadLetters\x12\x16\n" +
-	"\x06behind\x18\t \x01(\x04R\x06behind\"\\\n" +
+	"\x06behind\x18\t \x01(\x04R\x06behind\"r\n" +
 	"\x0fPutGroupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
-	"\bsettings\x18\x02 \x01(\v2\x19.tallymq.v1.GroupSettingsR\bsettings\"8\n" +
+	"\bsettings\x18\x02 \x01(\v2\x19.tallymq.v1.GroupSettingsR\bsettings\x12\x14\n" +
+	"\x05topic\x18\x03 \x01(\tR\x05topic\"W\n" +
 	"\rPutGroupReply\x12'\n" +
-	"\x05group\x18\x01 \x01(\v2\x11.tallymq.v1.GroupR\x05group\"?\n" +
+	"\x05group\x18\x01 \x01(\v2\x11.tallymq.v1.GroupR\x05group\x12\x1d\n" +
+	"\n" +
+	"group_wide\x18\x02 \x01(\bR\tgroupWide\"?\n" +
 	"\x11ListGroupsRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
@@ -6509,7 +6612,7 @@ func file_tallymq_proto_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_tallymq_proto_admin_proto_goTypes = []any{
 	(TopicOrder)(0),                  // 0: tallymq.v1.TopicOrder
 	(TopicState)(0),                  // 1: tallymq.v1.TopicState
@@ -6532,77 +6635,78 @@ var file_tallymq_proto_admin_proto_goTypes = []any{
 	(*GetTopicReply)(nil),            // 18: tallymq.v1.GetTopicReply
 	(*GroupSettings)(nil),            // 19: tallymq.v1.GroupSettings
 	(*Group)(nil),                    // 20: tallymq.v1.Group
-	(*GroupQueue)(nil),               // 21: tallymq.v1.GroupQueue
-	(*PutGroupRequest)(nil),          // 22: tallymq.v1.PutGroupRequest
-	(*PutGroupReply)(nil),            // 23: tallymq.v1.PutGroupReply
-	(*ListGroupsRequest)(nil),        // 24: tallymq.v1.ListGroupsRequest
-	(*ListGroupsReply)(nil),          // 25: tallymq.v1.ListGroupsReply
-	(*GetGroupRequest)(nil),          // 26: tallymq.v1.GetGroupRequest
-	(*GetGroupReply)(nil),            // 27: tallymq.v1.GetGroupReply
-	(*DeleteGroupRequest)(nil),       // 28: tallymq.v1.DeleteGroupRequest
-	(*DeleteGroupReply)(nil),         // 29: tallymq.v1.DeleteGroupReply
-	(*ListDeadLettersRequest)(nil),   // 30: tallymq.v1.ListDeadLettersRequest
-	(*ListDeadLettersReply)(nil),     // 31: tallymq.v1.ListDeadLettersReply
-	(*DeleteDeadLettersRequest)(nil), // 32: tallymq.v1.DeleteDeadLettersRequest
-	(*DeleteDeadLettersReply)(nil),   // 33: tallymq.v1.DeleteDeadLettersReply
-	(*DeadLetter)(nil),               // 34: tallymq.v1.DeadLetter
-	(*BrowseRequest)(nil),            // 35: tallymq.v1.BrowseRequest
-	(*BrowseReply)(nil),              // 36: tallymq.v1.BrowseReply
-	(*GetMessageRequest)(nil),        // 37: tallymq.v1.GetMessageRequest
-	(*GetMessageReply)(nil),          // 38: tallymq.v1.GetMessageReply
-	(*Transaction)(nil),              // 39: tallymq.v1.Transaction
-	(*TransactionEvent)(nil),         // 40: tallymq.v1.TransactionEvent
-	(*ListTransactionsRequest)(nil),  // 41: tallymq.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),    // 42: tallymq.v1.ListTransactionsReply
-	(*GetTransactionRequest)(nil),    // 43: tallymq.v1.GetTransactionRequest
-	(*GetTransactionReply)(nil),      // 44: tallymq.v1.GetTransactionReply
-	(*CheckTransactionRequest)(nil),  // 45: tallymq.v1.CheckTransactionRequest
-	(*CheckTransactionReply)(nil),    // 46: tallymq.v1.CheckTransactionReply
-	(*DecideTransactionRequest)(nil), // 47: tallymq.v1.DecideTransactionRequest
-	(*DecideTransactionReply)(nil),   // 48: tallymq.v1.DecideTransactionReply
-	(*GetClusterStatusRequest)(nil),  // 49: tallymq.v1.GetClusterStatusRequest
-	(*GetClusterStatusReply)(nil),    // 50: tallymq.v1.GetClusterStatusReply
-	(*NodeStatus)(nil),               // 51: tallymq.v1.NodeStatus
-	(*ShardStatus)(nil),              // 52: tallymq.v1.ShardStatus
-	(*ListNodesRequest)(nil),         // 53: tallymq.v1.ListNodesRequest
-	(*ListNodesReply)(nil),           // 54: tallymq.v1.ListNodesReply
-	(*GetNodeRequest)(nil),           // 55: tallymq.v1.GetNodeRequest
-	(*GetNodeReply)(nil),             // 56: tallymq.v1.GetNodeReply
-	(*NodeReport)(nil),               // 57: tallymq.v1.NodeReport
-	(*GroupLag)(nil),                 // 58: tallymq.v1.GroupLag
-	(*DeadLetterCounts)(nil),         // 59: tallymq.v1.DeadLetterCounts
-	(*DeadLetterCount)(nil),          // 60: tallymq.v1.DeadLetterCount
-	(*CertificateStatus)(nil),        // 61: tallymq.v1.CertificateStatus
-	(*ListShardsRequest)(nil),        // 62: tallymq.v1.ListShardsRequest
-	(*ListShardsReply)(nil),          // 63: tallymq.v1.ListShardsReply
-	(*GetShardRequest)(nil),          // 64: tallymq.v1.GetShardRequest
-	(*GetShardReply)(nil),            // 65: tallymq.v1.GetShardReply
-	(*ShardReport)(nil),              // 66: tallymq.v1.ShardReport
-	(*PeerCopy)(nil),                 // 67: tallymq.v1.PeerCopy
-	(*Operation)(nil),                // 68: tallymq.v1.Operation
-	(*PlanStep)(nil),                 // 69: tallymq.v1.PlanStep
-	(*AddNodeRequest)(nil),           // 70: tallymq.v1.AddNodeRequest
-	(*AddNodeReply)(nil),             // 71: tallymq.v1.AddNodeReply
-	(*RemoveNodeRequest)(nil),        // 72: tallymq.v1.RemoveNodeRequest
-	(*RemoveNodeReply)(nil),          // 73: tallymq.v1.RemoveNodeReply
-	(*ReplaceNodeRequest)(nil),       // 74: tallymq.v1.ReplaceNodeRequest
-	(*ReplaceNodeReply)(nil),         // 75: tallymq.v1.ReplaceNodeReply
-	(*TransferShardRequest)(nil),     // 76: tallymq.v1.TransferShardRequest
-	(*TransferShardReply)(nil),       // 77: tallymq.v1.TransferShardReply
-	(*ListOperationsRequest)(nil),    // 78: tallymq.v1.ListOperationsRequest
-	(*ListOperationsReply)(nil),      // 79: tallymq.v1.ListOperationsReply
-	(*GetOperationRequest)(nil),      // 80: tallymq.v1.GetOperationRequest
-	(*GetOperationReply)(nil),        // 81: tallymq.v1.GetOperationReply
-	(*CancelOperationRequest)(nil),   // 82: tallymq.v1.CancelOperationRequest
-	(*CancelOperationReply)(nil),     // 83: tallymq.v1.CancelOperationReply
-	(*GetAuthorityRequest)(nil),      // 84: tallymq.v1.GetAuthorityRequest
-	(*GetAuthorityReply)(nil),        // 85: tallymq.v1.GetAuthorityReply
-	(*JoinRequest)(nil),              // 86: tallymq.v1.JoinRequest
-	(*JoinReply)(nil),                // 87: tallymq.v1.JoinReply
-	(*Setting)(nil),                  // 88: tallymq.v1.Setting
-	(*Delivery)(nil),                 // 89: tallymq.v1.Delivery
-	(*Record)(nil),                   // 90: tallymq.v1.Record
-	(*Handle)(nil),                   // 91: tallymq.v1.Handle
+	(*GroupTopicSettings)(nil),       // 21: tallymq.v1.GroupTopicSettings
+	(*GroupQueue)(nil),               // 22: tallymq.v1.GroupQueue
+	(*PutGroupRequest)(nil),          // 23: tallymq.v1.PutGroupRequest
+	(*PutGroupReply)(nil),            // 24: tallymq.v1.PutGroupReply
+	(*ListGroupsRequest)(nil),        // 25: tallymq.v1.ListGroupsRequest
+	(*ListGroupsReply)(nil),          // 26: tallymq.v1.ListGroupsReply
+	(*GetGroupRequest)(nil),          // 27: tallymq.v1.GetGroupRequest
+	(*GetGroupReply)(nil),            // 28: tallymq.v1.GetGroupReply
+	(*DeleteGroupRequest)(nil),       // 29: tallymq.v1.DeleteGroupRequest
+	(*DeleteGroupReply)(nil),         // 30: tallymq.v1.DeleteGroupReply
+	(*ListDeadLettersRequest)(nil),   // 31: tallymq.v1.ListDeadLettersRequest
+	(*ListDeadLettersReply)(nil),     // 32: tallymq.v1.ListDeadLettersReply
+	(*DeleteDeadLettersRequest)(nil), // 33: tallymq.v1.DeleteDeadLettersRequest
+	(*DeleteDeadLettersReply)(nil),   // 34: tallymq.v1.DeleteDeadLettersReply
+	(*DeadLetter)(nil),               // 35: tallymq.v1.DeadLetter
+	(*BrowseRequest)(nil),            // 36: tallymq.v1.BrowseRequest
+	(*BrowseReply)(nil),              // 37: tallymq.v1.BrowseReply
+	(*GetMessageRequest)(nil),        // 38: tallymq.v1.GetMessageRequest
+	(*GetMessageReply)(nil),          // 39: tallymq.v1.GetMessageReply
+	(*Transaction)(nil),              // 40: tallymq.v1.Transaction
+	(*TransactionEvent)(nil),         // 41: tallymq.v1.TransactionEvent
+	(*ListTransactionsRequest)(nil),  // 42: tallymq.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),    // 43: tallymq.v1.ListTransactionsReply
+	(*GetTransactionRequest)(nil),    // 44: tallymq.v1.GetTransactionRequest
+	(*GetTransactionReply)(nil),      // 45: tallymq.v1.GetTransactionReply
+	(*CheckTransactionRequest)(nil),  // 46: tallymq.v1.CheckTransactionRequest
+	(*CheckTransactionReply)(nil),    // 47: tallymq.v1.CheckTransactionReply
+	(*DecideTransactionRequest)(nil), // 48: tallymq.v1.DecideTransactionRequest
+	(*DecideTransactionReply)(nil),   // 49: tallymq.v1.DecideTransactionReply
+	(*GetClusterStatusRequest)(nil),  // 50: tallymq.v1.GetClusterStatusRequest
+	(*GetClusterStatusReply)(nil),    // 51: tallymq.v1.GetClusterStatusReply
+	(*NodeStatus)(nil),               // 52: tallymq.v1.NodeStatus
+	(*ShardStatus)(nil),              // 53: tallymq.v1.ShardStatus
+	(*ListNodesRequest)(nil),         // 54: tallymq.v1.ListNodesRequest
+	(*ListNodesReply)(nil),           // 55: tallymq.v1.ListNodesReply
+	(*GetNodeRequest)(nil),           // 56: tallymq.v1.GetNodeRequest
+	(*GetNodeReply)(nil),             // 57: tallymq.v1.GetNodeReply
+	(*NodeReport)(nil),               // 58: tallymq.v1.NodeReport
+	(*GroupLag)(nil),                 // 59: tallymq.v1.GroupLag
+	(*DeadLetterCounts)(nil),         // 60: tallymq.v1.DeadLetterCounts
+	(*DeadLetterCount)(nil),          // 61: tallymq.v1.DeadLetterCount
+	(*CertificateStatus)(nil),        // 62: tallymq.v1.CertificateStatus
+	(*ListShardsRequest)(nil),        // 63: tallymq.v1.ListShardsRequest
+	(*ListShardsReply)(nil),          // 64: tallymq.v1.ListShardsReply
+	(*GetShardRequest)(nil),          // 65: tallymq.v1.GetShardRequest
+	(*GetShardReply)(nil),            // 66: tallymq.v1.GetShardReply
+	(*ShardReport)(nil),              // 67: tallymq.v1.ShardReport
+	(*PeerCopy)(nil),                 // 68: tallymq.v1.PeerCopy
+	(*Operation)(nil),                // 69: tallymq.v1.Operation
+	(*PlanStep)(nil),                 // 70: tallymq.v1.PlanStep
+	(*AddNodeRequest)(nil),           // 71: tallymq.v1.AddNodeRequest
+	(*AddNodeReply)(nil),             // 72: tallymq.v1.AddNodeReply
+	(*RemoveNodeRequest)(nil),        // 73: tallymq.v1.RemoveNodeRequest
+	(*RemoveNodeReply)(nil),          // 74: tallymq.v1.RemoveNodeReply
+	(*ReplaceNodeRequest)(nil),       // 75: tallymq.v1.ReplaceNodeRequest
+	(*ReplaceNodeReply)(nil),         // 76: tallymq.v1.ReplaceNodeReply
+	(*TransferShardRequest)(nil),     // 77: tallymq.v1.TransferShardRequest
+	(*TransferShardReply)(nil),       // 78: tallymq.v1.TransferShardReply
+	(*ListOperationsRequest)(nil),    // 79: tallymq.v1.ListOperationsRequest
+	(*ListOperationsReply)(nil),      // 80: tallymq.v1.ListOperationsReply
+	(*GetOperationRequest)(nil),      // 81: tallymq.v1.GetOperationRequest
+	(*GetOperationReply)(nil),        // 82: tallymq.v1.GetOperationReply
+	(*CancelOperationRequest)(nil),   // 83: tallymq.v1.CancelOperationRequest
+	(*CancelOperationReply)(nil),     // 84: tallymq.v1.CancelOperationReply
+	(*GetAuthorityRequest)(nil),      // 85: tallymq.v1.GetAuthorityRequest
+	(*GetAuthorityReply)(nil),        // 86: tallymq.v1.GetAuthorityReply
+	(*JoinRequest)(nil),              // 87: tallymq.v1.JoinRequest
+	(*JoinReply)(nil),                // 88: tallymq.v1.JoinReply
+	(*Setting)(nil),                  // 89: tallymq.v1.Setting
+	(*Delivery)(nil),                 // 90: tallymq.v1.Delivery
+	(*Record)(nil),                   // 91: tallymq.v1.Record
+	(*Handle)(nil),                   // 92: tallymq.v1.Handle
 }
 var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	0,  // 0: tallymq.v1.TopicSettings.order:type_name -> tallymq.v1.TopicOrder
@@ -6614,117 +6718,120 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	9,  // 6: tallymq.v1.ListTopicsReply.topics:type_name -> tallymq.v1.Topic
 	9,  // 7: tallymq.v1.GetTopicReply.topic:type_name -> tallymq.v1.Topic
 	19, // 8: tallymq.v1.Group.settings:type_name -> tallymq.v1.GroupSettings
-	21, // 9: tallymq.v1.Group.queues:type_name -> tallymq.v1.GroupQueue
-	19, // 10: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
-	20, // 11: tallymq.v1.PutGroupReply.group:type_name -> tallymq.v1.Group
-	20, // 12: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
-	20, // 13: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
-	34, // 14: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	89, // 15: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	39, // 16: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	90, // 17: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
-	91, // 18: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
-	2,  // 19: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
-	3,  // 20: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	39, // 21: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	39, // 22: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	40, // 23: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	39, // 24: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	51, // 25: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	52, // 26: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
-	4,  // 27: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	51, // 28: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	51, // 29: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	57, // 30: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	61, // 31: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	59, // 32: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	58, // 33: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	60, // 34: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	66, // 35: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	66, // 36: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	52, // 37: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	67, // 38: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
-	5,  // 39: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
-	6,  // 40: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
-	7,  // 41: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	69, // 42: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	68, // 43: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	69, // 44: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	68, // 45: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	69, // 46: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	68, // 47: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	69, // 48: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	68, // 49: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	68, // 50: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	69, // 51: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	68, // 52: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	51, // 53: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	88, // 54: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	11, // 55: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
-	13, // 56: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
-	15, // 57: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
-	17, // 58: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
-	22, // 59: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
-	24, // 60: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
-	26, // 61: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
-	28, // 62: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
-	30, // 63: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	32, // 64: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	35, // 65: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	37, // 66: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	41, // 67: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	43, // 68: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	45, // 69: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	47, // 70: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	49, // 71: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	53, // 72: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	55, // 73: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	62, // 74: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	64, // 75: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	70, // 76: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	72, // 77: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	74, // 78: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	76, // 79: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	78, // 80: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	80, // 81: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	82, // 82: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	84, // 83: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	86, // 84: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	12, // 85: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	14, // 86: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	16, // 87: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	18, // 88: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	23, // 89: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	25, // 90: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	27, // 91: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	29, // 92: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	31, // 93: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	33, // 94: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	36, // 95: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	38, // 96: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	42, // 97: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	44, // 98: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	46, // 99: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	48, // 100: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	50, // 101: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	54, // 102: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	56, // 103: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	63, // 104: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	65, // 105: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	71, // 106: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	73, // 107: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	75, // 108: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	77, // 109: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	79, // 110: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	81, // 111: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	83, // 112: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	85, // 113: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	87, // 114: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	85, // [85:115] is the sub-list for method output_type
-	55, // [55:85] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	22, // 9: tallymq.v1.Group.queues:type_name -> tallymq.v1.GroupQueue
+	21, // 10: tallymq.v1.Group.topic_settings:type_name -> tallymq.v1.GroupTopicSettings
+	19, // 11: tallymq.v1.Group.default_settings:type_name -> tallymq.v1.GroupSettings
+	19, // 12: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
+	19, // 13: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
+	20, // 14: tallymq.v1.PutGroupReply.group:type_name -> tallymq.v1.Group
+	20, // 15: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
+	20, // 16: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
+	35, // 17: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	90, // 18: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	40, // 19: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	91, // 20: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	92, // 21: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	2,  // 22: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
+	3,  // 23: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
+	40, // 24: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	40, // 25: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	41, // 26: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	40, // 27: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	52, // 28: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	53, // 29: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	4,  // 30: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
+	52, // 31: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	52, // 32: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	58, // 33: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	62, // 34: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	60, // 35: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	59, // 36: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	61, // 37: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	67, // 38: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	67, // 39: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	53, // 40: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	68, // 41: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	5,  // 42: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
+	6,  // 43: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
+	7,  // 44: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
+	70, // 45: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 46: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	70, // 47: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 48: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	70, // 49: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 50: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	70, // 51: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 52: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	69, // 53: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	70, // 54: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 55: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	52, // 56: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	89, // 57: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	11, // 58: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
+	13, // 59: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
+	15, // 60: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
+	17, // 61: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
+	23, // 62: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
+	25, // 63: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
+	27, // 64: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
+	29, // 65: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
+	31, // 66: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	33, // 67: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	36, // 68: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	38, // 69: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	42, // 70: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	44, // 71: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	46, // 72: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	48, // 73: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	50, // 74: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	54, // 75: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	56, // 76: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	63, // 77: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	65, // 78: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	71, // 79: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	73, // 80: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	75, // 81: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	77, // 82: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	79, // 83: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	81, // 84: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	83, // 85: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	85, // 86: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	87, // 87: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	12, // 88: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	14, // 89: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	16, // 90: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	18, // 91: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	24, // 92: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	26, // 93: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	28, // 94: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	30, // 95: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	32, // 96: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	34, // 97: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	37, // 98: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	39, // 99: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	43, // 100: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	45, // 101: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	47, // 102: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	49, // 103: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	51, // 104: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	55, // 105: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	57, // 106: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	64, // 107: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	66, // 108: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	72, // 109: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	74, // 110: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	76, // 111: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	78, // 112: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	80, // 113: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	82, // 114: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	84, // 115: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	86, // 116: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	88, // 117: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	88, // [88:118] is the sub-list for method output_type
+	58, // [58:88] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_admin_proto_init() }
@@ -6739,7 +6846,7 @@ func file_tallymq_proto_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_admin_proto_rawDesc), len(file_tallymq_proto_admin_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   81,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

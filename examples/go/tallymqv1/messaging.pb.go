@@ -2696,7 +2696,7 @@ func (x *Check) GetRecords() *RecordBatch {
 // From a consumer, on its subscribe stream.
 type SubscribeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Chosen by the client for acknowledge, negative_acknowledge and extend; returned with their reply.
+	// Chosen by the client for acknowledge, negative_acknowledge, extend and release; returned with their reply.
 	// [correlation, 0 to 2^64 - 1]
 	Correlation uint64 `protobuf:"varint,1,opt,name=correlation,proto3" json:"correlation,omitempty"`
 	// What is said.
@@ -2708,6 +2708,7 @@ type SubscribeRequest struct {
 	//	*SubscribeRequest_Acknowledge
 	//	*SubscribeRequest_NegativeAcknowledge
 	//	*SubscribeRequest_Extend
+	//	*SubscribeRequest_Release
 	Request       isSubscribeRequest_Request `protobuf_oneof:"request"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2802,6 +2803,15 @@ func (x *SubscribeRequest) GetExtend() *ExtendRequest {
 	return nil
 }
 
+func (x *SubscribeRequest) GetRelease() *ReleaseRequest {
+	if x != nil {
+		if x, ok := x.Request.(*SubscribeRequest_Release); ok {
+			return x.Release
+		}
+	}
+	return nil
+}
+
 type isSubscribeRequest_Request interface {
 	isSubscribeRequest_Request()
 }
@@ -2831,6 +2841,11 @@ type SubscribeRequest_Extend struct {
 	Extend *ExtendRequest `protobuf:"bytes,6,opt,name=extend,proto3,oneof"`
 }
 
+type SubscribeRequest_Release struct {
+	// See the unary call of that name.
+	Release *ReleaseRequest `protobuf:"bytes,7,opt,name=release,proto3,oneof"`
+}
+
 func (*SubscribeRequest_Start) isSubscribeRequest_Request() {}
 
 func (*SubscribeRequest_Credit) isSubscribeRequest_Request() {}
@@ -2841,7 +2856,13 @@ func (*SubscribeRequest_NegativeAcknowledge) isSubscribeRequest_Request() {}
 
 func (*SubscribeRequest_Extend) isSubscribeRequest_Request() {}
 
+func (*SubscribeRequest_Release) isSubscribeRequest_Request() {}
+
 // Opens a subscription on the queues of a topic that this node leads. Open one to every node of the cluster.
+//
+// To stop, half-close the stream and read it to its end: the service stops leasing and writes every delivery that it has
+// leased, so that the client can release them. If the stream ends in any other way, the service releases the deliveries
+// that it has not written. Deleting the topic ends the stream with UNKNOWN_TOPIC.
 type SubscribeStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the consumer group, required. A group seen for the first time is made with default settings.
@@ -2861,6 +2882,9 @@ type SubscribeStart struct {
 	// only for a consumer that handles those of a key one after the other, by their offsets, and that, when it gives one
 	// back, drops those of its key behind it: they come again after it. [records, 0 to 1,024]
 	KeyRecordsMax uint32 `protobuf:"varint,7,opt,name=key_records_max,json=keyRecordsMax,proto3" json:"key_records_max,omitempty"`
+	// True: a lease that expires uses no attempt. Its messages are due at once and become suspects (Delivery.suspect); only
+	// the expiry of a lease marked with ExtendRequest.begin_attempt counts. Ignored while a node runs an older version.
+	RefundExpired bool `protobuf:"varint,8,opt,name=refund_expired,json=refundExpired,proto3" json:"refund_expired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2942,6 +2966,13 @@ func (x *SubscribeStart) GetKeyRecordsMax() uint32 {
 		return x.KeyRecordsMax
 	}
 	return 0
+}
+
+func (x *SubscribeStart) GetRefundExpired() bool {
+	if x != nil {
+		return x.RefundExpired
+	}
+	return false
 }
 
 // Lets the service send more. Starts at nothing; adds up; at most 1,000,000 records and 1 GiB outstanding.
@@ -3097,7 +3128,7 @@ type SubscribeReply_Delivery struct {
 }
 
 type SubscribeReply_Lease struct {
-	// To acknowledge, negative_acknowledge and extend.
+	// To acknowledge, negative_acknowledge, extend and release.
 	Lease *LeaseReply `protobuf:"bytes,3,opt,name=lease,proto3,oneof"`
 }
 
@@ -3123,7 +3154,8 @@ type Delivery struct {
 	FirstOffset uint64 `protobuf:"varint,3,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
 	// Number of records. [records, 1 to 16,384]
 	Count uint32 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
-	// How often these records have been delivered to the group, this time included; 0 in BrowseReply.
+	// How often these records have been delivered to the group, this time included and refunded deliveries excluded; 0 in
+	// BrowseReply.
 	// [attempts, 0 to 1,000]
 	Attempt uint32 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// Token of the lease; grows with every lease of the group on this queue. [lease token, 0 to 2^64 - 1]
@@ -3148,7 +3180,10 @@ type Delivery struct {
 	// True where the topic is ordered by key: then the messages of a key are in one unexpired lease at most, and `lease` is an
 	// attempt token of the keys of these records as well. Of each key it grows with every delivery to the group, whichever
 	// message of the key it is: what acts on a delivery with a lower one than it has seen of the key comes too late.
-	OrderedByKey  bool `protobuf:"varint,15,opt,name=ordered_by_key,json=orderedByKey,proto3" json:"ordered_by_key,omitempty"`
+	OrderedByKey bool `protobuf:"varint,15,opt,name=ordered_by_key,json=orderedByKey,proto3" json:"ordered_by_key,omitempty"`
+	// Only for consumers that set refund_expired: an earlier lease of this message expired, so it may be what stopped its
+	// consumer. It is the only message of its lease. Handle it alone, and send ExtendRequest.begin_attempt just before.
+	Suspect       bool `protobuf:"varint,16,opt,name=suspect,proto3" json:"suspect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3288,6 +3323,13 @@ func (x *Delivery) GetOrderedByKey() bool {
 	return false
 }
 
+func (x *Delivery) GetSuspect() bool {
+	if x != nil {
+		return x.Suspect
+	}
+	return false
+}
+
 // Pulls messages of a topic from the queues that this node leads, waiting for some to come.
 type FetchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3310,6 +3352,8 @@ type FetchRequest struct {
 	StartAt StartAt `protobuf:"varint,8,opt,name=start_at,json=startAt,proto3,enum=tallymq.v1.StartAt" json:"start_at,omitempty"`
 	// As for SubscribeStart. [records, 0 to 1,024]
 	KeyRecordsMax uint32 `protobuf:"varint,9,opt,name=key_records_max,json=keyRecordsMax,proto3" json:"key_records_max,omitempty"`
+	// As for SubscribeStart.
+	RefundExpired bool `protobuf:"varint,10,opt,name=refund_expired,json=refundExpired,proto3" json:"refund_expired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3405,6 +3449,13 @@ func (x *FetchRequest) GetKeyRecordsMax() uint32 {
 		return x.KeyRecordsMax
 	}
 	return 0
+}
+
+func (x *FetchRequest) GetRefundExpired() bool {
+	if x != nil {
+		return x.RefundExpired
+	}
+	return false
 }
 
 // What a fetch brought.
@@ -3680,7 +3731,10 @@ type ExtendRequest struct {
 	// The ranges, all of queues of one shard. [1 to 1,024 elements]
 	Ranges []*LeasedRange `protobuf:"bytes,2,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	// How long from now. [ms, 1,000 to 43,200,000]
-	LeaseMs       uint32 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	LeaseMs uint32 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	// True: the handler of these messages starts now, with no other message running in the consumer. If the lease then
+	// expires, it counts as an attempt in spite of refund_expired. Ignored while a node runs an older version.
+	BeginAttempt  bool `protobuf:"varint,4,opt,name=begin_attempt,json=beginAttempt,proto3" json:"begin_attempt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3736,6 +3790,183 @@ func (x *ExtendRequest) GetLeaseMs() uint32 {
 	return 0
 }
 
+func (x *ExtendRequest) GetBeginAttempt() bool {
+	if x != nil {
+		return x.BeginAttempt
+	}
+	return false
+}
+
+// These messages were not handled. They are due at once, and their next delivery has the same attempt number; a release
+// never makes a dead letter. On a topic that is ordered by key, later messages of their keys leave the lease too.
+// Repeating it changes nothing (the result may be LOST). While a node runs an older version, the lease is cut to one
+// second instead, and its expiry counts as an attempt.
+type ReleaseRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the consumer group. [name, 1 to 255 bytes]
+	ConsumerGroup string `protobuf:"bytes,1,opt,name=consumer_group,json=consumerGroup,proto3" json:"consumer_group,omitempty"`
+	// The ranges, all of queues of one shard. [1 to 1,024 elements]
+	Ranges        []*LeasedRange `protobuf:"bytes,2,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseRequest) Reset() {
+	*x = ReleaseRequest{}
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseRequest) ProtoMessage() {}
+
+func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
+func (*ReleaseRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *ReleaseRequest) GetConsumerGroup() string {
+	if x != nil {
+		return x.ConsumerGroup
+	}
+	return ""
+}
+
+func (x *ReleaseRequest) GetRanges() []*LeasedRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+// Gives a group a durable position on every queue of a topic on one shard, and leases nothing. Existing positions do not
+// change. Send it to the leader of the shard. Once every shard of the topic has answered, the group receives all that is
+// published later.
+type JoinGroupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the consumer group. A group seen for the first time is made with default settings. [name, 1 to 255 bytes]
+	ConsumerGroup string `protobuf:"bytes,1,opt,name=consumer_group,json=consumerGroup,proto3" json:"consumer_group,omitempty"`
+	// Name of the topic. [name, 1 to 255 bytes]
+	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The shard; one that has no queue of the topic is refused (UNKNOWN_QUEUE). [shard number, 0 to 4,095]
+	Shard uint32 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
+	// Where the group starts on a queue that is new to it.
+	StartAt       StartAt `protobuf:"varint,4,opt,name=start_at,json=startAt,proto3,enum=tallymq.v1.StartAt" json:"start_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JoinGroupRequest) Reset() {
+	*x = JoinGroupRequest{}
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JoinGroupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JoinGroupRequest) ProtoMessage() {}
+
+func (x *JoinGroupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JoinGroupRequest.ProtoReflect.Descriptor instead.
+func (*JoinGroupRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *JoinGroupRequest) GetConsumerGroup() string {
+	if x != nil {
+		return x.ConsumerGroup
+	}
+	return ""
+}
+
+func (x *JoinGroupRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *JoinGroupRequest) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *JoinGroupRequest) GetStartAt() StartAt {
+	if x != nil {
+		return x.StartAt
+	}
+	return StartAt_START_AT_EARLIEST
+}
+
+// The group has a position on every queue of the topic on the shard.
+type JoinGroupReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JoinGroupReply) Reset() {
+	*x = JoinGroupReply{}
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JoinGroupReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JoinGroupReply) ProtoMessage() {}
+
+func (x *JoinGroupReply) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JoinGroupReply.ProtoReflect.Descriptor instead.
+func (*JoinGroupReply) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{46}
+}
+
 // What became of each range.
 type LeaseReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3747,7 +3978,7 @@ type LeaseReply struct {
 
 func (x *LeaseReply) Reset() {
 	*x = LeaseReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3759,7 +3990,7 @@ func (x *LeaseReply) String() string {
 func (*LeaseReply) ProtoMessage() {}
 
 func (x *LeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3772,7 +4003,7 @@ func (x *LeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseReply.ProtoReflect.Descriptor instead.
 func (*LeaseReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{44}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *LeaseReply) GetResults() []LeaseResult {
@@ -3793,7 +4024,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3805,7 +4036,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3818,7 +4049,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{45}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RouteRequest) GetTopics() []string {
@@ -3848,7 +4079,7 @@ type RouteReply struct {
 
 func (x *RouteReply) Reset() {
 	*x = RouteReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3860,7 +4091,7 @@ func (x *RouteReply) String() string {
 func (*RouteReply) ProtoMessage() {}
 
 func (x *RouteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3873,7 +4104,7 @@ func (x *RouteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteReply.ProtoReflect.Descriptor instead.
 func (*RouteReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{46}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RouteReply) GetCluster() string {
@@ -3924,7 +4155,7 @@ type RouteNode struct {
 
 func (x *RouteNode) Reset() {
 	*x = RouteNode{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +4167,7 @@ func (x *RouteNode) String() string {
 func (*RouteNode) ProtoMessage() {}
 
 func (x *RouteNode) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4180,7 @@ func (x *RouteNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteNode.ProtoReflect.Descriptor instead.
 func (*RouteNode) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{47}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RouteNode) GetNode() string {
@@ -3981,7 +4212,7 @@ type RouteShard struct {
 
 func (x *RouteShard) Reset() {
 	*x = RouteShard{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3993,7 +4224,7 @@ func (x *RouteShard) String() string {
 func (*RouteShard) ProtoMessage() {}
 
 func (x *RouteShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4006,7 +4237,7 @@ func (x *RouteShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShard.ProtoReflect.Descriptor instead.
 func (*RouteShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{48}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RouteShard) GetShard() uint32 {
@@ -4045,7 +4276,7 @@ type RouteTopic struct {
 
 func (x *RouteTopic) Reset() {
 	*x = RouteTopic{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4057,7 +4288,7 @@ func (x *RouteTopic) String() string {
 func (*RouteTopic) ProtoMessage() {}
 
 func (x *RouteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4070,7 +4301,7 @@ func (x *RouteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTopic.ProtoReflect.Descriptor instead.
 func (*RouteTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{49}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RouteTopic) GetTopic() string {
@@ -4263,15 +4494,16 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x05topic\x18\x06 \x01(\tR\x05topic\x12(\n" +
 	"\x10prepared_time_ms\x18\a \x01(\x03R\x0epreparedTimeMs\x12\x18\n" +
 	"\aattempt\x18\b \x01(\rR\aattempt\x121\n" +
-	"\arecords\x18\t \x01(\v2\x17.tallymq.v1.RecordBatchR\arecords\"\xf7\x02\n" +
+	"\arecords\x18\t \x01(\v2\x17.tallymq.v1.RecordBatchR\arecords\"\xaf\x03\n" +
 	"\x10SubscribeRequest\x12 \n" +
 	"\vcorrelation\x18\x01 \x01(\x04R\vcorrelation\x122\n" +
 	"\x05start\x18\x02 \x01(\v2\x1a.tallymq.v1.SubscribeStartH\x00R\x05start\x12,\n" +
 	"\x06credit\x18\x03 \x01(\v2\x12.tallymq.v1.CreditH\x00R\x06credit\x12B\n" +
 	"\vacknowledge\x18\x04 \x01(\v2\x1e.tallymq.v1.AcknowledgeRequestH\x00R\vacknowledge\x12[\n" +
 	"\x14negative_acknowledge\x18\x05 \x01(\v2&.tallymq.v1.NegativeAcknowledgeRequestH\x00R\x13negativeAcknowledge\x123\n" +
-	"\x06extend\x18\x06 \x01(\v2\x19.tallymq.v1.ExtendRequestH\x00R\x06extendB\t\n" +
-	"\arequest\"\x8e\x02\n" +
+	"\x06extend\x18\x06 \x01(\v2\x19.tallymq.v1.ExtendRequestH\x00R\x06extend\x126\n" +
+	"\arelease\x18\a \x01(\v2\x1a.tallymq.v1.ReleaseRequestH\x00R\areleaseB\t\n" +
+	"\arequest\"\xb5\x02\n" +
 	"\x0eSubscribeStart\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1a\n" +
@@ -4279,7 +4511,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\blease_ms\x18\x04 \x01(\rR\aleaseMs\x12.\n" +
 	"\bstart_at\x18\x05 \x01(\x0e2\x13.tallymq.v1.StartAtR\astartAt\x120\n" +
 	"\x14delivery_records_max\x18\x06 \x01(\rR\x12deliveryRecordsMax\x12&\n" +
-	"\x0fkey_records_max\x18\a \x01(\rR\rkeyRecordsMax\"E\n" +
+	"\x0fkey_records_max\x18\a \x01(\rR\rkeyRecordsMax\x12%\n" +
+	"\x0erefund_expired\x18\b \x01(\bR\rrefundExpired\"E\n" +
 	"\x06Credit\x12\x18\n" +
 	"\arecords\x18\x01 \x01(\rR\arecords\x12!\n" +
 	"\frecord_bytes\x18\x02 \x01(\x04R\vrecordBytes\"\xd0\x01\n" +
@@ -4288,7 +4521,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\bdelivery\x18\x02 \x01(\v2\x14.tallymq.v1.DeliveryH\x00R\bdelivery\x12.\n" +
 	"\x05lease\x18\x03 \x01(\v2\x16.tallymq.v1.LeaseReplyH\x00R\x05lease\x12/\n" +
 	"\arefusal\x18\x04 \x01(\v2\x13.tallymq.v1.RefusalH\x00R\arefusalB\a\n" +
-	"\x05reply\"\xdb\x03\n" +
+	"\x05reply\"\xf5\x03\n" +
 	"\bDelivery\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12!\n" +
@@ -4305,7 +4538,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x0fvisible_time_ms\x18\f \x01(\x03R\rvisibleTimeMs\x12\x16\n" +
 	"\x06crc32c\x18\r \x01(\aR\x06crc32c\x121\n" +
 	"\arecords\x18\x0e \x01(\v2\x17.tallymq.v1.RecordBatchR\arecords\x12$\n" +
-	"\x0eordered_by_key\x18\x0f \x01(\bR\forderedByKey\"\xbe\x02\n" +
+	"\x0eordered_by_key\x18\x0f \x01(\bR\forderedByKey\x12\x18\n" +
+	"\asuspect\x18\x10 \x01(\bR\asuspect\"\xe5\x02\n" +
 	"\fFetchRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1a\n" +
@@ -4316,7 +4550,9 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\await_ms\x18\x06 \x01(\rR\x06waitMs\x12\x19\n" +
 	"\blease_ms\x18\a \x01(\rR\aleaseMs\x12.\n" +
 	"\bstart_at\x18\b \x01(\x0e2\x13.tallymq.v1.StartAtR\astartAt\x12&\n" +
-	"\x0fkey_records_max\x18\t \x01(\rR\rkeyRecordsMax\"B\n" +
+	"\x0fkey_records_max\x18\t \x01(\rR\rkeyRecordsMax\x12%\n" +
+	"\x0erefund_expired\x18\n" +
+	" \x01(\bR\rrefundExpired\"B\n" +
 	"\n" +
 	"FetchReply\x124\n" +
 	"\n" +
@@ -4337,11 +4573,21 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\bdelay_ms\x18\x03 \x01(\rR\adelayMs\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vdead_letter\x18\x05 \x01(\bR\n" +
-	"deadLetter\"\x82\x01\n" +
+	"deadLetter\"\xa7\x01\n" +
 	"\rExtendRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12/\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x17.tallymq.v1.LeasedRangeR\x06ranges\x12\x19\n" +
-	"\blease_ms\x18\x03 \x01(\rR\aleaseMs\"?\n" +
+	"\blease_ms\x18\x03 \x01(\rR\aleaseMs\x12#\n" +
+	"\rbegin_attempt\x18\x04 \x01(\bR\fbeginAttempt\"h\n" +
+	"\x0eReleaseRequest\x12%\n" +
+	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12/\n" +
+	"\x06ranges\x18\x02 \x03(\v2\x17.tallymq.v1.LeasedRangeR\x06ranges\"\x95\x01\n" +
+	"\x10JoinGroupRequest\x12%\n" +
+	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x14\n" +
+	"\x05shard\x18\x03 \x01(\rR\x05shard\x12.\n" +
+	"\bstart_at\x18\x04 \x01(\x0e2\x13.tallymq.v1.StartAtR\astartAt\"\x10\n" +
+	"\x0eJoinGroupReply\"?\n" +
 	"\n" +
 	"LeaseReply\x121\n" +
 	"\aresults\x18\x01 \x03(\x0e2\x17.tallymq.v1.LeaseResultR\aresults\"&\n" +
@@ -4377,7 +4623,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\vLeaseResult\x12\x1c\n" +
 	"\x18LEASE_RESULT_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fLEASE_RESULT_OK\x10\x01\x12\x15\n" +
-	"\x11LEASE_RESULT_LOST\x10\x022\xb5\x06\n" +
+	"\x11LEASE_RESULT_LOST\x10\x022\xbb\a\n" +
 	"\tMessaging\x12?\n" +
 	"\aPublish\x12\x1a.tallymq.v1.PublishRequest\x1a\x18.tallymq.v1.PublishReply\x12?\n" +
 	"\aPrepare\x12\x1a.tallymq.v1.PrepareRequest\x1a\x18.tallymq.v1.PrepareReply\x12<\n" +
@@ -4389,7 +4635,9 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x05Fetch\x12\x18.tallymq.v1.FetchRequest\x1a\x16.tallymq.v1.FetchReply\x12E\n" +
 	"\vAcknowledge\x12\x1e.tallymq.v1.AcknowledgeRequest\x1a\x16.tallymq.v1.LeaseReply\x12U\n" +
 	"\x13NegativeAcknowledge\x12&.tallymq.v1.NegativeAcknowledgeRequest\x1a\x16.tallymq.v1.LeaseReply\x12;\n" +
-	"\x06Extend\x12\x19.tallymq.v1.ExtendRequest\x1a\x16.tallymq.v1.LeaseReply\x129\n" +
+	"\x06Extend\x12\x19.tallymq.v1.ExtendRequest\x1a\x16.tallymq.v1.LeaseReply\x12=\n" +
+	"\aRelease\x12\x1a.tallymq.v1.ReleaseRequest\x1a\x16.tallymq.v1.LeaseReply\x12E\n" +
+	"\tJoinGroup\x12\x1c.tallymq.v1.JoinGroupRequest\x1a\x1a.tallymq.v1.JoinGroupReply\x129\n" +
 	"\x05Route\x12\x18.tallymq.v1.RouteRequest\x1a\x16.tallymq.v1.RouteReplyb\x06proto3"
 
 var (
@@ -4405,7 +4653,7 @@ func file_tallymq_proto_messaging_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_messaging_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(Compression)(0),                   // 0: tallymq.v1.Compression
 	(StartAt)(0),                       // 1: tallymq.v1.StartAt
@@ -4454,12 +4702,15 @@ var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(*AcknowledgeRequest)(nil),         // 44: tallymq.v1.AcknowledgeRequest
 	(*NegativeAcknowledgeRequest)(nil), // 45: tallymq.v1.NegativeAcknowledgeRequest
 	(*ExtendRequest)(nil),              // 46: tallymq.v1.ExtendRequest
-	(*LeaseReply)(nil),                 // 47: tallymq.v1.LeaseReply
-	(*RouteRequest)(nil),               // 48: tallymq.v1.RouteRequest
-	(*RouteReply)(nil),                 // 49: tallymq.v1.RouteReply
-	(*RouteNode)(nil),                  // 50: tallymq.v1.RouteNode
-	(*RouteShard)(nil),                 // 51: tallymq.v1.RouteShard
-	(*RouteTopic)(nil),                 // 52: tallymq.v1.RouteTopic
+	(*ReleaseRequest)(nil),             // 47: tallymq.v1.ReleaseRequest
+	(*JoinGroupRequest)(nil),           // 48: tallymq.v1.JoinGroupRequest
+	(*JoinGroupReply)(nil),             // 49: tallymq.v1.JoinGroupReply
+	(*LeaseReply)(nil),                 // 50: tallymq.v1.LeaseReply
+	(*RouteRequest)(nil),               // 51: tallymq.v1.RouteRequest
+	(*RouteReply)(nil),                 // 52: tallymq.v1.RouteReply
+	(*RouteNode)(nil),                  // 53: tallymq.v1.RouteNode
+	(*RouteShard)(nil),                 // 54: tallymq.v1.RouteShard
+	(*RouteTopic)(nil),                 // 55: tallymq.v1.RouteTopic
 }
 var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	4,  // 0: tallymq.v1.Record.headers:type_name -> tallymq.v1.Header
@@ -4501,49 +4752,56 @@ var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	44, // 36: tallymq.v1.SubscribeRequest.acknowledge:type_name -> tallymq.v1.AcknowledgeRequest
 	45, // 37: tallymq.v1.SubscribeRequest.negative_acknowledge:type_name -> tallymq.v1.NegativeAcknowledgeRequest
 	46, // 38: tallymq.v1.SubscribeRequest.extend:type_name -> tallymq.v1.ExtendRequest
-	1,  // 39: tallymq.v1.SubscribeStart.start_at:type_name -> tallymq.v1.StartAt
-	40, // 40: tallymq.v1.SubscribeReply.delivery:type_name -> tallymq.v1.Delivery
-	47, // 41: tallymq.v1.SubscribeReply.lease:type_name -> tallymq.v1.LeaseReply
-	29, // 42: tallymq.v1.SubscribeReply.refusal:type_name -> tallymq.v1.Refusal
-	5,  // 43: tallymq.v1.Delivery.records:type_name -> tallymq.v1.RecordBatch
-	1,  // 44: tallymq.v1.FetchRequest.start_at:type_name -> tallymq.v1.StartAt
-	40, // 45: tallymq.v1.FetchReply.deliveries:type_name -> tallymq.v1.Delivery
-	43, // 46: tallymq.v1.AcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	43, // 47: tallymq.v1.NegativeAcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	43, // 48: tallymq.v1.ExtendRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	2,  // 49: tallymq.v1.LeaseReply.results:type_name -> tallymq.v1.LeaseResult
-	50, // 50: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
-	51, // 51: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
-	52, // 52: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
-	9,  // 53: tallymq.v1.Messaging.Publish:input_type -> tallymq.v1.PublishRequest
-	12, // 54: tallymq.v1.Messaging.Prepare:input_type -> tallymq.v1.PrepareRequest
-	23, // 55: tallymq.v1.Messaging.Commit:input_type -> tallymq.v1.CommitRequest
-	25, // 56: tallymq.v1.Messaging.RollBack:input_type -> tallymq.v1.RollBackRequest
-	27, // 57: tallymq.v1.Messaging.Produce:input_type -> tallymq.v1.ProduceRequest
-	30, // 58: tallymq.v1.Messaging.Session:input_type -> tallymq.v1.SessionRequest
-	36, // 59: tallymq.v1.Messaging.Subscribe:input_type -> tallymq.v1.SubscribeRequest
-	41, // 60: tallymq.v1.Messaging.Fetch:input_type -> tallymq.v1.FetchRequest
-	44, // 61: tallymq.v1.Messaging.Acknowledge:input_type -> tallymq.v1.AcknowledgeRequest
-	45, // 62: tallymq.v1.Messaging.NegativeAcknowledge:input_type -> tallymq.v1.NegativeAcknowledgeRequest
-	46, // 63: tallymq.v1.Messaging.Extend:input_type -> tallymq.v1.ExtendRequest
-	48, // 64: tallymq.v1.Messaging.Route:input_type -> tallymq.v1.RouteRequest
-	10, // 65: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
-	16, // 66: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
-	24, // 67: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
-	26, // 68: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
-	28, // 69: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
-	33, // 70: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
-	39, // 71: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
-	42, // 72: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
-	47, // 73: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
-	47, // 74: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
-	47, // 75: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
-	49, // 76: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
-	65, // [65:77] is the sub-list for method output_type
-	53, // [53:65] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	47, // 39: tallymq.v1.SubscribeRequest.release:type_name -> tallymq.v1.ReleaseRequest
+	1,  // 40: tallymq.v1.SubscribeStart.start_at:type_name -> tallymq.v1.StartAt
+	40, // 41: tallymq.v1.SubscribeReply.delivery:type_name -> tallymq.v1.Delivery
+	50, // 42: tallymq.v1.SubscribeReply.lease:type_name -> tallymq.v1.LeaseReply
+	29, // 43: tallymq.v1.SubscribeReply.refusal:type_name -> tallymq.v1.Refusal
+	5,  // 44: tallymq.v1.Delivery.records:type_name -> tallymq.v1.RecordBatch
+	1,  // 45: tallymq.v1.FetchRequest.start_at:type_name -> tallymq.v1.StartAt
+	40, // 46: tallymq.v1.FetchReply.deliveries:type_name -> tallymq.v1.Delivery
+	43, // 47: tallymq.v1.AcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	43, // 48: tallymq.v1.NegativeAcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	43, // 49: tallymq.v1.ExtendRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	43, // 50: tallymq.v1.ReleaseRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	1,  // 51: tallymq.v1.JoinGroupRequest.start_at:type_name -> tallymq.v1.StartAt
+	2,  // 52: tallymq.v1.LeaseReply.results:type_name -> tallymq.v1.LeaseResult
+	53, // 53: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
+	54, // 54: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
+	55, // 55: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
+	9,  // 56: tallymq.v1.Messaging.Publish:input_type -> tallymq.v1.PublishRequest
+	12, // 57: tallymq.v1.Messaging.Prepare:input_type -> tallymq.v1.PrepareRequest
+	23, // 58: tallymq.v1.Messaging.Commit:input_type -> tallymq.v1.CommitRequest
+	25, // 59: tallymq.v1.Messaging.RollBack:input_type -> tallymq.v1.RollBackRequest
+	27, // 60: tallymq.v1.Messaging.Produce:input_type -> tallymq.v1.ProduceRequest
+	30, // 61: tallymq.v1.Messaging.Session:input_type -> tallymq.v1.SessionRequest
+	36, // 62: tallymq.v1.Messaging.Subscribe:input_type -> tallymq.v1.SubscribeRequest
+	41, // 63: tallymq.v1.Messaging.Fetch:input_type -> tallymq.v1.FetchRequest
+	44, // 64: tallymq.v1.Messaging.Acknowledge:input_type -> tallymq.v1.AcknowledgeRequest
+	45, // 65: tallymq.v1.Messaging.NegativeAcknowledge:input_type -> tallymq.v1.NegativeAcknowledgeRequest
+	46, // 66: tallymq.v1.Messaging.Extend:input_type -> tallymq.v1.ExtendRequest
+	47, // 67: tallymq.v1.Messaging.Release:input_type -> tallymq.v1.ReleaseRequest
+	48, // 68: tallymq.v1.Messaging.JoinGroup:input_type -> tallymq.v1.JoinGroupRequest
+	51, // 69: tallymq.v1.Messaging.Route:input_type -> tallymq.v1.RouteRequest
+	10, // 70: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
+	16, // 71: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
+	24, // 72: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
+	26, // 73: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
+	28, // 74: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
+	33, // 75: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
+	39, // 76: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
+	42, // 77: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
+	50, // 78: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
+	50, // 79: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
+	50, // 80: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
+	50, // 81: tallymq.v1.Messaging.Release:output_type -> tallymq.v1.LeaseReply
+	49, // 82: tallymq.v1.Messaging.JoinGroup:output_type -> tallymq.v1.JoinGroupReply
+	52, // 83: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
+	70, // [70:84] is the sub-list for method output_type
+	56, // [56:70] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_messaging_proto_init() }
@@ -4580,6 +4838,7 @@ func file_tallymq_proto_messaging_proto_init() {
 		(*SubscribeRequest_Acknowledge)(nil),
 		(*SubscribeRequest_NegativeAcknowledge)(nil),
 		(*SubscribeRequest_Extend)(nil),
+		(*SubscribeRequest_Release)(nil),
 	}
 	file_tallymq_proto_messaging_proto_msgTypes[36].OneofWrappers = []any{
 		(*SubscribeReply_Delivery)(nil),
@@ -4592,7 +4851,7 @@ func file_tallymq_proto_messaging_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_messaging_proto_rawDesc), len(file_tallymq_proto_messaging_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   50,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -46,6 +46,8 @@ const (
 	Messaging_Acknowledge_FullMethodName         = "/tallymq.v1.Messaging/Acknowledge"
 	Messaging_NegativeAcknowledge_FullMethodName = "/tallymq.v1.Messaging/NegativeAcknowledge"
 	Messaging_Extend_FullMethodName              = "/tallymq.v1.Messaging/Extend"
+	Messaging_Release_FullMethodName             = "/tallymq.v1.Messaging/Release"
+	Messaging_JoinGroup_FullMethodName           = "/tallymq.v1.Messaging/JoinGroup"
 	Messaging_Route_FullMethodName               = "/tallymq.v1.Messaging/Route"
 )
 
@@ -77,6 +79,10 @@ type MessagingClient interface {
 	NegativeAcknowledge(ctx context.Context, in *NegativeAcknowledgeRequest, opts ...grpc.CallOption) (*LeaseReply, error)
 	// A lease must last longer.
 	Extend(ctx context.Context, in *ExtendRequest, opts ...grpc.CallOption) (*LeaseReply, error)
+	// Messages were not handled and go back without using an attempt.
+	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*LeaseReply, error)
+	// Fixes where a group starts, before it consumes.
+	JoinGroup(ctx context.Context, in *JoinGroupRequest, opts ...grpc.CallOption) (*JoinGroupReply, error)
 	// Where topics, shards and nodes are.
 	Route(ctx context.Context, in *RouteRequest, opts ...grpc.CallOption) (*RouteReply, error)
 }
@@ -208,6 +214,26 @@ func (c *messagingClient) Extend(ctx context.Context, in *ExtendRequest, opts ..
 	return out, nil
 }
 
+func (c *messagingClient) Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*LeaseReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LeaseReply)
+	err := c.cc.Invoke(ctx, Messaging_Release_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *messagingClient) JoinGroup(ctx context.Context, in *JoinGroupRequest, opts ...grpc.CallOption) (*JoinGroupReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JoinGroupReply)
+	err := c.cc.Invoke(ctx, Messaging_JoinGroup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *messagingClient) Route(ctx context.Context, in *RouteRequest, opts ...grpc.CallOption) (*RouteReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RouteReply)
@@ -246,6 +272,10 @@ type MessagingServer interface {
 	NegativeAcknowledge(context.Context, *NegativeAcknowledgeRequest) (*LeaseReply, error)
 	// A lease must last longer.
 	Extend(context.Context, *ExtendRequest) (*LeaseReply, error)
+	// Messages were not handled and go back without using an attempt.
+	Release(context.Context, *ReleaseRequest) (*LeaseReply, error)
+	// Fixes where a group starts, before it consumes.
+	JoinGroup(context.Context, *JoinGroupRequest) (*JoinGroupReply, error)
 	// Where topics, shards and nodes are.
 	Route(context.Context, *RouteRequest) (*RouteReply, error)
 	mustEmbedUnimplementedMessagingServer()
@@ -290,6 +320,12 @@ func (UnimplementedMessagingServer) NegativeAcknowledge(context.Context, *Negati
 }
 func (UnimplementedMessagingServer) Extend(context.Context, *ExtendRequest) (*LeaseReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Extend not implemented")
+}
+func (UnimplementedMessagingServer) Release(context.Context, *ReleaseRequest) (*LeaseReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
+}
+func (UnimplementedMessagingServer) JoinGroup(context.Context, *JoinGroupRequest) (*JoinGroupReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method JoinGroup not implemented")
 }
 func (UnimplementedMessagingServer) Route(context.Context, *RouteRequest) (*RouteReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Route not implemented")
@@ -480,6 +516,42 @@ func _Messaging_Extend_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Messaging_Release_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReleaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MessagingServer).Release(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Messaging_Release_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MessagingServer).Release(ctx, req.(*ReleaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Messaging_JoinGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JoinGroupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MessagingServer).JoinGroup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Messaging_JoinGroup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MessagingServer).JoinGroup(ctx, req.(*JoinGroupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Messaging_Route_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RouteRequest)
 	if err := dec(in); err != nil {
@@ -536,6 +608,14 @@ var Messaging_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Extend",
 			Handler:    _Messaging_Extend_Handler,
+		},
+		{
+			MethodName: "Release",
+			Handler:    _Messaging_Release_Handler,
+		},
+		{
+			MethodName: "JoinGroup",
+			Handler:    _Messaging_JoinGroup_Handler,
 		},
 		{
 			MethodName: "Route",
