@@ -282,12 +282,14 @@ class PutGroupRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., topic: _Optional[str] = ...) -> None: ...
 
 class PutGroupReply(_message.Message):
-    __slots__ = ("group", "group_wide")
+    __slots__ = ("group", "group_wide", "replaced")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     GROUP_WIDE_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_FIELD_NUMBER: _ClassVar[int]
     group: Group
     group_wide: bool
-    def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ..., group_wide: bool = ...) -> None: ...
+    replaced: GroupSettings
+    def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ..., group_wide: bool = ..., replaced: _Optional[_Union[GroupSettings, _Mapping]] = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
     __slots__ = ("after", "limit")

@@ -94,9 +94,11 @@ class AdminGroups:
             request.topic, given.attempts_max, request.settings.lease_ms, given.backoff_ms_min, given.backoff_ms_max
         )
         command = PutTopicPolicy(request.name, policy, remove=not request.HasField("settings"))
+        before = replies.group_with_policies(await self._known(request.name), ()).topic_settings
+        replaced = next((each.settings for each in before if each.topic == request.topic), None)
         await self._cluster.require(self._cluster.metadata, command)
         info = await self._known(request.name)
-        return admin_pb2.PutGroupReply(group=replies.group_with_policies(info, [request.topic]))
+        return admin_pb2.PutGroupReply(group=replies.group_with_policies(info, [request.topic]), replaced=replaced)
 
     async def list_groups(self, request: admin_pb2.ListGroupsRequest, _principal: str) -> admin_pb2.ListGroupsReply:
         """Return groups by name."""

@@ -347,4 +347,5 @@ def delivery_of(piece: LeasedPiece, batch: Sliced, ordered_by_key: bool = False)
         records=records,
         ordered_by_key=ordered_by_key,
         suspect=piece.suspect,
+        refundable=piece.refundable,
     )

@@ -108,6 +108,7 @@ def leased_piece(topic: str, queue: int, entry: QueueEntry, offset: int, count: 
         first_position=source.first_position,
         visible_ms=entry.visible_ms,
         suspect=piece.suspect and piece.refund_expired,
+        refundable=piece.refund_expired,
     )
 
 

@@ -132,6 +132,7 @@ class LeasedPiece(Struct, frozen=True):
     first_position: int
     visible_ms: int
     suspect: bool = False
+    refundable: bool = False
 
 
 class Leased(Struct, frozen=True):

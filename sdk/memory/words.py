@@ -212,6 +212,7 @@ def delivery(piece: LeasedPiece, body: bytes, ordered_by_key: bool = False) -> f
         records=records,
         ordered_by_key=ordered_by_key,
         suspect=piece.suspect,
+        refundable=piece.refundable,
     )
 
 
