@@ -8,13 +8,13 @@ topic it decides; otherwise the marker row.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
 from typing import Any
 
 from tallymq._batcher import HalfHandle
+from tallymq._callables import finish, is_async
 from tallymq._compression import plain_body
 from tallymq._engine import Engine
 from tallymq._markers import MarkerCleaner
@@ -115,11 +115,12 @@ class Checks:
     ) -> Decision:
         try:
             half = self._half(check, identity, record)
-            if inspect.iscoroutinefunction(function):
-                decision: Any = await function(half)
-                raise_if_cancelled()
+            if is_async(function):
+                decision = await finish(function(half))
             else:
-                decision = await asyncio.get_running_loop().run_in_executor(self._executor, function, half)
+                loop = asyncio.get_running_loop()
+                decision = await finish(await loop.run_in_executor(self._executor, function, half))
+            raise_if_cancelled()
         except (asyncio.CancelledError, GeneratorExit):
             raise
         except BaseException:

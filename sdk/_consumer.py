@@ -1,136 +1,93 @@
-"""One consumer: a subscription at every node, as much credit as it can hold, workers, leases kept alive."""
+"""One consumer: hands received messages to its workers, reports the outcomes and keeps the leases alive."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
 
-from tallymq._channel import ADMIN, BROKEN, MESSAGING
+from tallymq._credit import Credit, Prefetch
 from tallymq._engine import Engine
 from tallymq._failures import Failures
+from tallymq._groups import join_group
 from tallymq._handlers import ConsumerSpec, Worker, described
-from tallymq._leases import LeaseCalls, Leased, LeaseLane, Negative, cut_reason
-from tallymq._nodes import PerNode
+from tallymq._isolation import Isolation, Slot
+from tallymq._leases import LOST_HINT, LeaseCalls, Leased, LeaseLane, Negative, cut_reason
 from tallymq._reach import LetGo, Reach
-from tallymq._received import Intake, Work, credit_bytes, message_of
+from tallymq._received import Work, credit_bytes, message_of
 from tallymq._settings import SETTLE_S_MIN
+from tallymq._subscription import Subscription
 from tallymq._tasks import end_tasks
 from tallymq._work_queue import WorkQueue
 from tallymq.databases.tables import probe
 from tallymq.exceptions import StaleAttempt, TallyError
-from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto import messaging_pb2
 from tallymq.types import Message, Reject, RetryLater
 
 log = logging.getLogger("tallymq")
 
-PREFETCH_MIN = 32
-PREFETCH_PER_WORKER = 4
-KEY_RECORDS_MAX = 16
-"""Messages of one key held at a time, where those of a key are handled in order, one after the other."""
 BATCH_BYTES_MAX = 32 * 1024 * 1024
 """Of the bodies that a handler gets together, decompressed; one goes whatever its size."""
-DELIVERY_RECORDS_MAX = 1_024
-RELEASE_MS = 1_000
-"""What a lease is cut to when a message will not be handled here after all: the shortest there is."""
+BUFFERED_S_MAX = 1.0
+"""Once a message has waited this long for a worker, the buffer is released to the other consumers of the group."""
+SLOW_WARNING_INTERVAL_S = 60.0
 DELAY_MS_MAX = 86_400_000
 
 
 class Consumer:
     """Belongs to the engine's loop."""
 
-    def __init__(self, engine: Engine, spec: ConsumerSpec) -> None:
+    def __init__(self, engine: Engine, spec: ConsumerSpec, isolation: Isolation) -> None:
         self._engine = engine
         self._spec = spec
-        self._number = secrets.randbelow(2**64 - 1) + 1
-        in_handlers = spec.concurrency * max(spec.batch, 1)
-        by_key = spec.ordered == "key"
-        self._key_records_max = KEY_RECORDS_MAX if by_key else 0
-        per_worker = max(PREFETCH_PER_WORKER, self._key_records_max)
-        self._prefetch = max(PREFETCH_MIN, per_worker * spec.concurrency, 2 * in_handlers)
+        self._isolation = isolation
+        self._prefetch = Prefetch(spec)
+        self._subscription = Subscription(engine, spec, self._prefetch, self)
         self._calls = LeaseCalls(spec.group, spec.topic, engine.routes, engine.channels)
         self._lanes: dict[int, LeaseLane] = {}
         self._failures: dict[int, Failures] = {}
-        self._shards: tuple[int, ...] = ()
         self._held: dict[Leased, Work] = {}
-        self._intakes: dict[str, Intake] = {}
+        self._received = asyncio.Event()
         self._workers = [Worker(spec, number) for number in range(spec.concurrency)]
-        self._work_queue = WorkQueue(by_key=by_key)
+        self._work_queue = WorkQueue(by_key=spec.ordered == "key")
         self._tasks: list[asyncio.Task[None]] = []
+        self._watcher: asyncio.Task[None] | None = None
         self._closing = False
+        self._stalled = False
+        """Set when the buffer is released: no credit is granted until a worker can begin a message."""
+        self._slow_warning_time = 0.0
         self._reach = Reach(spec)
-        self._running = 0
-        self._none_running = asyncio.Event()
-        self._none_running.set()
-        self._per_node = PerNode(engine.routes, self._serve, f"Subscription to {spec.topic}")
+        self._busy = 0
+        self._none_busy = asyncio.Event()
+        self._none_busy.set()
 
     async def start(self, deadline: float) -> None:
-        """Begin to receive, by then (loop time).
+        """Join the group and begin to receive, by `deadline` (loop time).
 
-        Raises UnknownTopic, what PutGroup is refused with, ConfigurationError without a table.
+        Raises TallyError, and ConfigurationError if a table is missing.
         """
-        self._shards = await self._engine.routes.queue_shards(self._spec.topic, deadline)
+        shards = await self._engine.routes.queue_shards(self._spec.topic, deadline)
         if self._spec.topic in self._engine.routes.ordered_by_key:
             await probe(self._workers[0].probe_turns(), "tallymq_turn")
-        await self._put_group(deadline - self._engine.loop.time())
+        await join_group(self._engine, self._spec, self._calls, shards, deadline)
         self._tasks += [asyncio.create_task(self._work(worker)) for worker in self._workers]
-        self._per_node.start()
+        self._watcher = asyncio.create_task(self._watch_buffer())
+        self._subscription.start()
 
-    async def _put_group(self, timeout_s: float) -> None:
-        retry = self._spec.retry
-        if retry is None:
-            return
-        settings = admin_pb2.GroupSettings(
-            attempts_max=retry.attempts_max,
-            lease_ms=self._spec.lease_ms,
-            backoff_ms_min=retry.backoff_ms_min,
-            backoff_ms_max=retry.backoff_ms_max,
-        )
-        request = admin_pb2.PutGroupRequest(name=self._spec.group, settings=settings)
-        await self._engine.call_any(ADMIN + "PutGroup", request, admin_pb2.PutGroupReply, timeout_s)
+    @property
+    def is_settled(self) -> bool:
+        """Whether the consumer has asked for all the messages that it has room for."""
+        return self._subscription.is_settled and (self._busy == 0 or bool(self._held))
 
-    async def _serve(self, address: str, opened: Callable[[], None]) -> None:
-        path = MESSAGING + "Subscribe"
-        intake = self._intakes.setdefault(address, Intake(self._prefetch))
-        async with self._engine.channels.of(address).stream(path, messaging_pb2.SubscribeReply) as stream:
-            await stream.write(messaging_pb2.SubscribeRequest(start=self._start_message()))
-            intake.begin([work.size for work in self._held.values() if work.intake is intake])
-            grants = asyncio.create_task(intake.grant(stream))
-            try:
-                while (reply := await stream.read()) is not None:
-                    opened()
-                    if reply.HasField("delivery"):
-                        self._take(reply.delivery, intake)
-                    elif reply.HasField("refusal"):
-                        log.warning("%s refused: %s", self._spec.topic, reply.refusal.message)
-            finally:
-                grants.cancel()
-                with suppress(asyncio.CancelledError, TallyError, *BROKEN):
-                    await grants
+    def wanted(self) -> int:
+        """Return how many more messages the consumer would take."""
+        if self._stalled and (self._busy == len(self._workers) or self._isolation.blocks(self)):
+            return 0
+        return self._prefetch.target - max(0, len(self._held) - self._work_queue.blocked)
 
-    def _start_message(self) -> messaging_pb2.SubscribeStart:
-        start_at = messaging_pb2.START_AT_EARLIEST if self._spec.from_start else messaging_pb2.START_AT_LATEST
-        return messaging_pb2.SubscribeStart(
-            consumer_group=self._spec.group,
-            topic=self._spec.topic,
-            consumer=self._number,
-            lease_ms=self._spec.lease_ms,
-            start_at=start_at,
-            delivery_records_max=min(self._prefetch, DELIVERY_RECORDS_MAX),
-            key_records_max=self._key_records_max,
-        )
-
-    def _take(self, delivery: messaging_pb2.Delivery, intake: Intake) -> None:
-        self._shards = self._engine.routes.topics.get(delivery.topic, self._shards)
-        if delivery.queue >= len(self._shards):
-            # A queue made since the route was asked for: its leases end, and by then it is known.
-            self._engine.routes.refresh_soon([delivery.topic])
-            for record in delivery.records.records:
-                intake.returned(credit_bytes(record))
-            return
-        shard = self._shards[delivery.queue]
+    def receive(self, delivery: messaging_pb2.Delivery, shard: int, credit: Credit) -> None:
+        """Queue the messages of a delivery for the workers."""
         if shard not in self._lanes:
             self._lanes[shard] = LeaseLane(shard, self._calls)
             self._failures[shard] = Failures()
@@ -139,146 +96,217 @@ class Consumer:
         for number, record in enumerate(delivery.records.records):
             message = message_of(delivery, number, record)
             leased = Leased(delivery.queue, delivery.lease, message.offset)
-            work = Work(message, leased, shard, credit_bytes(record), intake, now)
+            work = Work(message, leased, shard, credit_bytes(record), credit, now)
+            work.refundable, work.suspect = delivery.refundable, delivery.suspect
             if record.compression:
                 work.compressed = record
+            credit.received(work.size)
             self._held[leased] = work
             self._work_queue.put(work)
+        self._stalled = False
+        self._received.set()
+        self._subscription.update()
+
+    def topic_deleted(self, credit: Credit) -> None:
+        """Forget the messages that count against `credit`."""
+        for work in [work for work in self._held.values() if work.credit is credit]:
+            self._forget(work)
 
     async def _work(self, worker: Worker) -> None:
-        # Not for ever: a handler that keeps its cancellation to itself is no reason to wait for more.
+        # A handler may swallow its cancellation, so the flag ends the loop too.
         while not self._closing:
             works = await self._work_queue.take(self._spec.batch, BATCH_BYTES_MAX)
-            if self._closing:
-                # Still held: close() releases them.
-                return
-            self._running += 1
-            self._none_running.clear()
+            self._busy += 1
+            self._none_busy.clear()
             try:
                 await self._handle_all(worker, works)
-                await self._clean(worker)
             finally:
-                # A blocking handler that was given up goes on in its thread.
-                for work in works:
-                    work.running = work.running and not self._spec.is_async
                 self._work_queue.done(works)
-                self._running -= 1
-                if self._running == 0:
-                    self._none_running.set()
+                self._busy -= 1
+                if self._busy == 0:
+                    self._none_busy.set()
+            self._subscription.update()
 
-    async def _clean(self, worker: Worker) -> None:
+    async def _handle_all(self, worker: Worker, works: list[Work]) -> None:
+        """Handle several messages together; if that fails, each alone, so that only a bad one fails."""
+        works = self._keep_valid(works)
+        together = len({work.message.id for work in works}) == len(works) > 1
+        if not together or any(work.suspect for work in works) or not await self._handled_together(worker, works):
+            for work in works:
+                await self._handle_alone(worker, work)
         try:
             await worker.clean()
         except Exception as error:  # noqa: BLE001 - whatever a driver raises, it is tried again
-            log.info("Old turns of %s stay for now: %s: %s", self._spec.topic, type(error).__name__, error)
-
-    async def _handle_all(self, worker: Worker, works: list[Work]) -> None:
-        """Several together; if that fails each alone, so that one bad message takes no other along."""
-        wanted = []
-        for work in works:
-            work.running = not self._is_lost(work)
-            if work.running:
-                wanted.append(work)
-            else:
-                self._drop(work)
-        if len({work.message.id for work in wanted}) == len(wanted) > 1:
-            if await self._handled_together(worker, wanted):
-                return
-            for work in wanted:
-                work.running = False
-        for work in wanted:
-            if self._closing:
-                # Still held, and not running: close() releases it.
-                return
-            work.running = True
-            if not self._is_lost(work):
-                await self._handle(worker, work)
-            if work.running:
-                self._drop(work)
+            log.info("Old turns of %s stay for now: %s", self._spec.topic, described(error))
 
     async def _handled_together(self, worker: Worker, works: list[Work]) -> bool:
         try:
-            await self._reached(worker, works)
+            with closing(self._isolation.enter(self, suspect=False)) as slot:
+                await self._call(worker, works, slot)
         except LetGo:
             return False
         except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, it is one message's fault
             log.info("%d messages of %s go each alone: %s", len(works), self._spec.topic, _reason(error))
             return False
         for work in works:
-            if not work.lost:
-                self._lanes[work.shard].acknowledge(work.leased)
-            self._drop(work)
+            self._settle(work, None)
         return True
 
-    async def _reached(self, worker: Worker, works: Sequence[Work]) -> bool:
-        """Let the worker handle these as soon as the inbox can be had; till then they are held, and their leases."""
-        messages = await _readable(worker, works)
-        return await self._reach.handle(worker, messages, lambda: any(self._is_lost(work) for work in works))
+    async def _handle_alone(self, worker: Worker, work: Work) -> None:
+        if not self._keep_valid([work]):
+            return
+        with closing(self._isolation.enter(self, suspect=work.suspect)) as slot:
+            try:
+                if not await self._call(worker, [work], slot):
+                    log.info(
+                        "Message %s of %s was done before; acknowledged, not run", work.message.id, self._spec.topic
+                    )
+            except LetGo:
+                # Its lease is lost, or close() releases it.
+                self._keep_valid([work])
+                return
+            except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
+                self._settle(work, _negative_for(work.message, error))
+            else:
+                self._settle(work, None)
+            if work.suspect:
+                # If the next suspect killed the process first, this one would be charged too.
+                await self._lanes[work.shard].flush()
 
-    def _drop(self, work: Work) -> None:
-        self._held.pop(work.leased, None)
-        work.intake.returned(work.size)
+    async def _call(self, worker: Worker, works: Sequence[Work], slot: Slot) -> bool:
+        """Call the handler as soon as it may run; see Worker.handle. Raises LetGo if it is not to run here any more."""
 
-    async def _handle(self, worker: Worker, work: Work) -> None:
-        message = work.message
+        def any_lost() -> bool:
+            return any(self._is_lost(work) for work in works)
+
+        def check_wanted() -> None:
+            if self._closing or any_lost():
+                raise LetGo
+
+        await worker.wait_for_thread()
+        await slot.wait()
+        check_wanted()
+        for work in works:
+            work.running = True
+        loop = self._engine.loop
+        slow = loop.call_later(self._spec.lease_ms / 1000, self._outlasted_lease, worker, works[0], slot)
         try:
-            first = await self._reached(worker, [work])
-        except LetGo:
-            # If it is still held, close() releases it.
-            work.running = False
-            if not self._closing:
-                self._drop(work)
-        except Reject as error:
-            self._give_back(work, Negative(reason=cut_reason(_reason(error)), dead_letter=True))
-        except StaleAttempt as error:
-            log.warning("%s", error)
-            # Its lease has ended, so this changes nothing; if it has not after all, it comes again with a higher token.
-            self._give_back(work, Negative(reason=cut_reason(_reason(error))))
-        except RetryLater as error:
-            delay_ms = min(DELAY_MS_MAX, max(1, round(error.delay_s * 1000)))
-            self._give_back(work, Negative(delay_ms=delay_ms, reason=cut_reason(str(error))))
-        except Exception as error:
-            log.warning(
-                "Message %s of %s, attempt %d, failed", message.id, message.topic, message.attempt, exc_info=True
-            )
-            self._give_back(work, Negative(reason=cut_reason(_reason(error))))
-        else:
-            if not first:
-                log.info("Message %s of %s was done before; acknowledged, not run", message.id, message.topic)
-            if not work.lost:
-                self._lanes[work.shard].acknowledge(work.leased)
+            if works[0].suspect:
+                await self._extend(works[0].shard, works, begin_attempt=True)
+                check_wanted()
+            began = loop.time()
+            try:
+                return await self._reach.handle(worker, await _readable(worker, works), any_lost)
+            finally:
+                self._prefetch.observe((loop.time() - began) / len(works))
+        finally:
+            slow.cancel()
+            for work in works:
+                # A blocking handler that close() has given up goes on in its thread.
+                work.running = worker.is_in_handler
 
-    def _give_back(self, work: Work, how: Negative) -> None:
+    def _outlasted_lease(self, worker: Worker, work: Work, slot: Slot) -> None:
+        """Stop holding others back for a call that may never return, and warn about it."""
+        slot.close()
+        self._subscription.update()
+        now = self._engine.loop.time()
+        if worker.reached and now >= self._slow_warning_time:
+            self._slow_warning_time = now + SLOW_WARNING_INTERVAL_S
+            log.warning(
+                "The handler of %s, group %s, has been running on message %s for longer than lease_s (%g s). Its lease "
+                "is being extended. Raise lease_s if this is normal, or set handler_timeout_s to give such calls up",
+                self._spec.topic,
+                self._spec.group,
+                work.message.id,
+                self._spec.lease_ms / 1000,
+            )
+
+    def _settle(self, work: Work, failure: Negative | None) -> None:
+        """Report how a message was handled, unless its lease is lost."""
+        self._drop(work)
         if work.lost:
             return
-        self._lanes[work.shard].give_back(work.leased, how)
-        if work.message.attempt_token and not how.dead_letter:
+        if failure is None:
+            self._lanes[work.shard].acknowledge(work.leased)
+            return
+        self._lanes[work.shard].give_back(work.leased, failure)
+        if work.message.attempt_token and not failure.dead_letter:
             self._failures[work.shard].note(work.leased, work.message.key_hash, self._engine.loop.time())
+
+    def _drop(self, work: Work) -> None:
+        if self._held.pop(work.leased, None) is not None:
+            work.credit.returned(work.size)
+
+    def _forget(self, work: Work) -> None:
+        """Drop a message that may still be queued; the worker that takes it skips it."""
+        work.lost = True
+        self._drop(work)
 
     def _is_lost(self, work: Work) -> bool:
         return work.lost or self._failures[work.shard].is_behind_one(work.leased, work.message.key_hash)
 
-    async def _keep_leases(self, shard: int) -> None:
-        """Extend what is held of a shard for half its lease, in the queue or in a handler.
+    def _keep_valid(self, works: Iterable[Work]) -> list[Work]:
+        """Return the messages that are still leased to this consumer, and drop the others."""
+        valid = []
+        for work in works:
+            if self._is_lost(work):
+                self._forget(work)
+            else:
+                valid.append(work)
+        return valid
 
-        Each shard has a task of its own: while one is without a leader its call waits, and the leases of others go on.
+    async def _watch_buffer(self) -> None:
+        """Release the buffer whenever the handlers are too slow for it: another consumer may be idle."""
+        while True:
+            if not self._held:
+                self._received.clear()
+                await self._received.wait()
+            await asyncio.sleep(BUFFERED_S_MAX / 4)
+            overdue = self._engine.loop.time() - BUFFERED_S_MAX
+            if any(work.refundable and work.ready_time <= overdue for work in self._waiting()):
+                # Unused credit goes first, or the released messages would come straight back.
+                await self._subscription.pause()
+                self._stalled = True
+                self._release([work for work in self._waiting() if work.refundable])
+                await self._flush(SETTLE_S_MIN)
+                self._subscription.resume()
+
+    def _waiting(self) -> list[Work]:
+        """Return the messages that no handler has, except those that must follow a running message of their key."""
+        held = self._held.values()
+        keys = {self._work_queue.key_of(work) for work in held if work.running} - {0}
+        return [work for work in held if not work.running and self._work_queue.key_of(work) not in keys]
+
+    def _release(self, works: list[Work]) -> None:
+        for work in self._keep_valid(works):
+            self._lanes[work.shard].release(work.leased, refundable=work.refundable)
+            self._forget(work)
+
+    async def _flush(self, timeout_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                for lane in list(self._lanes.values()):
+                    await lane.flush()
+
+    async def _keep_leases(self, shard: int) -> None:
+        """Extend the leases on a shard that are half over.
+
+        Each shard has its own task, so that one without a leader does not hold up the others.
         """
         half_s = self._spec.lease_ms / 2000
         while True:
             await asyncio.sleep(half_s / 2)
             now = self._engine.loop.time()
-            old = [work for work in self._held_of(shard) if now - work.extended_time >= half_s]
-            await self._extend(shard, old, self._spec.lease_ms)
+            old = [work for work in self._held.values() if work.shard == shard and now - work.extended_time >= half_s]
+            await self._extend(shard, old)
             self._failures[shard].forget(now - 4 * half_s)
             for work in old:
                 work.extended_time = now
 
-    def _held_of(self, shard: int) -> list[Work]:
-        return [work for work in self._held.values() if work.shard == shard]
-
-    async def _extend(self, shard: int, works: list[Work], lease_ms: int) -> None:
+    async def _extend(self, shard: int, works: Sequence[Work], *, begin_attempt: bool = False) -> None:
         try:
-            lost = await self._calls.extend(shard, [work.leased for work in works], lease_ms)
+            leased = [work.leased for work in works]
+            lost = await self._calls.extend(shard, leased, self._spec.lease_ms, begin_attempt=begin_attempt)
         except TallyError as error:
             log.warning("Leases could not be extended: %s", error)
             return
@@ -286,29 +314,32 @@ class Consumer:
             if work.leased in lost and work.leased in self._held:
                 work.lost = True
                 if work.running:
-                    log.warning("Message %s lost its lease while it was handled", work.message.id)
+                    log.warning("Message %s lost its lease while it was handled. %s", work.message.id, LOST_HINT)
 
     async def close(self, timeout_s: float) -> None:
-        """Take nothing new, let handlers finish within `timeout_s`, say what is done; the rest is released."""
+        """Release what waits, let handlers finish within `timeout_s`, and report their outcomes."""
         self._closing = True
         self._reach.close()
-        deadline = self._engine.loop.time() + timeout_s
-        await self._per_node.close()
-        finished = await self._let_finish(timeout_s)
+        loop = self._engine.loop
+        deadline = loop.time() + timeout_s
+        if self._watcher is not None:
+            await end_tasks([self._watcher])
+        await self._subscription.close()
+        self._release(self._waiting())
+        finished = await self._let_finish(deadline, timeout_s)
         await end_tasks(self._tasks)
-        deadline = max(deadline, self._engine.loop.time() + SETTLE_S_MIN)
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(deadline):
-                await asyncio.gather(*(self._settle(shard, lane) for shard, lane in self._lanes.items()))
+        # The lease of a handler that goes on regardless is left to expire.
+        self._release([work for work in self._held.values() if not work.running])
+        await self._flush(max(deadline - loop.time(), SETTLE_S_MIN))
         await asyncio.gather(*(lane.close() for lane in self._lanes.values()))
         for worker in self._workers:
             await worker.close(wait=finished)
 
-    async def _let_finish(self, timeout_s: float) -> bool:
+    async def _let_finish(self, deadline: float, timeout_s: float) -> bool:
         """Wait for the handlers; False if some did not finish in time."""
         try:
-            async with asyncio.timeout(timeout_s):
-                await self._none_running.wait()
+            async with asyncio.timeout_at(deadline):
+                await self._none_busy.wait()
         except TimeoutError:
             log.warning(
                 "Handlers of %s, group %s, that did not finish within shutdown_timeout_s (%g s): %d. "
@@ -316,18 +347,10 @@ class Consumer:
                 self._spec.topic,
                 self._spec.group,
                 timeout_s,
-                self._running,
+                self._busy,
             )
             return False
         return True
-
-    async def _settle(self, shard: int, lane: LeaseLane) -> None:
-        """Say what is done, and release what nobody works on any more.
-
-        The lease of what a given-up handler goes on with is left to run out.
-        """
-        await lane.flush()
-        await self._extend(shard, [work for work in self._held_of(shard) if not work.running], RELEASE_MS)
 
 
 async def _readable(worker: Worker, works: Sequence[Work]) -> list[Message]:
@@ -337,6 +360,19 @@ async def _readable(worker: Worker, works: Sequence[Work]) -> list[Message]:
         return [work.readable() for work in works]
 
     return await worker.aside(read) if any(work.compressed is not None for work in works) else read()
+
+
+def _negative_for(message: Message, error: Exception) -> Negative:
+    """Return how a message goes back after its handler raised `error`, and log what was not deliberate."""
+    if isinstance(error, RetryLater):
+        delay_ms = min(DELAY_MS_MAX, max(1, round(error.delay_s * 1000)))
+        return Negative(delay_ms=delay_ms, reason=cut_reason(str(error)))
+    if isinstance(error, StaleAttempt):
+        # Its lease has ended, so this changes nothing; if it has not after all, it comes again with a higher token.
+        log.warning("%s", error)
+    elif not isinstance(error, Reject):
+        log.warning("Message %s of %s, attempt %d, failed", message.id, message.topic, message.attempt, exc_info=error)
+    return Negative(reason=cut_reason(_reason(error)), dead_letter=isinstance(error, Reject))
 
 
 def _reason(error: BaseException) -> str:

@@ -12,9 +12,11 @@ import inspect
 import logging
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from typing import Literal, TypeVar
 
+from tallymq._callables import finish, is_async, name_of, reject_generator
 from tallymq._inbox import Inbox
 from tallymq._tasks import raise_if_cancelled
 from tallymq._threads import DaemonThreads
@@ -30,6 +32,9 @@ log = logging.getLogger("tallymq")
 Handler = Callable[..., "Awaitable[None] | None"]
 Ordered = Literal["key"] | None
 Result = TypeVar("Result")
+
+ABANDONED_THREADS_MAX = 4
+"""Per worker: threads that are left behind in calls that timed out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,10 +53,17 @@ class ConsumerSpec:
     batch: int = 0
     """At most so many messages in one call, as a list; 0: one, as itself."""
 
+    prefetch: int | None = None
+    timeout_s: float | None = None
+    """How long one call of the handler may take."""
+    async_inbox: bool = False
+    """Whether the handler decorates an async function and has an async inbox, which needs the event loop."""
+    async_client: bool = False
+
     @property
     def is_async(self) -> bool:
-        """True if the handler is a coroutine function."""
-        return inspect.iscoroutinefunction(self.handler)
+        """Whether the handler is called on the event loop, and not in a thread."""
+        return self.async_inbox or is_async(self.handler)
 
 
 def wants_database(handler: Handler) -> bool:
@@ -59,9 +71,7 @@ def wants_database(handler: Handler) -> bool:
     parameters = list(inspect.signature(handler).parameters.values())
     needed = [each for each in parameters if each.default is each.empty and each.kind is not each.VAR_POSITIONAL]
     if not 1 <= len(needed) <= 2 or any(each.kind is each.KEYWORD_ONLY for each in needed):
-        raise ConfigurationError(
-            f"The handler {getattr(handler, '__name__', handler)!r} must take (message) or (message, db)."
-        )
+        raise ConfigurationError(f"The handler {name_of(handler)!r} must take (message) or (message, db).")
     return len(needed) == 2
 
 
@@ -69,15 +79,49 @@ class HandlerLeft(Exception):
     """A handler raised what is no Exception; its message goes back like any that failed."""
 
 
+class HandlerTimeout(Exception):
+    """A handler call took longer than `handler_timeout_s`."""
+
+
+@dataclass(slots=True)
+class _Call:
+    """One call of the handler, shared by the loop and the thread that makes it."""
+
+    messages: Sequence[Message]
+    reached: bool = False
+    abandoned: bool = False
+    on_loop: Future[object] | None = None
+    """The awaitable that the handler returned to its thread, while the loop runs it."""
+
+
 class Worker:
     """Handles one message, or one batch, at a time. Its thread and its database connection are its own."""
 
     def __init__(self, spec: ConsumerSpec, number: int) -> None:
         self._spec = spec
-        self._thread = None if spec.is_async else DaemonThreads(1, f"tallymq-{spec.topic}-{number}")
-        self._inbox = None if spec.source is None else Inbox(spec.source, spec.group, spec.topic)
-        self.reached = False
-        """True if the handler itself was called: what failed before is not the fault of a message."""
+        self._name = f"tallymq-{spec.topic}-{number}"
+        self._thread, self._inbox = self._new_resources()
+        self._abandoned: set[asyncio.Future[None]] = set()
+        """Threads that are still in a call that timed out."""
+        self._call = _Call(())
+        self.is_in_handler = False
+        """True during `handle`, and after it was cancelled if the handler goes on in its thread."""
+
+    def _new_resources(self) -> tuple[DaemonThreads | None, Inbox | None]:
+        spec = self._spec
+        thread = None if spec.is_async else DaemonThreads(1, self._name)
+        return thread, None if spec.source is None else Inbox(spec.source, spec.group, spec.topic)
+
+    @property
+    def reached(self) -> bool:
+        """Whether the handler itself was called last time: what failed before that is not a message's fault."""
+        return self._call.reached
+
+    async def wait_for_thread(self) -> None:
+        """Return once few enough threads hang in calls that timed out for another to be risked."""
+        if len(self._abandoned) >= ABANDONED_THREADS_MAX:
+            log.warning("%d threads of %s hang in timed-out calls; it waits for one", len(self._abandoned), self._name)
+            await asyncio.wait(self._abandoned, return_when=asyncio.FIRST_COMPLETED)
 
     async def handle(self, messages: Sequence[Message]) -> bool:
         """Run the handler; False if the inbox says that the message was done before. Raises what the handler raises.
@@ -85,9 +129,12 @@ class Worker:
         Several, all different, are one call and one local transaction: NotTogether if any of them was done before.
         What is no Exception (SystemExit, a cancellation of its own) is raised as HandlerLeft: it would end our loop.
         """
-        self.reached = False
+        call = self._call = _Call(messages)
         try:
-            return await self._handle(messages)
+            return await self._within_timeout(call)
+        except HandlerTimeout:
+            # The turn of its key is not noted: the abandoned call may hold that row's lock, and cannot commit.
+            raise
         except Exception:
             # Several go each alone now, and are noted then.
             if self.reached and len(messages) == 1 and messages[0].attempt_token:
@@ -104,35 +151,87 @@ class Worker:
         except Exception as error:  # noqa: BLE001 - whatever a driver raises, what the handler raised says more
             log.info("That an attempt failed could not be noted: %s: %s", type(error).__name__, error)
 
-    async def _handle(self, messages: Sequence[Message]) -> bool:
+    async def _within_timeout(self, call: _Call) -> bool:
+        if self._spec.timeout_s is None:
+            return await self._handle(call)
+        try:
+            async with asyncio.timeout(self._spec.timeout_s) as timeout:
+                return await self._handle(call)
+        except Exception as error:
+            if not timeout.expired():
+                raise
+            self._abandon(call)
+            raise HandlerTimeout(f"no result within handler_timeout_s ({self._spec.timeout_s:g} s)") from error
+
+    def _abandon(self, call: _Call) -> None:
+        """Leave a thread to its call, which cannot be interrupted, and take a new thread and connection."""
+        call.abandoned = True
+        self.is_in_handler = False
+        if call.on_loop is not None:
+            call.on_loop.cancel()
+        if self._thread is not None:
+            ended = asyncio.wrap_future(self._end_thread(self._thread))
+            self._abandoned.add(ended)
+            ended.add_done_callback(self._abandoned.discard)
+            self._thread, self._inbox = self._new_resources()
+
+    async def _handle(self, call: _Call) -> bool:
+        loop = asyncio.get_running_loop()
+        goes_on = False
+        self.is_in_handler = True
         try:
             if self._thread is not None:
-                return await asyncio.get_running_loop().run_in_executor(self._thread, self._guarded, messages)
-            return await self._async(messages)
+                return await loop.run_in_executor(self._thread, self._in_thread, call, self._inbox, loop)
+            return await self._on_loop(call)
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
             if task is None or task.cancelling():
+                goes_on = self._thread is not None
                 raise
             raise HandlerLeft("CancelledError") from error
+        finally:
+            self.is_in_handler = goes_on
 
-    def _guarded(self, messages: Sequence[Message]) -> bool:
+    def _in_thread(self, call: _Call, inbox: Inbox | None, loop: asyncio.AbstractEventLoop) -> bool:
+        def run(*database: object) -> None:
+            result = None if call.abandoned else self._invoke(call, database)
+            if not inspect.isawaitable(result):
+                reject_generator(result)
+            elif self._spec.async_client:
+                call.on_loop = asyncio.run_coroutine_threadsafe(_guarded(finish(result)), loop)
+                call.on_loop.result()
+            else:
+                asyncio.run(finish(result))
+            if call.abandoned:
+                # The message has gone back, so the transaction must not commit.
+                raise HandlerTimeout
+
         try:
-            return self._blocking(messages)
+            if inbox is not None:
+                return inbox.handle(call.messages, run)
+            run()
         except Exception:
             raise
         except BaseException as error:
             raise HandlerLeft(described(error)) from error
+        return True
 
-    async def _async(self, messages: Sequence[Message]) -> bool:
-        try:
-            if self._inbox is None:
-                await self._call(messages)  # type: ignore[misc]
-                return True
-            return await self._inbox.handle_async(messages, functools.partial(self._call, messages))  # type: ignore[arg-type]
-        except (Exception, asyncio.CancelledError):
-            raise
-        except BaseException as error:
-            raise HandlerLeft(described(error)) from error
+    async def _on_loop(self, call: _Call) -> bool:
+        async def run(*database: object) -> None:
+            result = self._invoke(call, database)
+            if not inspect.isawaitable(result):
+                raise TypeError("The handler has an async inbox but returned nothing to await.")
+            await finish(result)
+
+        if self._inbox is not None:
+            return await _guarded(self._inbox.handle_async(call.messages, run))
+        await _guarded(run())
+        return True
+
+    def _invoke(self, call: _Call, database: tuple[object, ...]) -> object:
+        """Call the handler: with a list if it takes batches, else with the one message."""
+        call.reached = True
+        return self._spec.handler(list(call.messages) if self._spec.batch else call.messages[0], *database)
 
     async def aside(self, work: Callable[[], Result]) -> Result:
         """Do what may take long in the worker's thread, if it has one."""
@@ -191,26 +290,26 @@ class Worker:
     async def close(self, *, wait: bool) -> None:
         """Close the inbox connection and end the thread once the handler has returned; `wait` waits for that."""
         if self._thread is not None:
-            closed = self._thread.submit(self._inbox.close if self._inbox is not None else lambda: None)
-            self._thread.shutdown(wait=False)
+            closed = self._end_thread(self._thread)
             if wait:
                 await asyncio.wrap_future(closed)
         elif self._inbox is not None:
             await self._inbox.close_async()
 
-    def _call(self, messages: Sequence[Message], *database: object) -> Awaitable[None] | None:
-        """Call the handler: with a list where it takes batches, else with the one message."""
-        self.reached = True
-        if self._spec.batch:
-            return self._spec.handler(list(messages), *database)
-        (message,) = messages
-        return self._spec.handler(message, *database)
+    def _end_thread(self, thread: DaemonThreads) -> Future[None]:
+        closed = thread.submit(self._inbox.close if self._inbox is not None else lambda: None)
+        thread.shutdown(wait=False)
+        return closed
 
-    def _blocking(self, messages: Sequence[Message]) -> bool:
-        if self._inbox is None:
-            self._call(messages)
-            return True
-        return self._inbox.handle(messages, functools.partial(self._call, messages))  # type: ignore[arg-type]
+
+async def _guarded(work: Awaitable[Result]) -> Result:
+    """Await the application's code. SystemExit and its like become HandlerLeft, since they would stop the loop."""
+    try:
+        return await work
+    except (Exception, asyncio.CancelledError):
+        raise
+    except BaseException as error:
+        raise HandlerLeft(described(error)) from error
 
 
 def described(error: BaseException) -> str:

@@ -1,4 +1,4 @@
-"""Acknowledgements, negative ones and extensions, joined for each shard, sent until its leader took them."""
+"""Acknowledgements, nacks, releases and extensions: batched per shard and retried until its leader takes them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from tallymq._channel import MESSAGING, Channels
+from google.protobuf.message import Message as Protobuf
+
+from tallymq._channel import MESSAGING, Channels, Reply
 from tallymq._routes import Routes
 from tallymq.exceptions import Refused, TallyError, Unavailable
 from tallymq.proto import messaging_pb2
@@ -21,6 +23,11 @@ CALL_TIMEOUT_S = 5.0
 GIVE_UP_S = 60.0
 """An acknowledgement not taken for so long is dropped: its lease has ended, the message comes again."""
 REASON_BYTES_MAX = 1_024
+SHORTEST_LEASE_MS = 1_000
+LOST_HINT = (
+    "It is delivered again. A lease is lost when the client cannot extend it in time: an async handler blocks the "
+    "event loop, the process is paused, or the cluster is unreachable"
+)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -80,10 +87,16 @@ class LeaseCalls:
         """They are done."""
         for part in _parts(ranges_of(self._topic, leased)):
             request = messaging_pb2.AcknowledgeRequest(consumer_group=self._group, ranges=part)
-            reply = await self._call(shard, "Acknowledge", request)
-            lost = sum(result == messaging_pb2.LEASE_RESULT_LOST for result in reply.results)
-            if lost:
-                log.info("%d acknowledged ranges of %s had lost their lease and will come again", lost, self._topic)
+            reply = await self.call(shard, "Acknowledge", request, messaging_pb2.LeaseReply)
+            for lost in sorted(_lost(part, reply))[:1]:
+                log.warning(
+                    "A message of %s, group %s, was handled after it had lost its lease (queue %d, offset %d). %s",
+                    self._topic,
+                    self._group,
+                    lost.queue,
+                    lost.offset,
+                    LOST_HINT,
+                )
 
     async def give_back(self, shard: int, leased: Sequence[Leased], how: Negative) -> None:
         """They must come again, or go to the dead letters."""
@@ -95,36 +108,50 @@ class LeaseCalls:
                 reason=how.reason,
                 dead_letter=how.dead_letter,
             )
-            await self._call(shard, "NegativeAcknowledge", request)
+            await self.call(shard, "NegativeAcknowledge", request, messaging_pb2.LeaseReply)
 
-    async def extend(self, shard: int, leased: Sequence[Leased], lease_ms: int) -> set[Leased]:
+    async def release(self, shard: int, leased: Sequence[Leased]) -> None:
+        """They were not handled: they go to another consumer at once and keep their attempt count."""
+        await self._apply(shard, "Release", messaging_pb2.ReleaseRequest(consumer_group=self._group), leased)
+
+    async def extend(
+        self, shard: int, leased: Sequence[Leased], lease_ms: int, *, begin_attempt: bool = False
+    ) -> set[Leased]:
         """They need more time. Return those whose lease is lost."""
-        lost = await self._extend(shard, leased, lease_ms, OFFSETS_MAX)
-        # A range is refused whole where one of it is lost, and a failure takes others of its key out of the lease: so
-        # they are asked for one by one, lest those that are still held are given up with them.
-        return await self._extend(shard, lost, lease_ms, 1) if len(lost) > 1 else lost
+        request = messaging_pb2.ExtendRequest(
+            consumer_group=self._group, lease_ms=lease_ms, begin_attempt=begin_attempt
+        )
+        return await self._apply(shard, "Extend", request, leased)
 
-    async def _extend(self, shard: int, leased: Iterable[Leased], lease_ms: int, count_max: int) -> set[Leased]:
-        lost: set[Leased] = set()
-        for part in _parts(ranges_of(self._topic, leased, count_max)):
-            request = messaging_pb2.ExtendRequest(consumer_group=self._group, ranges=part, lease_ms=lease_ms)
-            reply = await self._call(shard, "Extend", request)
-            for extended, result in zip(part, reply.results, strict=False):
-                if result == messaging_pb2.LEASE_RESULT_LOST:
-                    offsets = range(extended.first_offset, extended.first_offset + extended.count)
-                    lost.update(Leased(extended.queue, extended.lease, offset) for offset in offsets)
-        return lost
-
-    async def _call(
+    async def _apply(
         self,
         shard: int,
         method: str,
-        request: messaging_pb2.AcknowledgeRequest
-        | messaging_pb2.NegativeAcknowledgeRequest
-        | messaging_pb2.ExtendRequest,
-    ) -> messaging_pb2.LeaseReply:
+        request: messaging_pb2.ExtendRequest | messaging_pb2.ReleaseRequest,
+        leased: Iterable[Leased],
+    ) -> set[Leased]:
+        """Send `request` for all these messages. Return those whose lease is lost.
+
+        A range is rejected whole if one of its messages is lost, as happens when an earlier message of its key leaves
+        the lease. The messages of rejected ranges are therefore tried again one by one.
+        """
+        for count_max in (OFFSETS_MAX, 1):
+            lost: set[Leased] = set()
+            for part in _parts(ranges_of(self._topic, leased, count_max)):
+                request.ClearField("ranges")
+                request.ranges.extend(part)
+                lost |= _lost(part, await self.call(shard, method, request, messaging_pb2.LeaseReply))
+            if len(lost) <= 1:
+                break
+            leased = lost
+        return lost
+
+    async def call(
+        self, shard: int, method: str, request: Protobuf, reply_type: type[Reply], timeout_s: float | None = None
+    ) -> Reply:
+        """Call the leader of a shard, retrying for `timeout_s` (GIVE_UP_S). Raises TallyError."""
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + GIVE_UP_S
+        deadline = loop.time() + (GIVE_UP_S if timeout_s is None else timeout_s)
         attempt = 0
         while True:
             address = self._routes.leaders.get(shard)
@@ -132,11 +159,11 @@ class LeaseCalls:
             if address is not None:
                 try:
                     return await self._channels.of(address).unary(
-                        MESSAGING + method, request, messaging_pb2.LeaseReply, CALL_TIMEOUT_S
+                        MESSAGING + method, request, reply_type, CALL_TIMEOUT_S
                     )
                 except TallyError as problem:
                     error = problem
-            if not error.retryable or loop.time() >= deadline:
+            if not error.retryable or is_unimplemented(error) or loop.time() >= deadline:
                 raise error
             self._learn(shard, error)
             await asyncio.sleep(jitter(min(1.0, 0.02 * 2**attempt)))
@@ -147,7 +174,21 @@ class LeaseCalls:
             self._routes.learn_leader(shard, error.leader_address)
         else:
             self._routes.leaders.pop(shard, None)
-            self._routes.refresh_soon()
+            self._routes.refresh_soon([self._topic])
+
+
+def is_unimplemented(error: TallyError) -> bool:
+    """Return whether the node is of a version that does not have the method."""
+    return error.message.startswith("UNIMPLEMENTED:")
+
+
+def _lost(ranges: Sequence[messaging_pb2.LeasedRange], reply: messaging_pb2.LeaseReply) -> set[Leased]:
+    return {
+        Leased(each.queue, each.lease, offset)
+        for each, result in zip(ranges, reply.results, strict=False)
+        if result == messaging_pb2.LEASE_RESULT_LOST
+        for offset in range(each.first_offset, each.first_offset + each.count)
+    }
 
 
 def _parts(ranges: list[messaging_pb2.LeasedRange]) -> list[list[messaging_pb2.LeasedRange]]:
@@ -162,6 +203,8 @@ class LeaseLane:
         self._calls = calls
         self._done: list[Leased] = []
         self._back: dict[Negative, list[Leased]] = {}
+        self._released: list[Leased] = []
+        self._cut_short: list[Leased] = []
         self._wake = asyncio.Event()
         self._idle = asyncio.Event()
         self._idle.set()
@@ -176,6 +219,12 @@ class LeaseLane:
     def give_back(self, leased: Leased, how: Negative) -> None:
         """It must come again."""
         self._back.setdefault(how, []).append(leased)
+        self._idle.clear()
+        self._wake.set()
+
+    def release(self, leased: Leased, *, refundable: bool) -> None:
+        """It was not handled. Where the cluster cannot refund the attempt, its lease is cut short instead."""
+        (self._released if refundable else self._cut_short).append(leased)
         self._idle.clear()
         self._wake.set()
 
@@ -196,13 +245,19 @@ class LeaseLane:
             await asyncio.sleep(0)
             done, self._done = self._done, []
             back, self._back = self._back, {}
+            released, self._released = self._released, []
+            cut_short, self._cut_short = self._cut_short, []
             try:
                 if done:
                     await self._calls.acknowledge(self._shard, done)
                 # Dead letters first: what is behind one of them counts as delivered once that is none any more.
                 for how, leased in sorted(back.items(), key=lambda item: not item[0].dead_letter):
                     await self._calls.give_back(self._shard, leased, how)
+                if released:
+                    await self._calls.release(self._shard, released)
+                if cut_short:
+                    await self._calls.extend(self._shard, cut_short, SHORTEST_LEASE_MS)
             except TallyError as error:
                 log.warning("Leases could not be settled, the messages will come again: %s", error)
-            if not self._done and not self._back:
+            if not (self._done or self._back or self._released or self._cut_short):
                 self._idle.set()

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Sequence
-from dataclasses import replace
+import math
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any
 
 import xxhash
 
-from tallymq._channel import OpenStream
 from tallymq._compression import plain_body
+from tallymq._credit import Credit
 from tallymq._leases import Leased
 from tallymq._records import message_id, outbox_id, readable
 from tallymq.proto import messaging_pb2
 from tallymq.types import Message, utc_time
-
-CREDIT_BYTES = 16 * 1024 * 1024
 
 
 def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_pb2.Record) -> Message:
@@ -40,58 +37,26 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
     )
 
 
-class Intake:
-    """A consumer's credit at one node, by one stream after the other.
-
-    What was handled is granted again, in pieces of half of all.
-    """
-
-    def __init__(self, records: int) -> None:
-        self._records_max = records
-        self._step = max(1, records // 2)
-        self._records = 0
-        self._bytes = 0
-        self._wake = asyncio.Event()
-
-    def begin(self, held: Sequence[int]) -> None:
-        """Grant a new stream all but what is held of those before it: messages of these sizes."""
-        self._records = max(0, self._records_max - len(held))
-        self._bytes = max(0, CREDIT_BYTES - sum(held))
-        self._wake.set()
-
-    def returned(self, size: int) -> None:
-        """A message is done with."""
-        self._records += 1
-        self._bytes += size
-        if self._records >= self._step or self._bytes >= CREDIT_BYTES // 2:
-            self._wake.set()
-
-    async def grant(self, stream: OpenStream[messaging_pb2.SubscribeReply]) -> None:
-        """Grant what there is to grant, for ever."""
-        while True:
-            await self._wake.wait()
-            self._wake.clear()
-            credit = messaging_pb2.Credit(records=self._records, record_bytes=self._bytes)
-            self._records = self._bytes = 0
-            await stream.write(messaging_pb2.SubscribeRequest(credit=credit))
-
-
+@dataclass(slots=True, eq=False)
 class Work:
-    """A delivered message until it is acknowledged."""
+    """A delivered message, until its outcome is reported."""
 
-    __slots__ = ("compressed", "extended_time", "intake", "leased", "lost", "message", "running", "shard", "size")
-
-    def __init__(self, message: Message, leased: Leased, shard: int, size: int, intake: Intake, now: float) -> None:
-        self.message = message
-        self.compressed: messaging_pb2.Record | None = None
-        """Decompressed when a handler is to have it: of many that wait few take the room."""
-        self.leased = leased
-        self.shard = shard
-        self.size = size
-        self.intake = intake
-        self.extended_time = now
-        self.running = False
-        self.lost = False
+    message: Message
+    leased: Leased
+    shard: int
+    size: int
+    credit: Credit
+    extended_time: float
+    ready_time: float = math.inf
+    """Since when it has waited for nothing but a worker (loop time)."""
+    compressed: messaging_pb2.Record | None = None
+    """Decompressed only when a handler is about to get it, so that buffered messages stay small."""
+    refundable: bool = False
+    """Whether releasing it refunds the attempt; not so while the cluster has a node of the first release."""
+    suspect: bool = False
+    running: bool = False
+    lost: bool = False
+    """Whether its lease has ended, so that nothing more is to be done or reported."""
 
     @property
     def plain_size(self) -> int:

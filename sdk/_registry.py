@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from tallymq._callables import check_function, name_of
 from tallymq._checks import CheckFunction
 from tallymq._handlers import ConsumerSpec, Handler, Ordered, wants_database
 from tallymq._records import check_name
@@ -23,6 +24,7 @@ AnyCheck = TypeVar("AnyCheck", bound=CheckFunction)
 
 CONCURRENCY_MAX = 1_024
 BATCH_MAX = 1_000
+PREFETCH_MAX = 65_536
 LEASE_S_MIN, LEASE_S_MAX = 1.0, 43_200.0
 
 
@@ -105,6 +107,7 @@ class Registry:
         self._need_group("@check")
 
         def register(function: AnyCheck) -> AnyCheck:
+            check_function(function, "check")
             if topic in self.functions:
                 raise ConfigurationError(f"Topic {topic!r} has a check already.")
             self.functions[topic] = function
@@ -124,35 +127,39 @@ class Registry:
         start_at: str = "earliest",
         inbox: object = None,
         batch: int = 0,
+        prefetch: int | None = None,
+        handler_timeout_s: float | None = None,
     ) -> Callable[[AnyHandler], AnyHandler]:
-        """Register a handler of (message) or, with an inbox, (message, db).
+        """Return a decorator that registers a handler of `(message)` or, with an inbox, `(message, db)`.
 
-        `concurrency` messages are handled at once (1 to 1,024); with `ordered="key"` those of one key one after the
-        other. A handler that returns acknowledges; one that raises sends the message back, with the exception as the
-        reason, until `retry` is used up. `db` is a connection (or session) of `inbox` in a transaction that was opened
-        for the handler and commits with it; a message done before is acknowledged, not run.
+        A handler that returns acknowledges its message; one that raises sends it back, until `retry` is used up.
 
-        With `batch` (1 to 1,000) the handler takes (messages) or (messages, db): a list of up to so many as are there,
-        none is waited for. They are done in one local transaction and acknowledged together. If that fails, or some
-        were done before, the same messages are handled once more, in lists of one: each succeeds or fails by itself.
+        Args:
+            topic: The topic to consume.
+            group: The consumer group. Its consumers share the messages.
+            retry: The group's retry policy on this topic. By default the stored policy is kept.
+            concurrency: Handler calls at a time, 1 to 1,024.
+            ordered: "key" handles the messages of one key one after another.
+            lease_s: How long a message stays with a consumer that has died, 1 to 43,200.
+            start_at: Where a new group starts: "earliest", or "latest" for what is published after start().
+            inbox: Where `db` comes from, in place of the client's. The handler's transaction is opened and committed
+                for it, and a message that was done before is acknowledged without a call.
+            batch: Pass the handler lists of up to so many messages (1 to 1,000), in one transaction. If a call fails,
+                its messages are tried again in lists of one.
+            prefetch: The most unacknowledged messages to hold from a node, 1 to 65,536. By default this follows the
+                handler's speed.
+            handler_timeout_s: Fail an attempt that takes longer. An async handler is cancelled; a blocking one goes on
+                in its thread, but its `db` is rolled back.
+
+        Raises:
+            ConfigurationError: An option is out of range, or the handler cannot be run.
         """
-        check_name(topic, "Topic")
-        check_name(group, "Consumer group")
-        if not isinstance(retry, Retry | None):
-            raise ConfigurationError(f"retry is a Retry, not {retry!r}.", hint='Write retry=Retry(16, "1s..5m").')
-        if not 1 <= concurrency <= CONCURRENCY_MAX:
-            raise ConfigurationError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}.")
-        if not LEASE_S_MIN <= lease_s <= LEASE_S_MAX:
-            raise ConfigurationError(f"lease_s is {LEASE_S_MIN:g} to {LEASE_S_MAX:g}, not {lease_s}.")
-        if not 0 <= batch <= BATCH_MAX:
-            raise ConfigurationError(f"batch is 1 to {BATCH_MAX:,}, or 0 for one message at a time, not {batch}.")
-        if start_at not in {"earliest", "latest"}:
-            raise ConfigurationError(f'start_at is "earliest" or "latest", not {start_at!r}.')
-        if ordered not in {None, "key"}:
-            raise ConfigurationError(f'ordered is None or "key", not {ordered!r}.')
+        _check_consumer_options(topic, group, retry, ordered, start_at)
+        _check_consumer_numbers(concurrency, lease_s, batch, prefetch, handler_timeout_s)
         source = self._inbox if inbox is None else source_of(inbox)
 
         def register(handler: AnyHandler) -> AnyHandler:
+            check_function(handler, "handler")
             spec = ConsumerSpec(
                 topic=topic,
                 group=group,
@@ -164,13 +171,21 @@ class Registry:
                 from_start=start_at == "earliest",
                 source=self._source_for(handler, source),
                 batch=batch,
+                prefetch=prefetch,
+                timeout_s=handler_timeout_s,
             )
-            if spec.is_async and not self._takes_async:
-                raise ConfigurationError("A Tally runs blocking handlers.", hint="Use def, or AsyncTally.")
-            self.consumers.append(spec)
+            self._add(spec)
             return handler
 
         return register
+
+    def _add(self, spec: ConsumerSpec) -> None:
+        if spec.is_async and not self._takes_async:
+            raise ConfigurationError("A Tally runs blocking handlers.", hint="Use def, or AsyncTally.")
+        for other in self.consumers:
+            if (other.group, other.topic) == (spec.group, spec.topic) and (conflicts := _conflicts(other, spec)):
+                log.warning("Group %s has two consumers of %s: %s", spec.group, spec.topic, "; ".join(conflicts))
+        self.consumers.append(replace(spec, async_client=self._takes_async))
 
     @staticmethod
     def _source_for(handler: Handler, source: Source | None) -> Source | None:
@@ -182,6 +197,51 @@ class Registry:
                 hint="Give an engine, a pool, a session maker or a function that connects.",
             )
         return source
+
+
+def _check_consumer_options(topic: str, group: str, retry: object, ordered: Ordered, start_at: str) -> None:
+    check_name(topic, "Topic")
+    check_name(group, "Consumer group")
+    if not isinstance(retry, Retry | None):
+        raise ConfigurationError(f"retry is a Retry, not {retry!r}.", hint='Write retry=Retry(16, "1s..5m").')
+    if start_at not in {"earliest", "latest"}:
+        raise ConfigurationError(f'start_at is "earliest" or "latest", not {start_at!r}.')
+    if ordered not in {None, "key"}:
+        raise ConfigurationError(f'ordered is None or "key", not {ordered!r}.')
+
+
+def _check_consumer_numbers(
+    concurrency: int, lease_s: float, batch: int, prefetch: object, handler_timeout_s: float | None
+) -> None:
+    if not 1 <= concurrency <= CONCURRENCY_MAX:
+        raise ConfigurationError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}.")
+    if not LEASE_S_MIN <= lease_s <= LEASE_S_MAX:
+        raise ConfigurationError(f"lease_s is {LEASE_S_MIN:g} to {LEASE_S_MAX:g}, not {lease_s}.")
+    if not 0 <= batch <= BATCH_MAX:
+        raise ConfigurationError(f"batch is 1 to {BATCH_MAX:,}, or 0 for one message at a time, not {batch}.")
+    if prefetch is not None and not (isinstance(prefetch, int) and 1 <= prefetch <= PREFETCH_MAX):
+        raise ConfigurationError(f"prefetch is 1 to {PREFETCH_MAX:,}, or None to follow the handler, not {prefetch!r}.")
+    if handler_timeout_s is not None:
+        check_seconds("handler_timeout_s", handler_timeout_s)
+        if not handler_timeout_s > 0:
+            raise ConfigurationError(f"handler_timeout_s is above 0, or None for no limit, not {handler_timeout_s}.")
+
+
+def _conflicts(first: ConsumerSpec, second: ConsumerSpec) -> list[str]:
+    """Return how two consumers of one group and topic contradict each other."""
+    found = []
+    if first.handler != second.handler:
+        found.append(
+            f"each message goes to either {name_of(first.handler)} or {name_of(second.handler)}, not to both "
+            "(give each its own group for that)"
+        )
+    if first.retry and second.retry and first.retry != second.retry:
+        found.append("they differ in retry=, and the later one applies to both")
+    if first.from_start != second.from_start:
+        found.append("they differ in start_at=, and the first to start decides for a new group")
+    if first.ordered != second.ordered:
+        found.append("they differ in ordered=")
+    return found
 
 
 def _by_status(check_by: str, checker: object) -> bool:

@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import TypeVar
 
 from tallymq._batcher import HalfHandle
+from tallymq._callables import wraps_async
 from tallymq._checks import Checks
 from tallymq._claims import Claim
 from tallymq._consumer import Consumer
 from tallymq._engine import Engine
 from tallymq._handlers import ConsumerSpec, Worker
+from tallymq._isolation import Isolation
 from tallymq._joint import JointPreparing
 from tallymq._markers import MarkerCleaner
 from tallymq._outbox import Outbox
@@ -28,7 +31,7 @@ from tallymq.databases.sources import Source
 from tallymq.databases.status import StatusChecker
 from tallymq.databases.steps import probe_inbox
 from tallymq.databases.tables import probe
-from tallymq.exceptions import SimulatedCrash, TallyError, Unavailable
+from tallymq.exceptions import ConfigurationError, SimulatedCrash, TallyError, Unavailable
 
 Result = TypeVar("Result")
 
@@ -37,6 +40,21 @@ THREADS = 4
 
 def _as_it_is(outgoing: Outgoing) -> Outgoing:
     return outgoing
+
+
+async def _with_inbox_kind(spec: ConsumerSpec) -> ConsumerSpec:
+    """Let the inbox decide where a decorated async handler is called: an async connection needs the event loop."""
+    if spec.source is None or spec.is_async or not spec.async_client or not wraps_async(spec.handler):
+        return spec
+    on_loop = replace(spec, async_inbox=True)
+    worker = Worker(on_loop, 0)
+    try:
+        await probe(worker.probe_inbox(), "tallymq_inbox")
+    except ConfigurationError:
+        return spec
+    finally:
+        await worker.close(wait=False)
+    return on_loop
 
 
 class Runtime:
@@ -67,7 +85,7 @@ class Runtime:
             self._outbox = Outbox(registry.settings.group, self._reader, self._wake_relay)
             self._relay = Relay(self.engine, self._checker, self._outbox, self, self._cleaner)
         self._sessions: Sessions | None = None
-        self._consumers: list[Consumer] = []
+        self._isolation = Isolation()
         self._started: dict[int, Consumer] = {}
         self._by_hand = False
         self._closing: asyncio.Task[None] | None = None
@@ -105,10 +123,11 @@ class Runtime:
                 addresses = ", ".join(self._registry.settings.addresses)
                 trouble = self.engine.routes.trouble
                 raise Unavailable(f"No node took a session within {timeout_s:g} s, of {addresses}.{trouble}") from None
-        for number, spec in enumerate(self._registry.consumers):
+        for number, registered in enumerate(self._registry.consumers):
             if number not in self._started:
+                spec = await _with_inbox_kind(registered)
                 await self._probe_inbox(spec)
-                consumer = Consumer(self.engine, spec)
+                consumer = Consumer(self.engine, spec, self._isolation)
                 await consumer.start(deadline)
                 self._started[number] = consumer
 
@@ -219,7 +238,8 @@ class Runtime:
     def _is_settled(self, streams: int) -> bool:
         """Tell, from any thread, whether nothing is under way here; `streams` are open for all clients together."""
         expected = len(self._started) + (self._sessions is not None)
-        return streams >= expected and not self.engine.open_ids and self.engine.idle
+        consuming = all(consumer.is_settled for consumer in self._started.values())
+        return streams >= expected and consuming and not self.engine.open_ids and self.engine.idle
 
     async def close(self) -> None:
         """Let handlers finish, send what is under way, clean up, close: all within one time. Idempotent.

@@ -23,12 +23,15 @@ class WorkQueue:
         """Workers that have nothing to do, the first first: as many are woken as there are messages free."""
         self._behind: dict[int, deque[Work]] = {}
         """By the hash of each key that has a message that is free, or with a worker."""
+        self.blocked = 0
+        """How many messages wait behind another of their key."""
 
     def put(self, work: Work) -> None:
         """Take one more."""
-        key = self._key_of(work)
+        key = self.key_of(work)
         if key in self._behind:
             self._behind[key].append(work)
+            self.blocked += 1
             return
         if key:
             self._behind[key] = deque()
@@ -46,11 +49,13 @@ class WorkQueue:
         # One is left for each that waits, and of the others an equal part.
         more_free = (len(self._free) - len(self._waiting)) // (len(self._waiting) + 1)
         while len(works) < count_max:
-            behind = self._behind.get(self._key_of(works[-1]))
+            behind = self._behind.get(self.key_of(works[-1]))
             source = behind or self._free
             if (not behind and more_free <= 0) or size + source[0].plain_size > bytes_max:
                 break
-            if not behind:
+            if behind:
+                self.blocked -= 1
+            else:
                 more_free -= 1
             works.append(source.popleft())
             size += works[-1].plain_size
@@ -58,8 +63,9 @@ class WorkQueue:
 
     def done(self, works: Sequence[Work]) -> None:
         """A worker has nothing of their keys any more."""
-        for key in {self._key_of(work) for work in works} - {0}:
+        for key in {self.key_of(work) for work in works} - {0}:
             if behind := self._behind[key]:
+                self.blocked -= 1
                 self._set_free(behind.popleft())
             else:
                 del self._behind[key]
@@ -77,6 +83,7 @@ class WorkQueue:
         self._waiting.remove(woken)
 
     def _set_free(self, work: Work) -> None:
+        work.ready_time = asyncio.get_running_loop().time()
         self._free.append(work)
         self._wake_next()
 
@@ -84,5 +91,6 @@ class WorkQueue:
         if 0 < len(self._free) <= len(self._waiting) and not self._waiting[len(self._free) - 1].done():
             self._waiting[len(self._free) - 1].set_result(None)
 
-    def _key_of(self, work: Work) -> int:
+    def key_of(self, work: Work) -> int:
+        """Return the key by which a message is ordered; 0 for none."""
         return work.message.key_hash if self._by_key else 0

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 import grpc
 
 from tallymq import AsyncTally, Message
-from tallymq._consumer import PREFETCH_MIN
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 
+PREFETCH = 32
 DELIVERED = 3
 
 
@@ -53,7 +53,7 @@ async def test_what_is_held_when_a_connection_breaks_is_no_credit_of_the_next() 
     may_end = asyncio.Event()
     async with AsyncTally(f"tally://{node.address}", shutdown_timeout_s=1) as tally:
 
-        @tally.consumer("t", group="g", concurrency=1)
+        @tally.consumer("t", group="g", concurrency=1, prefetch=PREFETCH)
         async def handle(_message: Message) -> None:
             await may_end.wait()
 
@@ -62,4 +62,4 @@ async def test_what_is_held_when_a_connection_breaks_is_no_credit_of_the_next() 
             granted = [await node.credits.get(), await node.credits.get()]
         may_end.set()
     await server.stop(None)
-    assert granted == [PREFETCH_MIN, PREFETCH_MIN - DELIVERED]
+    assert granted == [PREFETCH, PREFETCH - DELIVERED]

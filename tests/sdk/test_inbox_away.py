@@ -149,7 +149,7 @@ def test_what_waits_for_the_database_is_released_when_the_client_closes(
 ) -> None:
     with Tally(cluster.url, inbox=Moody(bank("hanmeimei")), shutdown_timeout_s=WAIT_S) as tally:
 
-        @tally.consumer(topic, group="released", concurrency=2, lease_s=LONG_LEASE_S)
+        @tally.consumer(topic, group="released", concurrency=2, prefetch=4, lease_s=LONG_LEASE_S)
         def credit(message: Message, db: sqlite3.Connection) -> None:
             raise AssertionError
 
@@ -162,7 +162,7 @@ def test_what_waits_for_the_database_is_released_when_the_client_closes(
         wait_for("all held", lambda: len(consumer._held) == 4)
         wait_for("the outage noticed", lambda: AWAY in caplog.text)
     assert GIVEN_UP not in caplog.text
-    assert attempts_seen(cluster, topic, "released", 4) == [2, 2, 2, 2]
+    assert attempts_seen(cluster, topic, "released", 4) == [1, 1, 1, 1]
 
 
 @pytest.mark.needs_postgres

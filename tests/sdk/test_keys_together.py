@@ -75,7 +75,7 @@ def test_what_arrives_after_a_failure_of_its_key_and_lease_is_known_to_be_behind
 async def test_what_was_taken_out_of_a_lease_takes_no_other_along_when_the_lease_is_extended() -> None:
     calls = LeaseCalls("bank-b", TOPIC, cast("Routes", None), cast("Channels", None))
 
-    async def answer(_shard: int, _method: str, request: messaging_pb2.ExtendRequest) -> messaging_pb2.LeaseReply:
+    async def answer(_shard, _method, request, _reply_type):
         """A range is refused whole where offset 3, which was taken out of the lease, is among it."""
         results = [
             messaging_pb2.LEASE_RESULT_LOST
@@ -85,7 +85,7 @@ async def test_what_was_taken_out_of_a_lease_takes_no_other_along_when_the_lease
         ]
         return messaging_pb2.LeaseReply(results=results)
 
-    with patch.object(calls, "_call", answer):
+    with patch.object(calls, "call", answer):
         assert await calls.extend(0, [Leased(0, 7, offset) for offset in range(6)], 30_000) == {Leased(0, 7, 3)}
 
 

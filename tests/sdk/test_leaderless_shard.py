@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tallymq import AsyncTally, Message, _leases
-from tallymq._consumer import RELEASE_MS
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 from tests.sdk.test_routes import serving
 from tests.support.waiting import until
@@ -91,7 +90,7 @@ async def test_a_client_that_closes_releases_messages_though_another_shard_has_n
         # Of the leaderless shard one is done, which cannot be said, and one under way; behind it the others wait.
         await until(lambda: len(handled) == 2 and len(consumer._held) == 3, "what is held")
     (released,) = node.extended
-    assert released.lease_ms == RELEASE_MS
+    assert released.lease_ms == _leases.SHORTEST_LEASE_MS
     assert [(leased.queue, leased.first_offset, leased.count) for leased in released.ranges] == [(1, 0, 2)]
 
 

@@ -18,7 +18,7 @@ from tallymq import (
     Unavailable,
     UnknownTopic,
 )
-from tallymq._received import Intake
+from tallymq._credit import Credit
 from tallymq.memory import Broker, MemoryFull, broker, broker_of
 from tallymq.memory.channel import MemoryChannels
 from tests.sdk.conftest import Bank
@@ -39,9 +39,9 @@ def bodies(place: Broker, topic: str = "transfers") -> list[str]:
 def test_nothing_is_idle_while_a_consumer_begins_that_has_something_to_do(
     place: Broker, monkeypatch: pytest.MonkeyPatch, comes: str
 ) -> None:
-    begun, go, is_settled, grant = threading.Event(), threading.Event(), MemoryChannels.is_settled, Intake.grant
+    begun, go, is_settled, grant = threading.Event(), threading.Event(), MemoryChannels.is_settled, Credit.grant
 
-    async def grant_late(self: Intake, stream: Any) -> None:
+    async def grant_late(self: Credit, stream: Any) -> None:
         begun.set()
         await asyncio.to_thread(go.wait)
         await grant(self, stream)
@@ -62,7 +62,7 @@ def test_nothing_is_idle_while_a_consumer_begins_that_has_something_to_do(
         if comes == "while it is asked":
             monkeypatch.setattr(MemoryChannels, "is_settled", begin_first)
         else:
-            monkeypatch.setattr(Intake, "grant", grant_late)
+            monkeypatch.setattr(Credit, "grant", grant_late)
             tally.start()
             begun.wait()
         is_idle = place._core.is_idle()

@@ -248,9 +248,9 @@ def test_a_lease_that_ends_lets_another_have_the_message(place: Place, topic: st
     with Tally(place.url) as second:
         second.consumer(topic, group="workers")(lambda message: got.append(message.attempt))
         second.start()
-        in_time(place, "the second attempt", lambda: got == [1, 2])
+        in_time(place, "the second delivery", lambda: len(got) == 2)
     stuck.set()
-    assert got == [1, 2]
+    assert got == [1, 1], "the first expiry is refunded"
 
 
 def test_a_message_done_before_is_acknowledged_and_not_run(place: Place, topic: str, bank: Bank) -> None:

@@ -88,7 +88,7 @@ def test_a_signal_ends_a_program_whose_handler_never_does(
     assert not (tmp_path / "finished").exists()
     assert GIVEN_UP in said
     assert "Traceback" not in said
-    assert attempts_seen(cluster, topic, "signalled", 1) == [2]
+    assert attempts_seen(cluster, topic, "signalled", 1) == [1]
 
 
 def test_closing_lets_handlers_finish_and_says_so(cluster: Cluster, topic: str) -> None:
@@ -190,7 +190,7 @@ def test_closing_gives_up_a_handler_that_outlasts_its_time(
         f"Handlers of {topic}, group outlasting, that did not finish within shutdown_timeout_s (0.5 s): 1. "
         "They are given up, their messages are delivered again"
     )
-    assert attempts_seen(cluster, topic, "outlasting", 1) == [2]
+    assert attempts_seen(cluster, topic, "outlasting", 1) == [1]
     finish.set()
     assert finished.wait(60)
 
@@ -216,7 +216,7 @@ async def test_an_async_handler_that_outlasts_its_time_is_cancelled_and_its_mess
         await tally.close()
     assert cancelled.is_set()
     assert GIVEN_UP in caplog.text
-    assert await asyncio.to_thread(attempts_seen, cluster, topic, "cancelled", 1) == [2]
+    assert await asyncio.to_thread(attempts_seen, cluster, topic, "cancelled", 1) == [1]
 
 
 async def test_an_async_handler_that_refuses_to_be_cancelled_is_not_waited_for(cluster: Cluster, topic: str) -> None:
@@ -245,7 +245,7 @@ async def test_what_an_async_handler_goes_on_with_is_not_released_to_another(clu
     started, finish = asyncio.Event(), asyncio.Event()
     tally = AsyncTally(cluster.url, shutdown_timeout_s=0.5)
 
-    @tally.consumer(topic, group="goes-on", concurrency=1, lease_s=LONG_LEASE_S)
+    @tally.consumer(topic, group="goes-on", concurrency=1, prefetch=2, lease_s=LONG_LEASE_S)
     async def handle(message: Message) -> None:
         started.set()
         with contextlib.suppress(asyncio.CancelledError):
@@ -280,7 +280,7 @@ def test_what_waited_behind_a_handler_is_released_when_the_client_closes(cluster
     started, finish, handled = threading.Event(), threading.Event(), []
     tally = Tally(cluster.url)
 
-    @tally.consumer(topic, group="waiting", concurrency=1, lease_s=LONG_LEASE_S)
+    @tally.consumer(topic, group="waiting", concurrency=1, prefetch=5, lease_s=LONG_LEASE_S)
     def handle(message: Message) -> None:
         started.set()
         finish.wait(60)
@@ -301,7 +301,7 @@ def test_what_waited_behind_a_handler_is_released_when_the_client_closes(cluster
     finish.set()
     closing.join(60)
     assert len(handled) == 1
-    assert attempts_seen(cluster, topic, "waiting", 4) == [2, 2, 2, 2]
+    assert attempts_seen(cluster, topic, "waiting", 4) == [1, 1, 1, 1]
 
 
 async def test_a_client_closed_during_its_first_use_does_not_open_after_all(

@@ -224,7 +224,7 @@ class Turns:
 
     async def clean(self, before_ms: int) -> None:
         await self.worker._run(
-            lambda dialect: turns.clean(dialect, "bank-b", "transfers", "", before_ms),
+            lambda _inbox, dialect: turns.clean(dialect, "bank-b", "transfers", "", before_ms),
             commit=True,
         )
 

@@ -1,0 +1,63 @@
+"""Classifies the application's handlers and checks, and finishes the work that a call only started.
+
+Calling an async function or a generator function runs none of its body. A decorator can hide either kind, so the value
+that a call returns is checked as well as the function.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable
+
+from tallymq.exceptions import ConfigurationError
+
+
+def _function_of(target: Callable[..., object]) -> Callable[..., object]:
+    """Return the function that a call of `target` runs, looking through partials and callable objects."""
+    while isinstance(target, functools.partial):
+        target = target.func
+    if inspect.isroutine(target) or inspect.iscoroutinefunction(target):
+        return target
+    return type(target).__call__
+
+
+def name_of(target: Callable[..., object]) -> str:
+    """Return a name for error messages."""
+    return getattr(target, "__name__", None) or _function_of(target).__qualname__
+
+
+def is_async(target: Callable[..., object]) -> bool:
+    """Return whether a call certainly returns a coroutine."""
+    return inspect.iscoroutinefunction(_function_of(target))
+
+
+def wraps_async(target: Callable[..., object]) -> bool:
+    """Return whether `target` decorates an async function. It may return the coroutine, or run it itself."""
+    return is_async(inspect.unwrap(_function_of(target)))
+
+
+def check_function(target: object, role: str) -> None:
+    """Raise ConfigurationError unless calling `target` runs it."""
+    if not callable(target):
+        raise ConfigurationError(f"A {role} is a function, not {type(target).__name__}.")
+    function = _function_of(target)
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise ConfigurationError(
+            f"The {role} {name_of(target)} is a generator function, so calling it would not run it.",
+            hint="Remove the yield.",
+        )
+
+
+def reject_generator(result: object) -> None:
+    """Raise TypeError if a call returned a generator, whose body has not run."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError(f"{result.__qualname__} returned a generator, so its body did not run. Remove the yield.")
+
+
+async def finish(result: object) -> object:
+    """Await the result of a call until it is a plain value. Raises TypeError for a generator."""
+    while inspect.isawaitable(result):
+        result = await result
+    reject_generator(result)
+    return result

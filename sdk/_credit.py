@@ -1,0 +1,115 @@
+"""Flow control of a consumer: how many messages it asks each node for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from tallymq._channel import OpenStream
+from tallymq._handlers import ConsumerSpec
+from tallymq.proto import messaging_pb2
+
+CREDIT_BYTES = 16 * 1024 * 1024
+BUFFER_S = 0.2
+"""By default a consumer buffers what its handlers get through in this time."""
+NODE_RECORDS_MIN = 32
+RECORDS_PER_WORKER = 4
+KEY_RECORDS_MAX = 16
+"""Messages of one key that a consumer with `ordered="key"` holds at a time."""
+SMOOTHING = 0.2
+"""Weight of the newest handler call in the moving average."""
+
+
+class Prefetch:
+    """Decides how many messages a consumer holds: `prefetch=`, or enough to keep its handlers busy."""
+
+    def __init__(self, spec: ConsumerSpec) -> None:
+        self._spec = spec
+        self._message_s: float | None = None
+        self.in_handlers = spec.concurrency * max(spec.batch, 1)
+        """How many messages the handlers can work on at once."""
+        per_worker = KEY_RECORDS_MAX if spec.ordered == "key" else RECORDS_PER_WORKER
+        self.node_max = spec.prefetch or max(NODE_RECORDS_MIN, per_worker * spec.concurrency, 2 * self.in_handlers)
+        """The most that is held from one node, counting messages that wait behind their key."""
+        self.target = spec.prefetch or self.in_handlers
+        """How many messages to hold from all nodes, not counting those that wait behind their key."""
+
+    def observe(self, message_s: float) -> None:
+        """Record how long a handler took per message."""
+        previous = message_s if self._message_s is None else self._message_s
+        self._message_s = previous + SMOOTHING * (message_s - previous)
+        if self._spec.prefetch is None:
+            self.target = self.in_handlers + int(self._spec.concurrency * BUFFER_S / max(self._message_s, 1e-6))
+
+    @property
+    def step(self) -> int:
+        """The smallest grant while there is work: half the buffer, so that grants are few and arrive in time."""
+        return max(1, (min(self.target, self.node_max) - self.in_handlers) // 2)
+
+
+class Credit:
+    """A consumer's credit at one node. Held messages count against it across reconnections.
+
+    `wanted` returns how many more messages the consumer would take from all nodes together.
+    """
+
+    def __init__(self, prefetch: Prefetch, wanted: Callable[[], int]) -> None:
+        self._prefetch = prefetch
+        self._wanted = wanted
+        self._held_records = self._held_bytes = 0
+        self._unused_records = self._unused_bytes = 0
+        self._stopping = False
+        self._due = asyncio.Event()
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a grant waits to be sent."""
+        return self._due.is_set()
+
+    def reset(self) -> None:
+        """Begin a new stream, which has no credit yet."""
+        self._unused_records = self._unused_bytes = 0
+        self._stopping = False
+        self._due.set()
+
+    def received(self, size: int) -> None:
+        """Count a delivered message."""
+        self._held_records += 1
+        self._held_bytes += size
+        self._unused_records -= 1
+        self._unused_bytes -= size
+
+    def returned(self, size: int) -> None:
+        """Count a message that is no longer held."""
+        self._held_records -= 1
+        self._held_bytes -= size
+
+    def update(self) -> None:
+        """Schedule a grant if one is worth sending."""
+        records, size = self._available()
+        workers_idle = self._prefetch.target - self._wanted() < self._prefetch.in_handlers
+        step = 1 if workers_idle and self._unused_records <= 0 else self._prefetch.step
+        if records >= step or size >= CREDIT_BYTES // 2:
+            self._due.set()
+
+    def stop(self) -> None:
+        """Make `grant` return."""
+        self._stopping = True
+        self._due.set()
+
+    async def grant(self, stream: OpenStream[messaging_pb2.SubscribeReply]) -> None:
+        """Send grants until stopped."""
+        while True:
+            await self._due.wait()
+            if self._stopping:
+                return
+            records, size = self._available()
+            self._unused_records += records
+            self._unused_bytes += size
+            self._due.clear()
+            credit = messaging_pb2.Credit(records=records, record_bytes=size)
+            await stream.write(messaging_pb2.SubscribeRequest(credit=credit))
+
+    def _available(self) -> tuple[int, int]:
+        records = min(self._prefetch.node_max - self._held_records, self._wanted()) - self._unused_records
+        return max(0, records), max(0, CREDIT_BYTES - self._held_bytes - self._unused_bytes)

@@ -1,0 +1,188 @@
+"""A consumer's Subscribe streams, one to each node. They follow the topic if it is deleted and created again."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Protocol
+
+from tallymq._channel import BROKEN, MESSAGING, OpenStream
+from tallymq._credit import KEY_RECORDS_MAX, Credit, Prefetch
+from tallymq._engine import Engine
+from tallymq._handlers import ConsumerSpec
+from tallymq._nodes import PerNode
+from tallymq.exceptions import TallyError, UnknownTopic
+from tallymq.proto import messaging_pb2
+from tallymq.types import jitter
+
+log = logging.getLogger("tallymq")
+
+DELIVERY_RECORDS_MAX = 1_024
+DRAIN_S = 2.0
+"""How long a node may take to end a half-closed stream. Leases that it never delivered then expire."""
+TOPIC_POLL_S = 1.0
+
+
+class Receiver(Protocol):
+    """The consumer, as its subscription sees it."""
+
+    def wanted(self) -> int:
+        """Return how many more messages the consumer would take."""
+
+    def receive(self, delivery: messaging_pb2.Delivery, shard: int, credit: Credit) -> None:
+        """Take a delivery, which counts against `credit`."""
+
+    def topic_deleted(self, credit: Credit) -> None:
+        """Forget the messages that count against `credit`: their topic is gone."""
+
+
+class Subscription:
+    """Belongs to the engine's loop."""
+
+    def __init__(self, engine: Engine, spec: ConsumerSpec, prefetch: Prefetch, receiver: Receiver) -> None:
+        self._engine = engine
+        self._topic = spec.topic
+        self._prefetch = prefetch
+        self._receiver = receiver
+        self._start = messaging_pb2.SubscribeStart(
+            consumer_group=spec.group,
+            topic=spec.topic,
+            consumer=secrets.randbelow(2**64 - 1) + 1,
+            lease_ms=spec.lease_ms,
+            start_at=messaging_pb2.START_AT_EARLIEST if spec.from_start else messaging_pb2.START_AT_LATEST,
+            delivery_records_max=min(prefetch.node_max, DELIVERY_RECORDS_MAX),
+            key_records_max=KEY_RECORDS_MAX if spec.ordered == "key" else 0,
+            refund_expired=True,
+        )
+        self._credits: dict[str, Credit] = {}
+        self._streams: dict[Credit, asyncio.Timeout] = {}
+        """The open streams, each with the timeout that `pause` sets."""
+        self._no_streams = asyncio.Event()
+        self._resumed = asyncio.Event()
+        self._topic_is_missing = False
+        self._per_node = PerNode(engine.routes, self._serve, f"Subscription to {spec.topic}")
+
+    def start(self) -> None:
+        """Open the streams."""
+        self._resumed.set()
+        self._per_node.start()
+
+    def update(self) -> None:
+        """Grant credit for the room that the consumer has now."""
+        for credit in self._streams:
+            credit.update()
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether every grant was sent."""
+        return not any(credit.is_due for credit in self._streams)
+
+    async def pause(self) -> None:
+        """End the streams, and with them their unused credit. Return once the deliveries in flight have arrived."""
+        if self._resumed.is_set():
+            self._resumed.clear()
+            for credit, timeout in self._streams.items():
+                credit.stop()
+                timeout.reschedule(self._engine.loop.time() + DRAIN_S)
+        if self._streams:
+            await self._no_streams.wait()
+
+    def resume(self) -> None:
+        """Open the streams again."""
+        self._resumed.set()
+
+    async def close(self) -> None:
+        """Pause for good."""
+        await self.pause()
+        await self._per_node.close()
+
+    async def _serve(self, address: str, opened: Callable[[], None]) -> None:
+        """Keep a stream to one node across pauses. When this ends, PerNode calls it again after a back-off."""
+        credit = self._credits.setdefault(address, Credit(self._prefetch, self._receiver.wanted))
+        try:
+            while True:
+                await self._resumed.wait()
+                await self._wait_for_topic()
+                if not await self._stream(address, credit, opened):
+                    return
+        except UnknownTopic:
+            self._receiver.topic_deleted(credit)
+            self._engine.routes.forget_topic(self._topic)
+            # Everything in a topic that is created from now on was published after the consumer started.
+            self._start.start_at = messaging_pb2.START_AT_EARLIEST
+            raise
+        except (TallyError, *BROKEN):
+            # The topic may be replaced while this node is unreachable.
+            self._engine.routes.refresh_soon([self._topic])
+            raise
+
+    async def _wait_for_topic(self) -> None:
+        while True:
+            try:
+                await self._queue_shards()
+            except UnknownTopic:
+                if not self._topic_is_missing:
+                    log.warning("Topic %s was deleted; its consumer resumes when it is created again", self._topic)
+                self._topic_is_missing = True
+                self._start.start_at = messaging_pb2.START_AT_EARLIEST
+                await asyncio.sleep(jitter(TOPIC_POLL_S))
+            else:
+                self._topic_is_missing = False
+                return
+
+    async def _queue_shards(self) -> tuple[int, ...]:
+        deadline = self._engine.loop.time() + self._engine.settings.timeout_s
+        return await self._engine.routes.queue_shards(self._topic, deadline)
+
+    async def _stream(self, address: str, credit: Credit, opened: Callable[[], None]) -> bool:
+        """Serve one stream until it ends. Return whether a pause ended it."""
+        channel = self._engine.channels.of(address)
+        async with (
+            channel.stream(MESSAGING + "Subscribe", messaging_pb2.SubscribeReply) as stream,
+            asyncio.timeout(None) as timeout,
+        ):
+            await stream.write(messaging_pb2.SubscribeRequest(start=self._start))
+            if not self._resumed.is_set():
+                return True
+            credit.reset()
+            self._streams[credit] = timeout
+            self._no_streams.clear()
+            writer = asyncio.create_task(_write(stream, credit))
+            try:
+                await self._read(stream, credit, opened)
+            finally:
+                writer.cancel()
+                del self._streams[credit]
+                if not self._streams:
+                    self._no_streams.set()
+            return timeout.when() is not None
+
+    async def _read(
+        self, stream: OpenStream[messaging_pb2.SubscribeReply], credit: Credit, opened: Callable[[], None]
+    ) -> None:
+        while (reply := await stream.read()) is not None:
+            opened()
+            if reply.HasField("delivery"):
+                self._receiver.receive(reply.delivery, await self._shard_of(reply.delivery.queue), credit)
+            elif reply.HasField("refusal"):
+                log.warning("%s refused: %s", self._topic, reply.refusal.message)
+
+    async def _shard_of(self, queue: int) -> int:
+        shards = self._engine.routes.topics.get(self._topic, ())
+        if queue >= len(shards):
+            self._engine.routes.forget_topic(self._topic)
+            while queue >= len(shards := await self._queue_shards()):
+                # The node that answered has not yet heard of the new topic.
+                await asyncio.sleep(jitter(TOPIC_POLL_S))
+                self._engine.routes.forget_topic(self._topic)
+        return shards[queue]
+
+
+async def _write(stream: OpenStream[messaging_pb2.SubscribeReply], credit: Credit) -> None:
+    """Grant credit, then half-close. The reader reports a broken stream."""
+    with suppress(TallyError, *BROKEN):
+        await credit.grant(stream)
+        await stream.end()

@@ -1,0 +1,133 @@
+"""A message is acknowledged only after its handler's body has run, however the handler is wrapped."""
+
+import asyncio
+import functools
+import sqlite3
+
+import aiosqlite
+import pytest
+
+from tallymq import AsyncTally, ConfigurationError, Decision, Retry, Tally
+from tests.sdk.conftest import balance
+from tests.support.waiting import until, wait_for
+
+
+def decorated(function):
+    @functools.wraps(function)
+    def wrapper(*arguments):
+        return function(*arguments)
+
+    return wrapper
+
+
+def forgets_to_await(function):
+    async def wrapper(message):
+        return function(message)
+
+    return wrapper
+
+
+def callable_object(function):
+    class Handler:
+        async def __call__(self, message):
+            return await function(message)
+
+    return Handler()
+
+
+def runs_it_itself(function):
+    return functools.wraps(function)(lambda message: asyncio.run(function(message)))
+
+
+WRAPPERS = {
+    "decorator": decorated,
+    "lambda": lambda function: lambda message: function(message),
+    "partial": lambda function: functools.partial(decorated(function)),
+    "callable object": callable_object,
+    "partial of a callable object": lambda function: functools.partial(callable_object(function)),
+    "async wrapper that forgets to await": forgets_to_await,
+    "blocking adapter": runs_it_itself,
+}
+
+
+def generator(_message):
+    yield
+
+
+async def async_generator(_message):
+    yield
+
+
+@pytest.mark.parametrize("wrap", WRAPPERS.values(), ids=WRAPPERS)
+async def test_a_wrapped_async_handler_runs_and_its_failure_counts(place, wrap):
+    async def handle(message):
+        await asyncio.sleep(0)
+        raise LookupError(message.text())
+
+    async with AsyncTally(place.url) as tally:
+        tally.consumer("t", group="g", retry=Retry(1))(wrap(handle))
+        await tally.publish("t", "ran")
+        await tally.start()
+        await until(lambda: place.dead_letters("t", "g"))
+    assert [each.reason for each in place.dead_letters("t", "g")] == ["LookupError: ran"]
+
+
+def test_the_blocking_client_runs_a_decorated_async_handler(place):
+    handled = []
+    with Tally(place.url) as tally:
+
+        @tally.consumer("t", group="g")
+        @decorated
+        async def handle(message):
+            await asyncio.sleep(0)
+            handled.append(message.text())
+
+        tally.publish("t", "ran")
+        tally.start()
+        place.wait_until_idle(60)
+    assert handled == ["ran"]
+
+
+async def test_a_decorated_async_handler_commits_with_its_async_inbox(place, path):
+    async with AsyncTally(place.url, inbox=lambda: aiosqlite.connect(path)) as tally:
+
+        @tally.consumer("t", group="g")
+        @decorated
+        async def credit(message, db):
+            await db.execute("UPDATE account SET balance = balance + ?", (message.json(),))
+
+        await tally.publish("t", 5)
+        await tally.start()
+        await until(lambda: balance(path) == 1005)
+
+
+@pytest.mark.parametrize("function", [generator, async_generator, functools.partial(generator)])
+def test_a_generator_function_is_rejected_at_registration(place, function):
+    tally = AsyncTally(place.url, group="producers")
+    with pytest.raises(ConfigurationError, match="is a generator function"):
+        tally.consumer("t", group="g")(function)
+    with pytest.raises(ConfigurationError, match="is a generator function"):
+        tally.check("t")(function)
+
+
+@pytest.mark.parametrize("function", [generator, async_generator])
+def test_a_hidden_generator_fails_its_message_and_claims_nothing(place, path, function):
+    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+        tally.consumer("t", group="g", retry=Retry(1))(lambda message, db: function(message))
+        tally.publish("t", "lost?")
+        tally.start()
+        (letter,) = wait_for("the dead letter", lambda: place.dead_letters("t", "g"))
+    assert "returned a generator" in letter.reason
+    assert sqlite3.connect(path).execute("SELECT count(*) FROM tallymq_inbox").fetchone() == (0,)
+
+
+@pytest.mark.parametrize("wrap", WRAPPERS.values(), ids=WRAPPERS)
+async def test_a_wrapped_async_check_decides(place, wrap):
+    async def check(_half):
+        return Decision.COMMIT
+
+    async with AsyncTally(place.url, group="producers") as tally:
+        tally.check("t")(wrap(check))
+        await tally.start()
+        await tally.prepare("t", "in doubt")
+        await until(lambda: place.advance(60) or place.messages("t"))

@@ -1,0 +1,191 @@
+"""A consumer holds what its handlers can get through, and gives back what they cannot."""
+
+import asyncio
+import threading
+
+import pytest
+
+from tallymq import AsyncTally, ConfigurationError, Retry, Tally, _consumer
+from tallymq._credit import NODE_RECORDS_MIN, Prefetch
+from tallymq._handlers import ConsumerSpec
+from tests.sdk.conftest import balance
+from tests.support.waiting import until, wait_for
+
+LONG_LEASE_S = 3_600
+
+
+def prefetch_of(**options):
+    return Prefetch(ConsumerSpec("t", "g", print, None, 2, None, 30_000, True, None, **options))
+
+
+def test_the_default_follows_the_speed_of_the_handler():
+    prefetch = prefetch_of()
+    assert prefetch.target == 2
+    prefetch.observe(0.001)
+    assert prefetch.target > prefetch.node_max == NODE_RECORDS_MIN
+    prefetch.observe(10)
+    assert prefetch.target == 2
+
+
+def test_an_explicit_prefetch_does_not_change():
+    prefetch = prefetch_of(prefetch=5)
+    prefetch.observe(0.001)
+    assert (prefetch.target, prefetch.node_max) == (5, 5)
+
+
+@pytest.mark.parametrize(
+    "option", [{"prefetch": 0}, {"prefetch": 2.5}, {"handler_timeout_s": 0}, {"handler_timeout_s": "5"}]
+)
+def test_a_bad_option_is_named(place, option):
+    with pytest.raises(ConfigurationError, match=next(iter(option))):
+        Tally(place.url).consumer("t", group="g", **option)
+
+
+async def test_slow_jobs_are_shared_by_consumers_that_start_one_after_another(cluster, topic, monkeypatch):
+    monkeypatch.setattr(_consumer, "BUFFERED_S_MAX", 3_600)
+    begun, finish = [], asyncio.Event()
+
+    async def handle(message):
+        begun.append(message.json())
+        await finish.wait()
+
+    async with AsyncTally(cluster.url) as first, AsyncTally(cluster.url) as second:
+        for number in range(4):
+            await first.publish(topic, number, key=str(number))
+        for count, tally in ((2, first), (4, second)):
+            tally.consumer(topic, group="shared", concurrency=2, lease_s=LONG_LEASE_S)(handle)
+            await tally.start()
+            await until(lambda count=count: len(begun) == count)
+        finish.set()
+
+
+@pytest.mark.parametrize("order", [None, "key"])
+async def test_what_is_buffered_behind_a_stuck_handler_goes_to_another_consumer(cluster, order):
+    topic = f"stuck-{order}"
+    cluster.create_topic(topic, queue_count=1, order=order)
+    stuck, finish, handled = asyncio.Event(), asyncio.Event(), []
+    options = {"group": "g", "concurrency": 1, "lease_s": LONG_LEASE_S, "ordered": order, "retry": Retry(1)}
+    async with AsyncTally(cluster.url) as first, AsyncTally(cluster.url) as second:
+
+        @first.consumer(topic, prefetch=100, **options)
+        async def hang(message):
+            stuck.set()
+            await finish.wait()
+
+        @second.consumer(topic, **options)
+        async def handle(message):
+            handled.append((message.json(), message.attempt))
+
+        await first.publish(topic, 0, key="stuck")
+        for number in range(1, 7):
+            await first.publish(topic, number, key=str(number % 2))
+        await first.start()
+        await until(stuck.is_set)
+        await second.start()
+        await until(lambda: len(handled) == 6)
+        finish.set()
+    assert sorted(handled, key=lambda each: each[0] % 2) == [(number, 1) for number in (2, 4, 6, 1, 3, 5)]
+
+
+async def test_a_lone_consumer_gets_its_released_messages_back_in_order(place, monkeypatch):
+    monkeypatch.setattr(_consumer, "BUFFERED_S_MAX", 0.05)
+    place.create_topic("t", 1)
+    finish, handled = asyncio.Event(), []
+    async with AsyncTally(place.url) as tally:
+
+        @tally.consumer("t", group="g", concurrency=1, prefetch=10, retry=Retry(1))
+        async def handle(message):
+            handled.append((message.json(), message.attempt))
+            await finish.wait()
+
+        for number in range(5):
+            await tally.publish("t", number)
+        await tally.start()
+        (consumer,) = tally._runtime._started.values()
+        await until(lambda: handled and len(consumer._held) == 1)
+        finish.set()
+        await until(lambda: len(handled) == 5)
+    assert handled == [(number, 1) for number in range(5)]
+
+
+def test_a_client_that_closes_at_once_strands_nothing(cluster, topic):
+    """Its deliveries are still in flight when close() begins."""
+    attempts = {}
+
+    def handle(message):
+        attempts[message.json()] = message.attempt
+
+    for number in range(8):
+        with Tally(cluster.url) as tally:
+            tally.consumer(topic, group="brief", lease_s=LONG_LEASE_S)(handle)
+            tally.start()
+            tally.publish(topic, number)
+    with Tally(cluster.url) as tally:
+        tally.consumer(topic, group="brief")(handle)
+        tally.start()
+        wait_for("every message", lambda: len(attempts) == 8)
+    assert set(attempts.values()) == {1}
+
+
+async def test_an_async_handler_that_times_out_is_cancelled_and_its_attempt_fails(place):
+    async with AsyncTally(place.url) as tally:
+
+        @tally.consumer("t", group="g", handler_timeout_s=0.05, retry=Retry(1))
+        async def hang(message):
+            await asyncio.Event().wait()
+
+        await tally.publish("t", 1)
+        await tally.start()
+        await until(lambda: place.dead_letters("t", "g"))
+    assert "handler_timeout_s (0.05 s)" in place.dead_letters("t", "g")[0].reason
+
+
+def test_a_blocking_handler_that_times_out_frees_its_worker_and_cannot_commit(place, path):
+    finish, threads = threading.Event(), []
+    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+
+        @tally.consumer("t", group="g", concurrency=1, handler_timeout_s=1, retry=Retry(1))
+        def credit(message, db):
+            threads.append(threading.current_thread())
+            db.execute("UPDATE account SET balance = balance + ?", (message.json(),))
+            if message.json() == 100:
+                finish.wait(60)
+
+        tally.publish("t", 100)
+        tally.start()
+        wait_for("the dead letter", lambda: place.dead_letters("t", "g"))
+        finish.set()
+        threads[0].join(60)
+        tally.publish("t", 1)
+        place.wait_until_idle(60)
+    assert balance(path) == 1001
+    assert threads[0] is not threads[1]
+
+
+async def test_a_slow_handler_is_warned_about(place, caplog):
+    async with AsyncTally(place.url) as tally:
+
+        @tally.consumer("t", group="g", lease_s=1)
+        async def handle(message):
+            await until(lambda: "for longer than lease_s (1 s)" in caplog.text)
+
+        await tally.publish("t", 1)
+        await tally.start()
+        await until(lambda: "handler_timeout_s" in caplog.text)
+
+
+async def test_a_lease_that_was_lost_unnoticed_is_warned_about(place, caplog):
+    calls = []
+    async with AsyncTally(place.url) as tally:
+
+        @tally.consumer("t", group="g", concurrency=1)
+        async def handle(message):
+            calls.append(message.attempt)
+            if len(calls) == 1:
+                place.advance(60)
+
+        await tally.publish("t", 1)
+        await tally.start()
+        await until(lambda: len(calls) == 2)
+    assert "was handled after it had lost its lease" in caplog.text
+    assert calls == [1, 1]

@@ -1,0 +1,100 @@
+"""A subscription does what its options say, or says why it cannot."""
+
+import pytest
+
+from tallymq import Retry, Tally
+from tallymq.proto import admin_pb2, admin_pb2_grpc
+from tests.sdk.test_memory_conformance import place, topic  # noqa: F401 - fixtures
+from tests.support.waiting import wait_for
+
+
+def fail(_message):
+    raise LookupError
+
+
+def test_each_topic_of_a_group_has_its_own_retry_policy(place, topic):  # noqa: F811
+    other = f"{topic}-other"
+    place.create_topic(other)
+    with Tally(place.url) as tally:
+        tally.consumer(topic, group=topic, retry=Retry(3, "1ms"))(fail)
+        tally.consumer(other, group=topic, retry=Retry(1))(fail)
+        tally.start()
+        tally.publish(topic, 1)
+        tally.publish(other, 1)
+        letters = [
+            wait_for("a dead letter", lambda each=each: place.dead_letters(each, topic)) for each in (topic, other)
+        ]
+    assert [attempts for ((_, _, attempts, _),) in letters] == [3, 1]
+
+
+def test_a_retry_policy_that_replaces_another_is_warned_about(cluster, caplog):
+    cluster.create_topic("changing")
+    for attempts in (3, 3, 5):
+        assert not caplog.text
+        with Tally(cluster.url) as tally:
+            tally.consumer("changing", group="changing", retry=Retry(attempts))(fail)
+            tally.start()
+    assert "changed from Retry(3, " in caplog.text
+
+
+def test_latest_delivers_everything_published_after_start_and_nothing_before(place, topic):  # noqa: F811
+    for attempt in range(3):
+        received = set()
+        with Tally(place.url) as tally:
+            tally.publish(topic, "old")
+            tally.consumer(topic, group=f"new-{attempt}", start_at="latest")(
+                lambda each, to=received: to.add(each.text())
+            )
+            tally.start()
+            for key in "abcd":
+                tally.publish(topic, key, key=key)
+            wait_for("the new messages", lambda received=received: len(received) >= 4)
+        assert received == set("abcd")
+
+
+@pytest.mark.parametrize(
+    ("second", "warning"),
+    [
+        ({"handler": lambda message: None}, "either fail or <lambda>"),
+        ({"retry": Retry(2)}, "retry="),
+        ({"start_at": "latest"}, "start_at="),
+        ({"ordered": "key"}, "ordered="),
+    ],
+)
+def test_consumers_that_contradict_each_other_are_warned_about(caplog, second, warning):
+    tally = Tally()
+    options = {"group": "g", "retry": Retry(1)}
+    tally.consumer("t", **options)(fail)
+    tally.consumer("t", **options | {"group": "other"})(lambda message: None)
+    assert not caplog.text
+    second = options | second
+    handler = second.pop("handler", fail)
+    tally.consumer("t", **second)(handler)
+    assert warning in caplog.text
+
+
+@pytest.mark.parametrize("order", [None, "key"])
+def test_key_order_on_an_unordered_topic_is_warned_about(place, caplog, order):  # noqa: F811
+    place.create_topic(f"order-{order}", order=order)
+    with Tally(place.url) as tally:
+        tally.consumer(f"order-{order}", group="g", ordered="key")(fail)
+        tally.start()
+    assert ("without `--order key`" in caplog.text) == (order is None)
+
+
+@pytest.mark.parametrize("start_at", ["earliest", "latest"])
+def test_a_consumer_follows_a_topic_that_is_deleted_and_created_again(cluster, caplog, start_at):
+    name, received = f"again-{start_at}", set()
+    cluster.create_topic(name, queue_count=1)
+    with Tally(cluster.url) as tally, cluster.nodes[0].channel() as channel:
+        tally.consumer(name, group="g", start_at=start_at, lease_s=3_600)(lambda each: received.add(each.text()))
+        tally.start()
+        tally.publish(name, "first")
+        wait_for("the first message", lambda: received)
+        admin_pb2_grpc.AdminStub(channel).DeleteTopic(admin_pb2.DeleteTopicRequest(name=name), timeout=60)
+        wait_for("the warning", lambda: "was deleted" in caplog.text)
+        cluster.create_topic(name, queue_count=8)
+        keys = {str(number) for number in range(32)}
+        for key in keys:
+            tally.publish(name, key, key=key)
+        wait_for("the messages of the new topic", lambda: received == keys | {"first"})
