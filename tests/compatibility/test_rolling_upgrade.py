@@ -1,0 +1,132 @@
+"""Three nodes go from the release to the current code one at a time, while clients of both versions work."""
+
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+from tallymq.databases.schema import statements
+from tests.compatibility import traffic
+from tests.compatibility.releases import export, python_environment
+from tests.compatibility.wire import Wire
+from tests.conftest import RELEASED_COMMIT
+from tests.support.nodes import Cluster
+from tests.support.waiting import wait_for
+
+pytestmark = [pytest.mark.long, pytest.mark.needs_release]
+
+CURRENT = {}
+SETTINGS = {"shards": 3, "segment_bytes": 1 << 20, "ballast_bytes": 0, "free_bytes_min": 0}
+MESSAGES_PER_STEP = 50
+
+
+class Client:
+    """A traffic process and its two databases."""
+
+    def __init__(self, name, code, url, folder):
+        self.name, self.code, self.url, self.folder = name, code, url, folder
+        self.process = None
+        for what in ("sent", "received"):
+            with closing(traffic.connect(folder, name, what)) as db:
+                db.execute("PRAGMA journal_mode=WAL")
+                for statement in (*statements("sqlite"), "CREATE TABLE messages (key TEXT, body TEXT)"):
+                    db.execute(statement)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        if self.process is not None:
+            self.process.kill()
+            self.process.communicate()
+
+    def start(self):
+        command = [sys.executable, "-m", "tests.compatibility.traffic", self.name, self.url, self.folder]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self.process = subprocess.Popen(command, env=python_environment(self.code), text=True, **pipes)
+
+    def stop_sending(self):
+        print(file=self.process.stdin, flush=True)
+        assert self.process.stdout.readline() == "sent\n"
+
+    def stop(self):
+        self.process.communicate(timeout=120)
+        assert self.process.returncode == 0
+        self.process = None
+
+    def messages(self, what):
+        """Return (key, body) of each message, sorted by key and within a key in the order they were noted."""
+        assert self.process is None or self.process.poll() is None, f"the {self.name} client failed"
+        with closing(traffic.connect(self.folder, self.name, what)) as db:
+            return db.execute("SELECT key, body FROM messages ORDER BY key, rowid").fetchall()
+
+    def wait_for_progress(self):
+        """Wait until the client has sent more messages, and has received all that it had sent by then."""
+        target = len(self.messages("sent")) + MESSAGES_PER_STEP
+        wait_for(f"the {self.name} client to send", lambda: len(self.messages("sent")) >= target)
+        self.wait_to_receive(self.messages("sent"))
+
+    def wait_to_receive(self, sent):
+        wait_for(f"the {self.name} client to receive", lambda: set(sent) <= set(self.messages("received")))
+
+
+def restart(cluster, node, code):
+    assert node.stop() == 0
+    node.environment = code
+    node.start()
+    node.wait_ready()
+    spread_leaders(cluster)
+
+
+def spread_leaders(cluster):
+    """Make each node lead one shard, so that each version both leads and follows the other."""
+    wanted = {shard: node.name for shard, node in enumerate(cluster.nodes)}
+    with Wire(cluster) as wire:
+
+        def is_spread():
+            leaders = cluster.leaders()
+            for shard, name in wanted.items():
+                if leaders.get(shard) != name:
+                    wire.try_call("TransferShard", shard=shard, node=name)
+            return leaders == wanted
+
+        wait_for("each node to lead a shard", is_spread)
+
+
+def test_a_rolling_upgrade_loses_nothing_and_delivers_nothing_rolled_back(tmp_path):
+    released = export(RELEASED_COMMIT, tmp_path / "release")
+    with (
+        Cluster.create(tmp_path, 3, SETTINGS) as cluster,
+        Client("released", released, cluster.url, tmp_path) as old,
+        Client("current", CURRENT, cluster.url, tmp_path) as new,
+    ):
+        for node in cluster.nodes:
+            node.environment = released
+        cluster.start()
+        cluster.create_topic(traffic.TOPIC, queue_count=3, order="key")
+        old.start()
+        old.wait_for_progress()
+
+        first, second, third = cluster.nodes
+        # While one node still runs the release, the others can go back to it.
+        for node, code in ((first, CURRENT), (second, CURRENT), (first, released), (first, CURRENT), (third, CURRENT)):
+            restart(cluster, node, code)
+            # The current client also connects and shuts down against each mix of versions.
+            if new.process is not None:
+                new.stop()
+            new.start()
+            old.wait_for_progress()
+            new.wait_for_progress()
+
+        old.stop_sending()
+        new.stop_sending()
+        sent = sorted(old.messages("sent") + new.messages("sent"), key=lambda message: message[0])
+        with Wire(cluster) as wire:
+            wait_for("the last decisions", lambda: not wire.call("ListTransactions", in_doubt=True).in_doubt_total)
+            queues = wire.call("GetTopic", name=traffic.TOPIC).topic.queues
+        assert sum(queue.next_offset for queue in queues) == len(sent)
+        for client in (old, new):
+            client.wait_to_receive(sent)
+            client.stop()
+            assert client.messages("received") == sent
