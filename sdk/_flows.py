@@ -92,7 +92,7 @@ def decide(handle: HalfHandle, commit: bool, timeout_s: float) -> Flow[None]:
 
 def begin(work: Work) -> Flow[None]:
     """Open the user's database transaction."""
-    if work.stack.in_transaction(work.connection):
+    if (yield Do(lambda: work.stack.in_transaction(work.connection))):
         raise ConfigurationError(
             "The connection is in a transaction already.",
             hint="Commit or roll back first: what is committed here must be what happened here.",

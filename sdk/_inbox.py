@@ -8,17 +8,22 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any
 
 from tallymq._turns import NotTogether, Turns
-from tallymq.databases import steps
+from tallymq.databases import errors, steps
 from tallymq.databases.sources import Source
 from tallymq.databases.stack import Stack, drive, drive_async
 from tallymq.databases.steps import Plain
-from tallymq.types import Message
+from tallymq.types import Message, jitter
 
 log = logging.getLogger("tallymq")
+
+CONFLICT_RETRIES_MAX = 10
+"""Retries of a transaction whose own statements or COMMIT hit a serialization failure or a deadlock."""
+CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX = 0.005, 0.25
 
 _IN_FAILED_TRANSACTION = "25P02"
 
@@ -41,6 +46,8 @@ class Inbox:
         self._group = group
         self._kept: tuple[Stack, Any] | None = None
         self._claimed_ms = 0
+        self._in_handler = False
+        """True from the call of the handler until it returns, so also after it raised."""
         self.turns = Turns(group, topic)
 
     def handle(self, messages: Sequence[Message], handler: Callable[[Any], None]) -> bool:
@@ -49,8 +56,10 @@ class Inbox:
         def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
             first = drive(stack, connection, self.claims(stack.dialect, messages))
             if first:
+                self._in_handler = True
                 handler(connection)
-                drive(stack, connection, self._still_claimed(messages))
+                self._in_handler = False
+                drive(stack, connection, self._still_claimed(stack.dialect, messages))
             return first
 
         return self._in_transaction(work)
@@ -61,8 +70,10 @@ class Inbox:
         async def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
             first = await drive_async(stack, connection, self.claims(stack.dialect, messages))
             if first:
+                self._in_handler = True
                 await handler(connection)
-                await drive_async(stack, connection, self._still_claimed(messages))
+                self._in_handler = False
+                await drive_async(stack, connection, self._still_claimed(stack.dialect, messages))
             return first
 
         return await self._async_in_transaction(work)
@@ -116,7 +127,7 @@ class Inbox:
             yield from self.turns.take(dialect, messages)
         return first
 
-    def _still_claimed(self, messages: Sequence[Message]) -> Plain:
+    def _still_claimed(self, dialect: str, messages: Sequence[Message]) -> Plain:
         """Last in the handler's transaction: raise RolledBack if the claims are not there any more.
 
         A handler may catch an error with which the database gave the transaction up, or roll back by itself. COMMIT
@@ -124,9 +135,11 @@ class Inbox:
         was claimed was claimed together: one row stands for all.
         """
         try:
+            if (yield from steps.is_in_claiming_transaction(dialect, self._claimed_ms)):
+                return
             found = yield from steps.is_claimed(self._group, messages[0].id, self._claimed_ms)
         except Exception as error:
-            if _is_given_up(error):
+            if _IN_FAILED_TRANSACTION in errors.codes(error):
                 raise RolledBack(
                     "its transaction can only roll back, after an error that the handler caught"
                 ) from error
@@ -135,7 +148,22 @@ class Inbox:
             raise RolledBack("its transaction was rolled back, by the handler or with an error that it caught")
 
     def _in_transaction(self, work: Callable[[Stack, Any], bool]) -> bool:
-        """Do this in a transaction of the inbox, and commit if it returns True."""
+        """Do this in a transaction of the inbox, and commit if it returns True. Retry after a conflict."""
+        for retry in range(CONFLICT_RETRIES_MAX):
+            try:
+                return self._try_transaction(work)
+            except Exception as error:
+                if not self._may_retry(error):
+                    raise
+            time.sleep(_pause_s(retry))
+        return self._try_transaction(work)
+
+    def _may_retry(self, error: Exception) -> bool:
+        """Tell whether a conflict hit the inbox's statements or COMMIT. One that the handler raised is its failure."""
+        return not self._in_handler and errors.is_conflict(error)
+
+    def _try_transaction(self, work: Callable[[Stack, Any], bool]) -> bool:
+        self._in_handler = False
         stack, connection = self._kept or self._source.open_blocking()
         self._kept = None
         clean = False
@@ -162,6 +190,17 @@ class Inbox:
                 self._source.give_back(stack, connection)
 
     async def _async_in_transaction(self, work: Callable[[Stack, Any], Awaitable[bool]]) -> bool:
+        for retry in range(CONFLICT_RETRIES_MAX):
+            try:
+                return await self._try_async_transaction(work)
+            except Exception as error:
+                if not self._may_retry(error):
+                    raise
+            await asyncio.sleep(_pause_s(retry))
+        return await self._try_async_transaction(work)
+
+    async def _try_async_transaction(self, work: Callable[[Stack, Any], Awaitable[bool]]) -> bool:
+        self._in_handler = False
         stack, connection = self._kept or await self._source.open_async()
         self._kept = None
         clean = False
@@ -190,17 +229,15 @@ class Inbox:
                     await given
 
 
+def _pause_s(retry: int) -> float:
+    return jitter(min(CONFLICT_PAUSE_S_MIN * 2**retry, CONFLICT_PAUSE_S_MAX))
+
+
 def _all_new(messages: Sequence[Message], claimed: int) -> bool:
     """Tell whether none was done before. Raises NotTogether where some were and others not, or who can tell."""
     if claimed != len(messages) > 1:
         raise NotTogether
     return claimed == len(messages)
-
-
-def _is_given_up(error: Exception) -> bool:
-    """Tell by SQLSTATE whether PostgreSQL refuses all but ROLLBACK; the driver's error may lie inside of another."""
-    original = getattr(error, "orig", None) or error.__cause__ or error
-    return _IN_FAILED_TRANSACTION in {getattr(original, name, None) for name in ("sqlstate", "pgcode")}
 
 
 def _log_not_closed(error: Exception) -> None:

@@ -1,8 +1,9 @@
-"""aiosqlite."""
+"""The adapter for aiosqlite: it runs the sqlite3 adapter on the connection's own thread."""
 
 from __future__ import annotations
 
-import weakref
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
 
 import aiosqlite
 
@@ -10,54 +11,50 @@ from tallymq.databases.sqlite import SqliteStack
 from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement
 
+Result = TypeVar("Result")
+
+_SQLITE = SqliteStack()
+
+
+async def on_thread(connection: Any, function: Callable[..., Result], *arguments: object) -> Result:  # noqa: ANN401 - private API
+    """Call `function(sqlite3_connection, *arguments)` on the thread of an aiosqlite connection, after what is queued.
+
+    This uses aiosqlite's private API: it does not expose `autocommit`, and sqlite3 lets no other thread read that.
+    """
+    result: Result = await connection._execute(function, connection._conn, *arguments)
+    return result
+
 
 class AiosqliteStack:
-    """An async connection; as sqlite3."""
+    """An async connection."""
 
     dialect = "sqlite"
     is_async = True
     is_ambiguous = SqliteStack.is_ambiguous
 
-    def __init__(self) -> None:
-        self._owned: weakref.WeakSet[aiosqlite.Connection] = weakref.WeakSet()
-
     async def own(self, connection: aiosqlite.Connection) -> None:
-        """Leave BEGIN and COMMIT to the steps.
-
-        Not by isolation_level: sqlite3 lets only the connection's own thread set it, and aiosqlite sets it on ours.
-        """
-        self._owned.add(connection)
+        """Leave BEGIN and COMMIT to the steps."""
+        await on_thread(connection, _SQLITE.own)
 
     async def execute(self, connection: aiosqlite.Connection, statement: Statement) -> Rows:
-        """Run one statement. On a connection of ours, what Python began before it by itself ends with it."""
-        was_open = connection.in_transaction
-        async with connection.execute(statement.sql, tuple(statement.parameters)) as cursor:
-            rows = await cursor.fetchall()
-            done = Rows(cursor.rowcount, [tuple(row) for row in rows])
-        begun_by_python = not was_open and connection.in_transaction and not statement.sql.startswith("BEGIN")
-        if begun_by_python and connection in self._owned:
-            await connection.commit()
-        return done
+        """Run one statement."""
+        return await on_thread(connection, _SQLITE.execute, statement)
 
-    def in_transaction(self, connection: aiosqlite.Connection) -> bool:
-        """Tell whether a transaction is open already."""
-        return connection.in_transaction
+    def in_transaction(self, connection: aiosqlite.Connection) -> bool | Awaitable[bool]:
+        """Tell whether the program has a transaction open already."""
+        return connection.in_transaction and on_thread(connection, _SQLITE.in_transaction)
 
     async def begin(self, connection: aiosqlite.Connection) -> None:
-        """Take the write lock at once."""
-        await connection.execute("BEGIN IMMEDIATE")
+        """Open a transaction."""
+        await on_thread(connection, _SQLITE.begin)
 
     async def commit(self, connection: aiosqlite.Connection) -> None:
         """Commit."""
-        if connection.in_transaction:
-            await connection.execute("COMMIT")
+        await on_thread(connection, _SQLITE.commit)
 
     async def rollback(self, connection: aiosqlite.Connection) -> None:
-        """Roll back, also what a statement begins that was cancelled and still waits for the connection's thread."""
-        await connection.rollback()
-        if connection.in_transaction:
-            # With autocommit=True (Python 3.12) rollback() does nothing.
-            await connection.execute("ROLLBACK")
+        """Roll back, including what a cancelled statement that is still queued for the thread begins."""
+        await on_thread(connection, _SQLITE.rollback)
 
     async def close(self, connection: aiosqlite.Connection) -> None:
         """Close."""

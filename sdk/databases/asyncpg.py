@@ -6,6 +6,7 @@ from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
+from tallymq.databases import errors
 from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement, with_style
 
@@ -22,13 +23,20 @@ class AsyncpgStack:
         self._transactions: dict[int, Any] = {}
 
     async def own(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
-        """Nothing to do: asyncpg opens no transaction by itself."""
+        """Prepare no statement by name from now on, unless the connection belongs to a pool.
+
+        Behind PgBouncer, asyncpg's numbered names collide with those of other processes. SQLAlchemy avoids that with
+        names of its own, so the connections of an engine usually have asyncpg's statement cache left on. Only a private
+        attribute turns it off after connecting: prepare(name="") would not parse the statement again when it runs.
+        """
+        if type(connection) is not asyncpg.pool.PoolConnectionProxy and hasattr(connection, "_stmt_cache_enabled"):
+            connection._stmt_cache_enabled = False
 
     async def execute(self, connection: Any, statement: Statement) -> Rows:  # noqa: ANN401 - asyncpg ships no types
         """Run one statement; the count stands in the status, as in "INSERT 0 1"."""
         sql = with_style(statement.sql, "numeric_dollar")
         # Not by prepare(): that goes past the statements that asyncpg has prepared already.
-        if sql.startswith("SELECT"):
+        if sql.startswith("SELECT") or " RETURNING " in sql:
             rows = await connection.fetch(sql, *statement.parameters)
             return Rows(len(rows), [tuple(row) for row in rows])
         last = (await connection.execute(sql, *statement.parameters)).rpartition(" ")[2]
@@ -64,10 +72,7 @@ class AsyncpgStack:
 
     def is_ambiguous(self, error: BaseException) -> bool:
         """Tell by SQLSTATE: constraint violations and serialization failures are certain, a lost connection is not."""
-        state = getattr(error, "sqlstate", None)
-        if not isinstance(error, asyncpg.PostgresError) or state is None or state == "40003":
-            return True
-        return state[:2] not in {"23", "40"}
+        return not isinstance(error, asyncpg.PostgresError) or errors.is_ambiguous_on_postgresql(error)
 
 
 _STACK = AsyncpgStack()

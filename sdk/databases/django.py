@@ -90,9 +90,15 @@ class DjangoStack:
         return not (isinstance(state, str) and state[:2] in {"23", "40"} and state != "40003")
 
 
-def stack_for(connection: object) -> Stack:
-    """Return the stack. Raises ConfigurationError for a backend whose SQL we do not know."""
-    return DjangoStack(known_dialect(str(getattr(connection, "vendor", ""))))
+def stack_for(connection: BaseDatabaseWrapper) -> Stack:
+    """Return the stack. Raises ConfigurationError for a backend whose SQL we do not know, or that cannot commit."""
+    dialect = known_dialect(connection.vendor)
+    if dialect == "sqlite" and isinstance(connection.settings_dict["OPTIONS"].get("autocommit"), bool):
+        raise ConfigurationError(
+            f'The database {connection.alias!r} has "autocommit" in its OPTIONS, which breaks Django\'s transactions.',
+            hint="Remove that option: Django controls SQLite's transactions itself.",
+        )
+    return DjangoStack(dialect)
 
 
 def source_of_alias(alias: str) -> Source:
@@ -101,14 +107,24 @@ def source_of_alias(alias: str) -> Source:
     def give_back(stack: Stack, connection: BaseDatabaseWrapper) -> None:
         if connection is not connections[alias]:
             stack.close(connection)
-        elif connection.errors_occurred:
-            # A worker thread serves many messages with one connection; one that had an error may be of no more use.
-            connection.close_if_unusable_or_obsolete()
+        else:
+            _release_connections()
 
     source = Source(lambda: connections[alias], give_back, pooled=True)
     source.open_own = lambda: _connection_beside(alias)
     source.unpooled = Source(source.open_own)
     return source
+
+
+def _release_connections() -> None:
+    """After a handler's transaction, do for every alias of this thread what Django does after a request.
+
+    The exception is a healthy connection with no pool and CONN_MAX_AGE = 0: reconnecting for each message is too slow.
+    """
+    for connection in connections.all(initialized_only=True):
+        settings = connection.settings_dict
+        if connection.errors_occurred or settings["OPTIONS"].get("pool") or settings["CONN_MAX_AGE"] != 0:
+            connection.close_if_unusable_or_obsolete()
 
 
 def _connection_beside(alias: str) -> BaseDatabaseWrapper:

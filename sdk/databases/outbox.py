@@ -205,12 +205,13 @@ def _first_of_others(group: str, hashes: Sequence[int], before: int) -> Generato
 def _sizes(dialect: str, group: str, held_back: Collection[str]) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
     """Return number, size and key of the oldest rows that are behind no other group's."""
     groups = yield Statement(_FIRST_AND_LAST_GROUP)
-    is_alone = all(each == group for each in groups.rows[0])
+    is_alone = all(each is None or text(each) == group for each in groups.rows[0])
     free: list[Sequence[Any]] = []
     first: dict[int, int] = {}
     last = 0
     while True:
-        page = yield from _page(dialect, group, held_back, last, list(first)[: schema.IDS_MAX])
+        found = yield from _page(dialect, group, held_back, last, list(first)[: schema.IDS_MAX])
+        page = [[_integer(value) for value in row] for row in found]
         if page and not is_alone:
             last = _integer(page[-1][0])
             unknown = {_integer(key) for _number, _size, key in page if key} - first.keys()

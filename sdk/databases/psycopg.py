@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any, LiteralString
+import weakref
+from typing import Any
 
 import psycopg
 from psycopg.pq import TransactionStatus
 
+from tallymq.databases import errors
 from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement, with_style
+from tallymq.databases.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
 
 Blocking = psycopg.Connection[Any]
 Async = psycopg.AsyncConnection[Any]
@@ -17,16 +20,8 @@ Async = psycopg.AsyncConnection[Any]
 _NOT_OPEN = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
 """UNKNOWN is what a closed connection says: whoever begins on it is told so by psycopg."""
 
-_SET_MARK = "SET LOCAL tallymq.block = 'open'"
-"""Ends with the transaction, as a savepoint does; but behind it the user may still choose the isolation."""
-_MARKED = "SELECT current_setting('tallymq.block', true) = 'open'"
-
-
-def is_ambiguous_state(state: str | None) -> bool:
-    """Tell by SQLSTATE: constraint violations and serialization failures are certain, a lost connection is not."""
-    if state is None or state == "40003":
-        return True
-    return state[:2] not in {"23", "40"}
+_autocommit_before: weakref.WeakKeyDictionary[Blocking | Async, bool] = weakref.WeakKeyDictionary()
+"""The setting that `own` found on each connection."""
 
 
 class PsycopgStack:
@@ -36,9 +31,17 @@ class PsycopgStack:
     is_async = False
 
     def own(self, connection: Blocking) -> None:
-        """Leave BEGIN and COMMIT to the steps."""
+        """Leave BEGIN and COMMIT to the steps, until `restore`."""
         connection.rollback()
+        _autocommit_before[connection] = connection.autocommit
         connection.autocommit = True
+
+    def restore(self, connection: Blocking) -> None:
+        """Undo `own`, if it was called."""
+        autocommit = _autocommit_before.pop(connection, None)
+        if autocommit is not None and not connection.closed:
+            connection.rollback()
+            connection.autocommit = autocommit
 
     def execute(self, connection: Blocking, statement: Statement) -> Rows:
         """Run one statement, on a cursor that is not of the connection's factory: a RawCursor takes no %s."""
@@ -57,7 +60,7 @@ class PsycopgStack:
         """
         with connection.pipeline() if connection.pgconn.pipeline_status else contextlib.nullcontext():
             for sql in _opening(connection):
-                connection.execute(sql, prepare=False)
+                connection.execute(sql.encode(), prepare=False)
 
     def is_undone(self, connection: Blocking) -> bool:
         """See Noticing."""
@@ -65,7 +68,7 @@ class PsycopgStack:
             return True
         with psycopg.Cursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
             # In a pipeline only fetching brings the answer.
-            return cursor.execute(_MARKED).fetchone() != (True,)
+            return cursor.execute(POSTGRESQL_IS_MARKED).fetchone() != (True,)
 
     def commit(self, connection: Blocking) -> None:
         """Commit."""
@@ -76,12 +79,15 @@ class PsycopgStack:
         connection.rollback()
 
     def close(self, connection: Blocking) -> None:
-        """Close."""
-        connection.close()
+        """Close. A pool with `close_returns=True` takes the connection back instead, so restore it first."""
+        try:
+            self.restore(connection)
+        finally:
+            connection.close()
 
     def is_ambiguous(self, error: BaseException) -> bool:
-        """See is_ambiguous_state."""
-        return is_ambiguous_state(getattr(error, "sqlstate", None))
+        """Tell by the SQLSTATE."""
+        return errors.is_ambiguous_on_postgresql(error)
 
 
 class AsyncPsycopgStack:
@@ -92,9 +98,17 @@ class AsyncPsycopgStack:
     is_ambiguous = PsycopgStack.is_ambiguous
 
     async def own(self, connection: Async) -> None:
-        """Leave BEGIN and COMMIT to the steps."""
+        """Leave BEGIN and COMMIT to the steps, until `restore`."""
         await connection.rollback()
+        _autocommit_before[connection] = connection.autocommit
         await connection.set_autocommit(True)
+
+    async def restore(self, connection: Async) -> None:
+        """Undo `own`, if it was called."""
+        autocommit = _autocommit_before.pop(connection, None)
+        if autocommit is not None and not connection.closed:
+            await connection.rollback()
+            await connection.set_autocommit(autocommit)
 
     async def execute(self, connection: Async, statement: Statement) -> Rows:
         """Run one statement, as the blocking one does."""
@@ -110,14 +124,14 @@ class AsyncPsycopgStack:
         """Open one now, as the blocking one does."""
         async with connection.pipeline() if connection.pgconn.pipeline_status else contextlib.nullcontext():
             for sql in _opening(connection):
-                await connection.execute(sql, prepare=False)
+                await connection.execute(sql.encode(), prepare=False)
 
     async def is_undone(self, connection: Async) -> bool:
         """See Noticing."""
         if not self.in_transaction(connection):
             return True
         async with psycopg.AsyncCursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
-            return await (await cursor.execute(_MARKED)).fetchone() != (True,)
+            return await (await cursor.execute(POSTGRESQL_IS_MARKED)).fetchone() != (True,)
 
     async def commit(self, connection: Async) -> None:
         """Commit."""
@@ -128,15 +142,31 @@ class AsyncPsycopgStack:
         await connection.rollback()
 
     async def close(self, connection: Async) -> None:
-        """Close."""
-        await connection.close()
+        """Close, as the blocking one does."""
+        try:
+            await self.restore(connection)
+        finally:
+            await connection.close()
 
 
-def _opening(connection: Blocking | Async) -> tuple[LiteralString, ...]:
+def _opening(connection: Blocking | Async) -> tuple[str, ...]:
     """Return what opens a transaction and marks it, in one go; but a pipeline takes one statement at a time."""
     if not connection.autocommit:
-        return (_SET_MARK,)
-    return ("BEGIN", _SET_MARK) if connection.pgconn.pipeline_status else (f"BEGIN; {_SET_MARK}",)
+        return (POSTGRESQL_MARK,)
+    statements = (_begin_statement(connection), POSTGRESQL_MARK)
+    return statements if connection.pgconn.pipeline_status else ("; ".join(statements),)
+
+
+def _begin_statement(connection: Blocking | Async) -> str:
+    """Return a BEGIN with the transaction characteristics that are set on the connection."""
+    words = ["BEGIN"]
+    if connection.isolation_level is not None:
+        words.append(f"ISOLATION LEVEL {connection.isolation_level.name.replace('_', ' ')}")
+    if connection.read_only is not None:
+        words.append("READ ONLY" if connection.read_only else "READ WRITE")
+    if connection.deferrable is not None:
+        words.append("DEFERRABLE" if connection.deferrable else "NOT DEFERRABLE")
+    return " ".join(words)
 
 
 def _query(statement: Statement) -> bytes:

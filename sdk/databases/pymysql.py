@@ -8,11 +8,9 @@ from pymysql.connections import Connection
 from pymysql.constants import SERVER_STATUS
 from pymysql.cursors import Cursor
 
+from tallymq.databases import errors
 from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement, with_style
-
-_NOT_DONE = {1062, 1205, 1213}
-"""Duplicate key, lock wait time-out, deadlock: the server says that it did not commit."""
 
 
 class PyMySqlStack:
@@ -52,8 +50,8 @@ class PyMySqlStack:
         connection.close()
 
     def is_ambiguous(self, error: BaseException) -> bool:
-        """Anything but what the server says it did not do; a lost connection above all."""
-        return not error.args or error.args[0] not in _NOT_DONE
+        """Tell by the error number."""
+        return errors.is_ambiguous_on_mysql(error)
 
 
 _STACK = PyMySqlStack()

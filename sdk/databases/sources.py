@@ -4,19 +4,30 @@ from __future__ import annotations
 
 import importlib.util
 import inspect
+import time
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from tallymq.databases import preparing
 from tallymq.databases.stack import Stack, stack_of
+from tallymq.databases.steps import Statement, number
 from tallymq.exceptions import ConfigurationError
 
 CONNECT_TIMEOUT_S = 5
 SILENT_S = 30
 """After so long a connection of a URL counts as lost: by itself the system may wait for hours."""
 MEMORY = ":memory:"
+POOL_WAIT_S = 30.0
+"""How long to wait for a connection of an exhausted psycopg2 pool, which has no queue of its own."""
+_POOL_POLL_S = 0.01
+
+_MYSQL_FILES = ("ssl_ca", "ssl_cert", "ssl_key")
+_MYSQL_FLAGS = ("ssl_verify_cert", "ssl_verify_identity")
+_MYSQL_OPTIONS = ("unix_socket", "charset", *_MYSQL_FILES, *_MYSQL_FLAGS)
+_BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
 
 
 class Source:
@@ -81,15 +92,18 @@ def source_of(where: object) -> Source:
         return where
     if isinstance(where, str):
         return _from_url(where)
-    package = type(where).__module__.partition(".")[0]
-    if package == "sqlalchemy":
+    # Programs subclass pools and session makers.
+    packages = {each.__module__.partition(".")[0] for each in type(where).__mro__}
+    if "sqlalchemy" in packages:
         return _from_sqlalchemy(where)
-    if package == "asyncpg" and hasattr(where, "acquire"):
+    if "asyncpg" in packages and hasattr(where, "acquire"):
         return _from_asyncpg_pool(where)
-    if package == "aiomysql" and hasattr(where, "acquire"):
+    if "aiomysql" in packages and hasattr(where, "acquire"):
         return _from_aiomysql_pool(where)
-    if package == "psycopg_pool":
+    if "psycopg_pool" in packages:
         return _from_psycopg_pool(where)
+    if "psycopg2" in packages and hasattr(where, "getconn"):
+        return _from_psycopg2_pool(where)
     if hasattr(where, "commit") and hasattr(where, "cursor") and not isinstance(where, type):
         # sqlite3's can even be called: it makes a statement then.
         raise ConfigurationError(
@@ -122,20 +136,24 @@ def _from_asyncpg_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need 
 
 
 def _from_psycopg_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need not be installed
-    # Checks set autocommit; the pool's next user must find it as the pool was told.
-    autocommit = bool((getattr(pool, "kwargs", None) or {}).get("autocommit", False))
+    def give_back(stack: Any, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
+        try:
+            stack.restore(connection)
+        except BaseException:
+            # The pool replaces a closed connection. With close_returns=True, close() would not close it.
+            connection.pgconn.finish()
+            raise
+        finally:
+            pool.putconn(connection)
 
-    def give_back(_stack: Stack, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
-        if not connection.closed and connection.autocommit != autocommit:
-            connection.rollback()
-            connection.autocommit = autocommit
-        pool.putconn(connection)
-
-    async def give_back_async(_stack: Stack, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
-        if not connection.closed and connection.autocommit != autocommit:
-            await connection.rollback()
-            await connection.set_autocommit(autocommit)
-        await pool.putconn(connection)
+    async def give_back_async(stack: Any, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
+        try:
+            await stack.restore(connection)
+        except BaseException:
+            connection.pgconn.finish()
+            raise
+        finally:
+            await pool.putconn(connection)
 
     def connect() -> Any:  # noqa: ANN401 - a driver's connection
         return _disowned(pool._connect())
@@ -147,6 +165,40 @@ def _from_psycopg_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need 
     source = Source(pool.getconn, give_back_async if is_async else give_back, pooled=True)
     if hasattr(pool, "_connect"):
         source.unpooled = Source(connect_async if is_async else connect)
+    return source
+
+
+def _from_psycopg2_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need not be installed
+    import psycopg2.pool
+
+    if isinstance(pool, psycopg2.pool.SimpleConnectionPool):
+        raise ConfigurationError(
+            "A SimpleConnectionPool cannot be shared between threads, and checks and handlers run in threads.",
+            hint="Give a ThreadedConnectionPool.",
+        )
+
+    def take() -> Any:  # noqa: ANN401 - a driver's connection
+        deadline = time.monotonic() + POOL_WAIT_S
+        while True:
+            try:
+                return pool.getconn()
+            except psycopg2.pool.PoolError:
+                if pool.closed or time.monotonic() >= deadline:
+                    raise
+            time.sleep(_POOL_POLL_S)
+
+    def give_back(stack: Any, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
+        try:
+            stack.restore(connection)
+        except BaseException:
+            connection.close()
+            raise
+        finally:
+            pool.putconn(connection)
+
+    source = Source(take, give_back, pooled=True)
+    if hasattr(pool, "_kwargs"):
+        source.unpooled = Source(lambda: psycopg2.connect(*pool._args, **pool._kwargs))
     return source
 
 
@@ -164,10 +216,9 @@ def _from_aiomysql_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need
     async def open_own() -> Any:  # noqa: ANN401 - aiomysql ships no types
         connection = await pool.acquire()
         try:
-            async with connection.cursor() as cursor:
-                await cursor.execute("SELECT @@SESSION.innodb_lock_wait_timeout, @@SESSION.lock_wait_timeout")
-                row = await cursor.fetchone()
-            lent[connection] = (connection.get_autocommit(), (int(row[0]), int(row[1])))
+            timeouts = Statement("SELECT @@SESSION.innodb_lock_wait_timeout, @@SESSION.lock_wait_timeout")
+            (row,) = (await stack_of(connection).execute(connection, timeouts)).rows
+            lent[connection] = (connection.get_autocommit(), (number(row[0]), number(row[1])))
         except BaseException:
             connection.close()
             pool.release(connection)
@@ -211,7 +262,7 @@ def _from_sqlalchemy(where: Any) -> Source:  # noqa: ANN401 - one of several cla
     raise ConfigurationError("Of SQLAlchemy an engine or a session maker is wanted here.")
 
 
-DRIVERS = {"sqlite3", "aiosqlite", "psycopg", "pymysql", "aiomysql", "asyncpg"}
+DRIVERS = {"sqlite3", "aiosqlite", "psycopg", "psycopg2", "pymysql", "MySQLdb", "aiomysql", "asyncpg"}
 
 
 def _from_engine(engine: Any) -> Source:  # noqa: ANN401 - SQLAlchemy need not be installed
@@ -333,12 +384,28 @@ def _sqlite_url(url: str) -> Source:
     path = path.removeprefix("/") or MEMORY
     if path == MEMORY:
         raise _in_memory()
-    source = Source(lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None))
+
+    class Durable(sqlite3.Connection):
+        """A handler's connection. Outside WAL mode, only EXTRA syncs the unlink of the journal, which is the commit."""
+
+        def __init__(self, *arguments: Any, **options: Any) -> None:  # noqa: ANN401 - those of sqlite3.connect
+            super().__init__(*arguments, **options)
+            self.execute("PRAGMA synchronous = EXTRA")
+
+    source = Source(lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None, factory=Durable))
+    source.open_own = lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None)
     if _installed("aiosqlite"):
         import aiosqlite
 
-        source.open_for_async = lambda: aiosqlite.connect(path, timeout=CONNECT_TIMEOUT_S)
+        source.open_for_async = lambda: aiosqlite.connect(path, timeout=CONNECT_TIMEOUT_S, factory=Durable)
     return source
+
+
+def _libpq_defaults() -> dict[str, Any]:
+    """Return the settings that a PostgreSQL URL may override."""
+    keepalives = {"keepalives_idle": SILENT_S, "keepalives_interval": 5, "keepalives_count": 3}
+    # Of a database without an encoding handlers would get bytes.
+    return {**keepalives, "client_encoding": "utf8", "connect_timeout": CONNECT_TIMEOUT_S}
 
 
 def _postgresql_url(url: str) -> Source:
@@ -346,12 +413,8 @@ def _postgresql_url(url: str) -> Source:
         import psycopg
 
         def settings(**own: int) -> dict[str, Any]:
-            silent = {"keepalives_idle": SILENT_S, "keepalives_interval": 5, "keepalives_count": 3, **own}
-            # Of a database without an encoding handlers would get bytes.
-            default = {**silent, "client_encoding": "utf8"}
             # Nothing prepared by name, but where `preparing` allows it.
-            fixed = {"connect_timeout": CONNECT_TIMEOUT_S, "prepare_threshold": None}
-            return {**default, **psycopg.conninfo.conninfo_to_dict(url), **fixed}
+            return {**_libpq_defaults(), **own, **psycopg.conninfo.conninfo_to_dict(url), "prepare_threshold": None}
 
         source = Source(lambda: preparing.preparing(psycopg.connect(**settings())))
         # Not for handlers: it also ends a connection whose server is alive and takes no more for so long, as one does
@@ -363,37 +426,89 @@ def _postgresql_url(url: str) -> Source:
         import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
         connect = partial(asyncpg.connect, url, timeout=CONNECT_TIMEOUT_S)
-        source = Source(lambda: preparing.preparing_asyncpg(connect))
+        open_for_async = partial(preparing.preparing_asyncpg, connect)
+        source = _psycopg2_url(url) if _installed("psycopg2") else Source(open_for_async)
+        source.open_for_async = open_for_async
         # Without a cache it prepares nothing by name either.
         source.open_own = partial(connect, statement_cache_size=0)
         return source
-    raise _missing("Neither psycopg nor asyncpg is installed.", "psycopg")
+    if _installed("psycopg2"):
+        return _psycopg2_url(url)
+    raise _missing("None of psycopg, psycopg2 and asyncpg is installed.", "psycopg")
+
+
+def _psycopg2_url(url: str) -> Source:
+    import psycopg2.extensions
+
+    def connect(**own: int) -> Any:  # noqa: ANN401 - a driver's connection
+        return psycopg2.connect(**{**_libpq_defaults(), **own, **psycopg2.extensions.parse_dsn(url)})
+
+    source = Source(connect)
+    source.open_own = partial(connect, tcp_user_timeout=SILENT_S * 1000)
+    return source
 
 
 def _mysql_url(url: str) -> Source:
-    if not _installed("pymysql"):
-        raise _missing("PyMySQL is not installed.", "pymysql")
-    import pymysql
-
     parts = urlsplit(url)
-    options: dict[str, Any] = {"connect_timeout": CONNECT_TIMEOUT_S}
-    for name, value in parse_qsl(parts.query):
-        if name not in {"unix_socket", "charset", "ssl_ca", "ssl_cert", "ssl_key"}:
-            raise ConfigurationError(f"{name!r} is not understood in a MySQL URL.")
-        options[name] = value
+    options = _mysql_options(parts.query)
     settings = {
-        "host": parts.hostname,
+        "host": parts.hostname or "localhost",
         "port": parts.port or 3306,
         "user": unquote(parts.username or ""),
         "password": unquote(parts.password or ""),
-        **options,
+        "connect_timeout": CONNECT_TIMEOUT_S,
     }
-    database = unquote(parts.path.removeprefix("/")) or None
-    source = Source(lambda: pymysql.connect(database=database, **settings))
+    database = unquote(parts.path.removeprefix("/"))
+    connect: Callable[..., Any]
+    if _installed("pymysql"):
+        import pymysql
+
+        connect = partial(pymysql.connect, database=database or None, **settings, **options)
+    elif _installed("MySQLdb"):
+        import MySQLdb
+
+        connect = partial(MySQLdb.connect, database=database, **settings, **_for_mysqlclient(options))
+    else:
+        raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql")
+    source = Source(connect)
     # Not for handlers: a statement of theirs may take as long as it likes.
-    source.open_own = lambda: pymysql.connect(database=database, read_timeout=SILENT_S, **settings)
+    source.open_own = lambda: connect(read_timeout=SILENT_S)
+    # Not with TLS: aiomysql falls back to plain text if the server offers none.
     if _installed("aiomysql") and not any(name.startswith("ssl_") for name in options):
         import aiomysql
 
-        source.open_for_async = lambda: aiomysql.connect(db=database, **settings)
+        source.open_for_async = lambda: aiomysql.connect(db=database or None, **settings, **options)
     return source
+
+
+def _mysql_options(query: str) -> dict[str, Any]:
+    """Return the options of a MySQL URL as PyMySQL's arguments. Raises ConfigurationError."""
+    options: dict[str, Any] = {}
+    for name, value in parse_qsl(query):
+        if name not in _MYSQL_OPTIONS:
+            raise ConfigurationError(
+                f"{name!r} is not understood in a MySQL URL.", hint=f"The options are {', '.join(_MYSQL_OPTIONS)}."
+            )
+        if name in _MYSQL_FLAGS and value.lower() not in _BOOLEANS:
+            raise ConfigurationError(f"{name} in a MySQL URL must be true or false, not {value!r}.")
+        if name in _MYSQL_FILES and not Path(value).is_file():
+            raise ConfigurationError(f"{name} in a MySQL URL names {value!r}, which is not a file.")
+        options[name] = _BOOLEANS[value.lower()] if name in _MYSQL_FLAGS else value
+    if options.get("ssl_verify_identity") and not options.setdefault("ssl_verify_cert", True):
+        raise ConfigurationError("ssl_verify_identity=true in a MySQL URL contradicts ssl_verify_cert=false.")
+    if "ssl_ca" in options:
+        # PyMySQL would load the authority and then accept any certificate.
+        options.setdefault("ssl_verify_cert", True)
+    elif options.get("ssl_verify_cert"):
+        raise ConfigurationError("A MySQL URL needs ssl_ca to verify the server's certificate.")
+    return options
+
+
+def _for_mysqlclient(options: dict[str, Any]) -> dict[str, Any]:
+    """Translate PyMySQL's arguments to those of mysqlclient."""
+    translated = {"charset": "utf8mb4"} | {name: each for name, each in options.items() if not name.startswith("ssl_")}
+    files = {name.removeprefix("ssl_"): options[name] for name in _MYSQL_FILES if name in options}
+    if not files:
+        return translated
+    mode = "VERIFY_CA" if options.get("ssl_verify_cert") else "REQUIRED"
+    return {**translated, "ssl": files, "ssl_mode": "VERIFY_IDENTITY" if options.get("ssl_verify_identity") else mode}

@@ -12,9 +12,11 @@ from sqlalchemy.engine import Connection, CursorResult, RootTransaction
 from sqlalchemy.engine.default import DefaultExecutionContext
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
+from sqlalchemy.util import await_only
 
 from tallymq.databases.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq.databases.schema import known_dialect
+from tallymq.databases.sqlite import autocommit_of
 from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.databases.undone import has_undone
@@ -34,12 +36,24 @@ _changing: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
 
 def execute_on(connection: Connection, statement: Statement) -> Rows:
     """Run one statement by the driver's own parameters, past SQLAlchemy's compiler: it knows every style."""
-    style = connection.dialect.paramstyle
+    if connection.dialect.driver == "aiomysql":
+        statement = _without_bytes(statement)
+    # sqlite3 accepts `?` whatever style the engine was given.
+    style = "qmark" if connection.dialect.name == "sqlite" else connection.dialect.paramstyle
     sql = with_style(statement.sql, style)
     parameters: Any = tuple(statement.parameters)
     result: CursorResult[Any] = connection.exec_driver_sql(sql, parameters or None)
+    # Fetching closes the cursor, and some drivers then forget the count.
+    count = result.rowcount
     rows: Sequence[Sequence[object]] = [tuple(row) for row in result.fetchall()] if result.returns_rows else ()
-    return Rows(result.rowcount, rows)
+    return Rows(count, rows)
+
+
+def _without_bytes(statement: Statement) -> Statement:
+    """Pass bytes as hexadecimal text: aiomysql 0.3 escapes them with a function that PyMySQL 1.2 has removed."""
+    marks = ["UNHEX(?)" if isinstance(each, bytes) else "?" for each in statement.parameters]
+    sql = "".join(part + mark for part, mark in zip(statement.sql.split("?"), [*marks, ""], strict=True))
+    return Statement(sql, [each.hex() if isinstance(each, bytes) else each for each in statement.parameters])
 
 
 def need_transactions(connection: Connection) -> None:
@@ -50,7 +64,14 @@ def need_transactions(connection: Connection) -> None:
     """
     driver: Any = connection.connection.driver_connection
     if connection.dialect.name == "sqlite":
-        autocommit = driver.isolation_level is None and not driver.in_transaction
+        setting = _sqlite_autocommit(connection, driver)
+        if setting:
+            # Even after a listener's BEGIN: the driver's commit() and rollback() do nothing in this mode.
+            raise ConfigurationError(
+                "The engine's SQLite connections have autocommit=True (AUTOCOMMIT): nothing could be rolled back.",
+                hint='Give an engine with connect_args={"autocommit": False}, or without that argument.',
+            )
+        autocommit = not driver.in_transaction and (setting is False or driver.isolation_level is None)
     elif hasattr(driver, "get_autocommit"):
         autocommit = driver.get_autocommit()
     else:
@@ -61,6 +82,14 @@ def need_transactions(connection: Connection) -> None:
             "The engine's connections commit each statement by itself (AUTOCOMMIT): nothing could be rolled back.",
             hint="Give an engine without it; engine.execution_options(isolation_level=...) makes one of the same pool.",
         )
+
+
+def _sqlite_autocommit(connection: Connection, driver: Any) -> bool | None:  # noqa: ANN401 - a driver's connection
+    if connection.dialect.driver != "aiosqlite":
+        return autocommit_of(driver)
+    from tallymq.databases.aiosqlite import on_thread
+
+    return await_only(on_thread(driver, autocommit_of))
 
 
 _handle_error: Any = DefaultExecutionContext.handle_dbapi_exception

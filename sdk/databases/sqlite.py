@@ -10,6 +10,12 @@ from tallymq.databases.steps import Rows, Statement
 _NOT_DONE = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_FULL}
 
 
+def autocommit_of(connection: sqlite3.Connection) -> bool | None:
+    """Return the `autocommit` setting of Python 3.12 and later, or None where `isolation_level` is in control."""
+    setting = getattr(connection, "autocommit", None)
+    return setting if isinstance(setting, bool) else None
+
+
 class SqliteStack:
     """A blocking connection of the standard library."""
 
@@ -18,35 +24,44 @@ class SqliteStack:
 
     def own(self, connection: sqlite3.Connection) -> None:
         """Leave BEGIN and COMMIT to the steps."""
+        if autocommit_of(connection) is False:
+            connection.autocommit = True  # type: ignore[attr-defined]  # new in Python 3.12
         connection.isolation_level = None
 
     def execute(self, connection: sqlite3.Connection, statement: Statement) -> Rows:
-        """Run one statement."""
-        cursor = connection.execute(statement.sql, tuple(statement.parameters))
+        """Run one statement. Rows are tuples, whatever the connection's `row_factory` is."""
+        cursor = connection.cursor()
+        cursor.row_factory = None
+        cursor.execute(statement.sql, tuple(statement.parameters))
         return Rows(cursor.rowcount, cursor.fetchall())
 
     def in_transaction(self, connection: sqlite3.Connection) -> bool:
         """With autocommit=False (Python 3.12) one is always open, and taken over."""
-        return connection.in_transaction and getattr(connection, "autocommit", None) is not False
+        return connection.in_transaction and autocommit_of(connection) is not False
 
     def begin(self, connection: sqlite3.Connection) -> None:
         """Take the write lock at once: one that reads first and then writes could be refused half-way."""
-        if getattr(connection, "autocommit", None) is not False:
+        if autocommit_of(connection) is not False or not connection.in_transaction:
             connection.execute("BEGIN IMMEDIATE")
 
     def commit(self, connection: sqlite3.Connection) -> None:
-        """Commit; COMMIT by statement, because commit() does nothing where autocommit is on."""
-        if getattr(connection, "autocommit", None) is False:
-            connection.commit()
-        elif connection.in_transaction:
-            connection.execute("COMMIT")
+        """Commit."""
+        self._end(connection, "COMMIT")
 
     def rollback(self, connection: sqlite3.Connection) -> None:
         """Roll back."""
-        if getattr(connection, "autocommit", None) is False:
-            connection.rollback()
-        elif connection.in_transaction:
-            connection.execute("ROLLBACK")
+        self._end(connection, "ROLLBACK")
+
+    def _end(self, connection: sqlite3.Connection, sql: str) -> None:
+        """End the transaction with a statement, and open the next one that autocommit=False promises.
+
+        commit() and rollback() do nothing with autocommit=True. With autocommit=False they fail if SQLite has rolled
+        the transaction back by itself, and every later statement would then commit at once.
+        """
+        if connection.in_transaction:
+            connection.execute(sql)
+        if autocommit_of(connection) is False:
+            connection.execute("BEGIN")
 
     def close(self, connection: sqlite3.Connection) -> None:
         """Close."""

@@ -20,7 +20,9 @@ _MODULES = {
     "sqlite3": "sqlite",
     "aiosqlite": "aiosqlite",
     "psycopg": "psycopg",
+    "psycopg2": "psycopg2",
     "pymysql": "pymysql",
+    "MySQLdb": "mysqlclient",
     "aiomysql": "aiomysql",
     "asyncpg": "asyncpg",
     "sqlalchemy": "sqlalchemy",
@@ -43,7 +45,7 @@ class Stack(Protocol):
     def execute(self, connection: Any, statement: Statement) -> Any:  # noqa: ANN401 - Rows or an awaitable of Rows
         """Run one statement in whatever transaction is open."""
 
-    def in_transaction(self, connection: Any) -> bool:  # noqa: ANN401 - a driver's connection
+    def in_transaction(self, connection: Any) -> Any:  # noqa: ANN401 - a bool or an awaitable of one
         """Tell whether a transaction is open already."""
 
     def begin(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
@@ -80,7 +82,8 @@ def stack_of(connection: object) -> Stack:
     kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
     raise ConfigurationError(
         f"A {kind} is not a connection we know.",
-        hint="Give a connection or a session: sqlite3's, psycopg's, asyncpg's, PyMySQL's, aiomysql's, SQLAlchemy's ...",
+        hint="Give a connection or a session of sqlite3, aiosqlite, psycopg, psycopg2, asyncpg, PyMySQL, mysqlclient, "
+        "aiomysql, SQLAlchemy or Django.",
     )
 
 

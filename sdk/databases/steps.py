@@ -14,7 +14,7 @@ from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 
 from tallymq.databases import schema
-from tallymq.databases.tables import is_refusal
+from tallymq.databases.tables import MYSQL_READ_ONLY, is_refusal
 
 log = logging.getLogger("tallymq")
 
@@ -59,8 +59,17 @@ def text(value: object) -> str:
     return value.decode() if isinstance(value, bytes) else str(value)
 
 
+def number(value: object) -> int:
+    """Return an integer that was read. A MySQL connection without converters (`conv=`) returns it as text."""
+    return value if isinstance(value, int) else int(text(value))
+
+
+class ReadOnlyServer(Exception):
+    """The MySQL server has read_only on. Its arguments are a number and a text, like those of a driver's error."""
+
+
 def begin(dialect: str) -> Generator[Statement, Rows, None]:
-    """Open a fresh transaction of our own with a short lock time-out."""
+    """Open a fresh transaction of our own with a short lock time-out. Raises ReadOnlyServer."""
     if dialect == "sqlite":
         yield Statement(f"PRAGMA busy_timeout = {LOCK_TIMEOUT_S * 1000}")
         yield Statement("BEGIN IMMEDIATE")
@@ -73,6 +82,12 @@ def begin(dialect: str) -> Generator[Statement, Rows, None]:
         yield Statement(f"SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {seconds}")
         yield Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
         yield Statement("START TRANSACTION")
+        # read_only does not stop an administrator, whose fence on a lagging replica would roll back a committed
+        # transaction. Ask inside the transaction, so that a proxy sends the question where the writes go.
+        found = yield Statement("SELECT @@GLOBAL.read_only")
+        if text(found.rows[0][0]) not in {"0", "OFF"}:
+            yield Statement("ROLLBACK")
+            raise ReadOnlyServer(MYSQL_READ_ONLY, "The server has read_only on; checker= must reach the primary")
 
 
 def _read_committed(dialect: str) -> Plain:
@@ -90,7 +105,7 @@ def committed(dialect: str, ids: Sequence[str], *, locking: bool = False) -> Ste
         yield from _read_committed(dialect)
     sql, parameters = schema.select_states(dialect, ids, locking=locking)
     found = yield Statement(sql, parameters)
-    return {text(row[0]): True for row in found.rows if row[1] == schema.COMMITTED}
+    return {text(row[0]): True for row in found.rows if number(row[1]) == schema.COMMITTED}
 
 
 def fence(dialect: str, ids: Sequence[str]) -> Steps:
@@ -101,14 +116,14 @@ def fence(dialect: str, ids: Sequence[str]) -> Steps:
     warned = False
     if dialect == "mysql":
         warnings = yield Statement("SHOW WARNINGS")
-        warned = any(row[1] != DUPLICATE_ENTRY for row in warnings.rows)
+        warned = any(number(row[1]) != DUPLICATE_ENTRY for row in warnings.rows)
     sql, parameters = schema.select_states(dialect, ids, locking=True)
     found = yield Statement(sql, parameters)
     if warned:
         yield Statement("ROLLBACK")
         return {}
     yield Statement("COMMIT")
-    states = {text(row[0]): row[1] for row in found.rows}
+    states = {text(row[0]): number(row[1]) for row in found.rows}
     outcomes = {each: states[each] == schema.COMMITTED for each in ids if each in states}
     return {each: outcome for each, outcome in outcomes.items() if states[each] in {schema.COMMITTED, schema.ABORTED}}
 
@@ -127,7 +142,7 @@ def clean_fences(dialect: str, kept_ms: int) -> Plain:
     all it has seen and the gaps between, and waits so at the marker of a transaction under way: nobody could commit.
     """
     clock = yield Statement(f"SELECT {schema.CLOCK_MS[dialect]}")
-    before_ms = int(str(clock.rows[0][0])) - kept_ms
+    before_ms = number(clock.rows[0][0]) - kept_ms
     after = ""
     while page := (yield from _old(dialect, schema.ABORTED, after, 0, before_ms)):
         yield from _clean(dialect, schema.ABORTED, page)
@@ -203,9 +218,22 @@ def claim(dialect: str, rows: Sequence[Sequence[object]], claimed_ms: int) -> Ge
     for start in range(0, len(ordered), schema.IDS_MAX // 6):
         chunk = ordered[start : start + schema.IDS_MAX // 6]
         sql, parameters = schema.insert_inbox(dialect, [[*row, claimed_ms] for row in chunk])
+        if dialect == "postgresql":
+            sql += " RETURNING set_config('tallymq.claim', CAST(created_ms AS text), true)"
         inserted = yield Statement(sql, parameters)
         claimed += inserted.count
     return claimed
+
+
+def is_in_claiming_transaction(dialect: str, claimed_ms: int) -> Generator[Statement, Rows, bool]:
+    """Tell whether the transaction of that `claim` is known to be still open. Only PostgreSQL is asked.
+
+    It reads a setting and no table. At SERIALIZABLE, a read of the inbox would conflict with other workers' claims.
+    """
+    if dialect != "postgresql":
+        return False
+    found = yield Statement("SELECT current_setting('tallymq.claim', true)")
+    return text(found.rows[0][0]) == str(claimed_ms)
 
 
 def is_claimed(group: str, message_id: str, claimed_ms: int) -> Generator[Statement, Rows, bool]:
@@ -222,4 +250,4 @@ def with_style(sql: str, style: str) -> str:
     if style in {"format", "pyformat"}:
         return sql.replace("?", "%s")
     parts = sql.split("?")
-    return parts[0] + "".join(f"${number}{part}" for number, part in enumerate(parts[1:], start=1))
+    return parts[0] + "".join(f"${place}{part}" for place, part in enumerate(parts[1:], start=1))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable
 
+from tallymq.databases.errors import codes, original
 from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")
@@ -20,7 +21,8 @@ _NOT_ALLOWED = {
     1665: "Set binlog_format = ROW on the server.",
 }
 """What to do about these answers of PostgreSQL and of MySQL."""
-_READ_ONLY = {"25006", "0A000", 1290, 1836}
+MYSQL_READ_ONLY = 1290
+_READ_ONLY = {"25006", "0A000", MYSQL_READ_ONLY, 1836}
 """Those of a server that may only be read: a replica, or one that is about to be the primary."""
 
 
@@ -32,7 +34,7 @@ async def probe(question: Awaitable[None], table: str) -> None:
         raise
     except Exception as error:
         if not _is_missing_table(error):
-            if hint := next((_NOT_ALLOWED[code] for code in _codes(error) if code in _NOT_ALLOWED), ""):
+            if hint := next((_NOT_ALLOWED[code] for code in codes(error) if code in _NOT_ALLOWED), ""):
                 raise ConfigurationError(f"The database refuses what {table} is for: {error}", hint=hint) from error
             log.warning("The database of %s cannot be asked now: %s: %s", table, type(error).__name__, error)
             return
@@ -43,22 +45,11 @@ async def probe(question: Awaitable[None], table: str) -> None:
 
 def is_refusal(error: BaseException) -> bool:
     """Tell whether the database takes no such statement, now or ever; not where it only takes too long."""
-    return not _codes(error).isdisjoint(_NOT_ALLOWED.keys() | _READ_ONLY)
-
-
-def _codes(error: BaseException) -> set[object]:
-    """Return by what PostgreSQL and MySQL name an error: the drivers have it in different places."""
-    original = _original(error)
-    return {getattr(original, "sqlstate", None), *(each for each in original.args[:1] if isinstance(each, int))}
-
-
-def _original(error: BaseException) -> BaseException:
-    """Return the driver's own error, which SQLAlchemy and Django wrap."""
-    return getattr(error, "orig", None) or error.__cause__ or error
+    return not codes(error).isdisjoint(_NOT_ALLOWED.keys() | _READ_ONLY)
 
 
 def _is_missing_table(error: BaseException) -> bool:
-    if not _codes(error).isdisjoint((UNDEFINED_TABLE_STATE, NO_SUCH_TABLE)):
+    if not codes(error).isdisjoint((UNDEFINED_TABLE_STATE, NO_SUCH_TABLE)):
         return True
     # SQLite has words alone.
-    return any("no such table" in str(each) for each in _original(error).args[:1])
+    return any("no such table" in str(each) for each in original(error).args[:1])

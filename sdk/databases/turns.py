@@ -14,7 +14,7 @@ from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 
 from tallymq.databases.schema import IDS_MAX
-from tallymq.databases.steps import Rows, Statement, now_ms, text
+from tallymq.databases.steps import Rows, Statement, now_ms, number, text
 
 KEPT_MS = 7 * 86_400_000
 """For how long the row of a key is kept that nothing comes of. A longer pause is found by the floor of its queue."""
@@ -55,6 +55,14 @@ def _note(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]) 
         # From left to right: the time is set by the token that was there before.
         new = "IF(VALUES(token) > token, VALUES(changed_ms), changed_ms)"
         ending = f"ON DUPLICATE KEY UPDATE changed_ms = {new}, token = GREATEST(token, VALUES(token))"
+    elif dialect == "postgresql":
+        # Always an update, because RETURNING leaves out a row that was only locked.
+        ending = (
+            "ON CONFLICT (consumer_group, topic, turn) DO UPDATE "
+            "SET token = GREATEST(tallymq_turn.token, excluded.token), changed_ms = CASE "
+            "WHEN excluded.token > tallymq_turn.token THEN excluded.changed_ms ELSE tallymq_turn.changed_ms END "
+            "RETURNING turn, token, current_setting('transaction_isolation')"
+        )
     else:
         # What is not higher leaves the row as it is, but locks it all the same.
         ending = (
@@ -89,12 +97,31 @@ def take(dialect: str, group: str, topic: str, turns: Sequence[Turn]) -> Generat
     late: list[Turn] = []
     for start in range(0, len(ordered), IDS_MAX // _PARAMETERS):
         chunk = ordered[start : start + IDS_MAX // _PARAMETERS]
-        yield _note(dialect, place, [(turn.name, turn.queue, turn.token) for turn in chunk])
+        noted = yield _note(dialect, place, [(turn.name, turn.queue, turn.token) for turn in chunk])
+        if noted.rows and text(noted.rows[0][2]) == "serializable":
+            late += yield from _late_at_serializable(place, chunk, noted)
+            continue
         for queue, those in _by_queue(chunk).items():
             found = yield _noted(dialect, place, queue, list(those))
             highest = {text(row[0]): max(_number(row[1]), _number(row[2])) for row in found.rows}
             late += [turn for name, turn in those.items() if highest[name] > turn.token]
     return late
+
+
+def _late_at_serializable(
+    place: Sequence[str], turns: Sequence[Turn], noted: Rows
+) -> Generator[Statement, Rows, list[Turn]]:
+    """Return the late turns without a SELECT, for PostgreSQL at SERIALIZABLE.
+
+    There a SELECT takes a predicate lock on a whole index page, so handlers of unrelated keys would abort one another.
+    An upsert takes none. The floors are read by one that is rolled back at once, which releases their row locks.
+    """
+    yield Statement("SAVEPOINT tallymq_floor")
+    floors = yield _note("postgresql", place, [(_floor(queue), queue, 0) for queue in sorted(_by_queue(turns))])
+    yield Statement("ROLLBACK TO SAVEPOINT tallymq_floor")
+    yield Statement("RELEASE SAVEPOINT tallymq_floor")
+    tokens = {text(row[0]): number(row[1]) for row in (*noted.rows, *floors.rows)}
+    return [turn for turn in turns if max(tokens[turn.name], tokens[_floor(turn.queue)]) > turn.token]
 
 
 def _by_queue(turns: Iterable[Turn]) -> dict[int, dict[str, Turn]]:
@@ -105,7 +132,7 @@ def _by_queue(turns: Iterable[Turn]) -> dict[int, dict[str, Turn]]:
 
 
 def _number(value: object) -> int:
-    return value if isinstance(value, int) else 0
+    return 0 if value is None else number(value)
 
 
 def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> Generator[Statement, Rows, str]:

@@ -19,6 +19,10 @@ from typing import Any
 from tallymq.databases.steps import Plain, Statement
 from tallymq.exceptions import ConfigurationError
 
+POSTGRESQL_MARK = "SET LOCAL tallymq.block = 'open'"
+"""Ends with the transaction, as a savepoint does, but still lets the program choose the isolation level after it."""
+POSTGRESQL_IS_MARKED = "SELECT current_setting('tallymq.block', true) = 'open'"
+
 _SAVEPOINT = "tallymq_whole"
 _MYSQL_GIVES_UP = {1020, 1206, 1213}
 """A row that changed since the snapshot (MariaDB), no room for locks, a deadlock."""

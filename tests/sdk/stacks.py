@@ -22,7 +22,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_sessionm
 from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import AsyncTally, Message, Tally
-from tallymq.databases.schema import statements
+from tallymq.databases.schema import statements, table_names
 from tests.support.servers import MariaDb, Postgres
 
 TABLE = "CREATE TABLE account (id VARCHAR(20) PRIMARY KEY, balance INTEGER NOT NULL)"
@@ -47,7 +47,7 @@ class Bank:
         """As it is at the beginning."""
         connection = self.connect()
         cursor = connection.cursor()
-        for name in ("tallymq_txn", "tallymq_inbox", "tallymq_turn", "account"):
+        for name in (*table_names(), "account"):
             cursor.execute(f"DROP TABLE IF EXISTS {name}")
         for sql in (*statements(self.dialect), TABLE, "INSERT INTO account VALUES ('it', 1000)"):
             cursor.execute(sql)

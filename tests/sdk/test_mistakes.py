@@ -104,9 +104,9 @@ def test_a_transaction_is_of_a_connection_or_session_and_nothing_near_them(tally
 
 def test_what_is_not_installed_is_said_in_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sources, "_installed", lambda _module: False)
-    with pytest.raises(ConfigurationError, match=r"^Neither psycopg nor asyncpg is installed\."):
+    with pytest.raises(ConfigurationError, match=r"^None of psycopg, psycopg2 and asyncpg is installed\."):
         Tally(group="bank-a", checker="postgresql://localhost/bank")
-    with pytest.raises(ConfigurationError, match=r"^PyMySQL is not installed\."):
+    with pytest.raises(ConfigurationError, match=r"^Neither PyMySQL nor mysqlclient is installed\."):
         Tally(group="bank-a", checker="mysql://localhost/bank")
 
 

@@ -152,7 +152,7 @@ async def test_handlers_connections_of_a_url_prepare_by_name_but_behind_a_pgboun
     assert source.open_for_async is not None
     async with await source.open_for_async() as connection:
         assert [await (await connection.execute(PREPARED)).fetchone() for _again in range(8)][-1] == (prepares,)
-    monkeypatch.setattr(sources, "_installed", lambda module: module != "psycopg")
+    monkeypatch.setattr(sources, "_installed", lambda module: module == "asyncpg")
     source = sources.source_of(url)
     for connect, expected in ((source.open, prepares), (source.open_own, False)):
         connection = await connect()

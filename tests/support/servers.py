@@ -164,6 +164,10 @@ class MariaDb(Server):
 
     user_name = "mysql"
 
+    def __init__(self, *options: str) -> None:
+        super().__init__()
+        self._options = options
+
     def program(self, name: str) -> str:
         """Where Debian keeps it."""
         return shutil.which(name, path=os.environ.get("PATH", "") + ":/usr/sbin:/usr/bin") or name
@@ -179,7 +183,8 @@ class MariaDb(Server):
         """What runs it."""
         places = [f"--datadir={self.folder / 'data'}", f"--socket={self.folder / 'socket'}", f"--port={self.port}"]
         places += [f"--pid-file={self.folder / 'pid'}", "--bind-address=127.0.0.1"]
-        return [self.program("mariadbd"), "--no-defaults", *places, "--max-connections=200", "--skip-log-bin"]
+        options = ["--max-connections=200", "--skip-log-bin", *self._options]
+        return [self.program("mariadbd"), "--no-defaults", *places, *options]
 
     def connect(self) -> "pymysql.Connection[pymysql.cursors.Cursor]":
         """A connection that commits each statement."""
@@ -195,5 +200,35 @@ class MariaDb(Server):
             with self.connect() as connection, connection.cursor() as cursor:
                 cursor.execute("SELECT 1")
         except (pymysql.Error, OSError):
+            return False
+        return True
+
+
+class PgBouncer(Server):
+    """PgBouncer in transaction mode, with a single connection to a PostgreSQL server."""
+
+    user_name = "postgres"
+
+    def __init__(self, postgres: Postgres) -> None:
+        super().__init__()
+        self._postgres = postgres
+
+    def set_up(self) -> None:
+        """Writes its configuration."""
+        (self.folder / "pgbouncer.ini").write_text(
+            f"[databases]\npostgres = host=127.0.0.1 port={self._postgres.port} user=bank\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
+            "auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
+        )
+
+    def command(self) -> list[str]:
+        """What runs it."""
+        return [shutil.which("pgbouncer") or "/usr/sbin/pgbouncer", str(self.folder / "pgbouncer.ini")]
+
+    def is_ready(self) -> bool:
+        """True if it accepts a client."""
+        try:
+            psycopg.connect(f"postgresql://bank@127.0.0.1:{self.port}/postgres?connect_timeout=5").close()
+        except psycopg.Error:
             return False
         return True

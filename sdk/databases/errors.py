@@ -1,0 +1,40 @@
+"""Classifies database errors by their codes, whichever driver raised them and whichever library wrapped them."""
+
+from __future__ import annotations
+
+_CONFLICTS = {"40001", "40P01", 1020, 1213}
+"""PostgreSQL's serialization failure and deadlock; MariaDB's snapshot conflict and MySQL's deadlock."""
+_MYSQL_NOT_COMMITTED = {1062, 1205, 1213}
+"""Duplicate key, lock wait timeout and deadlock."""
+
+
+def original(error: BaseException) -> BaseException:
+    """Return the driver's own error, which SQLAlchemy and Django wrap."""
+    return getattr(error, "orig", None) or error.__cause__ or error
+
+
+def sqlstate(error: BaseException) -> str | None:
+    """Return the SQLSTATE of a driver's own error. psycopg2 calls it `pgcode`."""
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+
+
+def codes(error: BaseException) -> set[object]:
+    """Return the error's SQLSTATE and its MySQL error number, as far as it has them."""
+    cause = original(error)
+    return {sqlstate(cause), *(each for each in cause.args[:1] if isinstance(each, int))}
+
+
+def is_conflict(error: BaseException) -> bool:
+    """Tell whether the database aborted the transaction because of a concurrent one, so that a retry may succeed."""
+    return not codes(error).isdisjoint(_CONFLICTS)
+
+
+def is_ambiguous_on_postgresql(error: BaseException) -> bool:
+    """Tell whether a failed COMMIT may have happened. Constraint violations and serialization failures rule it out."""
+    state = sqlstate(error)
+    return state is None or state == "40003" or state[:2] not in {"23", "40"}
+
+
+def is_ambiguous_on_mysql(error: BaseException) -> bool:
+    """Tell whether a failed COMMIT may have happened, as it may after a lost connection."""
+    return not error.args or error.args[0] not in _MYSQL_NOT_COMMITTED

@@ -1,0 +1,158 @@
+"""The inbox causes no serialization failures of its own, and retries conflicts that hit its statements or COMMIT."""
+
+import asyncio
+import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from tallymq import StaleAttempt, _inbox
+from tallymq._inbox import Inbox
+from tallymq.databases import steps, turns
+from tallymq.databases.sources import source_of
+from tallymq.databases.stack import drive, stack_of
+from tests.sdk import stacks
+from tests.sdk.stacks import ADD, delivered
+from tests.support.waiting import DEADLINE_S, wait_for
+
+SERIALIZABLE = "?options=-c%20default_transaction_isolation%3Dserializable"
+FAIL_AT_COMMIT = """
+    DROP SEQUENCE IF EXISTS commits; CREATE SEQUENCE commits;
+    CREATE OR REPLACE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+        IF nextval('commits') <= {times} THEN RAISE 'conflict' USING ERRCODE = '{state}'; END IF; RETURN NULL; END$$;
+    CREATE CONSTRAINT TRIGGER fail AFTER UPDATE ON account INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fail()
+"""
+
+
+@pytest.fixture
+def bank(postgres):
+    made = stacks.postgres_bank(postgres)
+    made.prepare()
+    return made
+
+
+@pytest.fixture
+def inbox():
+    """Makes inboxes, and closes them after the test."""
+    with contextlib.ExitStack() as made:
+        yield lambda where: made.enter_context(contextlib.closing(Inbox(source_of(where), "bank-b", "transfers")))
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr(_inbox, "CONFLICT_PAUSE_S_MAX", 0.001)
+
+
+@pytest.mark.needs_postgres
+def test_overlapping_handlers_of_different_keys_do_not_conflict_at_serializable(bank, inbox, monkeypatch):
+    monkeypatch.setattr(_inbox, "CONFLICT_RETRIES_MAX", 0)
+    together = threading.Barrier(4)
+
+    def handle(number):
+        message = delivered(number, token=number, key=2 * number)
+        return inbox(bank.url() + SERIALIZABLE).handle([message], lambda _db: together.wait(DEADLINE_S))
+
+    with ThreadPoolExecutor(4) as threads:
+        assert list(threads.map(handle, range(1, 5))) == [True] * 4
+
+
+@pytest.mark.needs_postgres
+def test_the_inbox_takes_no_predicate_lock(bank, inbox):
+    with psycopg.connect(bank.url() + SERIALIZABLE) as overlapping:
+        # Predicate locks outlive their transaction for as long as one that overlapped it is open.
+        overlapping.execute("SELECT 1")
+        assert inbox(bank.url() + SERIALIZABLE).handle([delivered(1, token=5)], lambda _db: None)
+        assert bank.ask("SELECT relation::regclass::text FROM pg_locks WHERE mode = 'SIReadLock'") == []
+
+
+@pytest.mark.needs_postgres
+def test_a_late_delivery_is_detected_at_serializable_by_its_key_and_by_the_floor(bank, inbox):
+    worker = inbox(bank.url() + SERIALIZABLE)
+
+    def handle(amount, token):
+        return worker.handle([delivered(amount, token)], lambda db: db.execute(ADD + str(amount)))
+
+    assert handle(1, token=9)
+    assert handle(2, token=9)
+    with pytest.raises(StaleAttempt):
+        handle(4, token=8)
+    worker.run(lambda dialect: turns.clean(dialect, "bank-b", "transfers", "", steps.now_ms() + 60_000), commit=True)
+    assert bank.ask("SELECT turn, token FROM tallymq_turn") == [("queue 1", 9)]
+    with pytest.raises(StaleAttempt):
+        handle(8, token=8)
+    assert handle(16, token=10)
+    assert bank.balance() == 1019
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize(
+    ("name", "state"),
+    [
+        ("psycopg", "40001"),
+        ("psycopg", "40P01"),
+        ("asyncpg", "40001"),
+        ("sqlalchemy-session-psycopg2", "40001"),
+        ("sqlalchemy-asyncsession-asyncpg", "40001"),
+    ],
+)
+async def test_a_conflict_at_commit_is_retried_in_place(bank, name, state):
+    with bank.connect() as connection:
+        connection.execute(FAIL_AT_COMMIT.format(times=2, state=state))
+    kit, calls = await stacks.make(name, bank), []
+    worker = Inbox(source_of(kit.sessions or kit.where), "bank-b", "transfers")
+
+    def handler(db):
+        calls.append(db)
+        return kit.run(db, ADD + "1")
+
+    if kit.is_async:
+        assert await worker.handle_async([delivered(1, token=5)], handler)
+        await worker.close_async()
+    else:
+        assert await asyncio.to_thread(worker.handle, [delivered(1, token=5)], handler)
+        worker.close()
+    await kit.close()
+    assert (len(calls), bank.balance()) == (3, 1001)
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize(("state", "tries"), [("40001", _inbox.CONFLICT_RETRIES_MAX + 1), ("23514", 1)])
+def test_retries_are_bounded_and_for_conflicts_only(bank, inbox, state, tries):
+    with bank.connect() as connection:
+        connection.execute(FAIL_AT_COMMIT.format(times=100, state=state))
+    with pytest.raises(psycopg.errors.lookup(state)):
+        inbox(bank.url()).handle([delivered(1, token=5)], lambda db: db.execute(ADD + "1"))
+    assert (bank.ask("SELECT last_value FROM commits"), bank.balance()) == ([(tries,)], 1000)
+
+
+@pytest.mark.needs_postgres
+def test_a_conflict_in_the_handlers_own_statement_is_its_failure(bank, inbox):
+    def handler(db):
+        with bank.connect() as other:
+            other.execute(ADD + "10")
+        db.execute(ADD + "1")
+
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        inbox(bank.url() + SERIALIZABLE).handle([delivered(1, token=5)], handler)
+    assert bank.balance() == 1010
+
+
+@pytest.mark.needs_mariadb
+def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox):
+    bank = stacks.mariadb_bank(mariadb)
+    bank.prepare()
+    message = delivered(1, token=5)
+    waiting = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'"
+    with contextlib.closing(bank.connect()) as other, ThreadPoolExecutor(1) as thread:
+        stack = stack_of(other)
+        # InnoDB aborts the transaction that has changed fewer rows.
+        other.cursor().executemany("INSERT INTO account VALUES (%s, 0)", [(f"z{each}",) for each in range(20)])
+        drive(stack, other, turns.take("mysql", "bank-b", "transfers", [turns.Turn(1, message.key_hash, 4)]))
+        handled = thread.submit(inbox(bank.url()).handle, [message], lambda db: stacks.on_cursor(db, ADD + "1"))
+        wait_for("the worker's lock wait", lambda: bank.ask(waiting)[0][1] != "0")
+        assert drive(stack, other, steps.claim("mysql", [("bank-b", message.id, "transfers", 1, 1)], 0)) == 1
+        other.rollback()
+        assert handled.result(DEADLINE_S)
+    assert bank.balance() == 1001

@@ -1,0 +1,250 @@
+"""Behaviour of single drivers and deployments that the matrix does not show."""
+
+import contextlib
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+import uuid
+from pathlib import Path
+
+import psycopg
+import psycopg2
+import psycopg2.pool
+import pymysql
+import pytest
+from sqlalchemy import NullPool
+from sqlalchemy.ext.asyncio import create_async_engine
+
+from tallymq import ConfigurationError, Tally
+from tallymq._threads import DaemonThreads
+from tallymq.databases import sources
+from tallymq.databases.checker import Checker
+from tallymq.databases.sources import source_of
+from tests.conftest import PYTHON312
+from tests.sdk import stacks
+from tests.sdk.stacks import SUBTRACT, on_cursor
+from tests.support.servers import MariaDb, PgBouncer
+
+ID = "a" * 32
+
+
+@pytest.fixture
+def pg(postgres):
+    bank = stacks.postgres_bank(postgres)
+    bank.prepare()
+    return bank
+
+
+@pytest.fixture(scope="module")
+def certificates():
+    """Two authorities with a certificate each, in a folder that the server's user can read."""
+    folder = Path(tempfile.mkdtemp(prefix="tallymq-certificates-"))
+    for name in ("ours", "other"):
+        command = [sys.executable, "-m", "tallymq.cli", "certs", "--out", folder / name, "db"]
+        subprocess.run(command, check=True, capture_output=True)
+    for path in (folder, *folder.rglob("*")):
+        path.chmod(0o755)
+    yield folder
+    shutil.rmtree(folder)
+
+
+@pytest.fixture(scope="module")
+def mariadb(certificates):
+    with MariaDb(f"--ssl-cert={certificates}/ours/db.pem", f"--ssl-key={certificates}/ours/db-key.pem") as server:
+        yield server
+
+
+@pytest.fixture
+def mysql(mariadb):
+    bank = stacks.mariadb_bank(mariadb)
+    bank.prepare()
+    return bank
+
+
+async def outcomes(where):
+    checker = Checker(source_of(where), DaemonThreads(1, "test"))
+    try:
+        return await checker.outcomes([ID])
+    finally:
+        await checker.close()
+
+
+def run_program(python, source, *arguments):
+    ran = subprocess.run([python, "-c", source, *arguments], capture_output=True, text=True, timeout=120, check=False)
+    assert ran.returncode == 0, ran.stderr
+    return json.loads(ran.stdout)
+
+
+@pytest.mark.needs_mariadb
+async def test_an_administrator_writes_no_fence_on_a_read_only_mysql_server(mysql, caplog):
+    mysql.ask("SET GLOBAL read_only = ON")
+    try:
+        assert await outcomes(mysql.url()) == {}
+    finally:
+        mysql.ask("SET GLOBAL read_only = OFF")
+    assert mysql.ask("SELECT * FROM tallymq_txn") == []
+    assert "must reach the primary" in caplog.text
+    assert await outcomes(mysql.url()) == {ID: False}
+
+
+@pytest.mark.needs_mariadb
+def test_ssl_ca_in_a_mysql_url_verifies_the_server(mysql, certificates):
+    def cipher(query):
+        with source_of(f"{mysql.url()}?{query}").open_own() as connection, connection.cursor() as cursor:
+            cursor.execute("SHOW STATUS LIKE 'Ssl_cipher'")
+            return cursor.fetchone()[1]
+
+    assert cipher(f"ssl_ca={certificates}/ours/ca.pem")
+    with pytest.raises(pymysql.OperationalError, match="CERTIFICATE_VERIFY_FAILED"):
+        cipher(f"ssl_ca={certificates}/other/ca.pem")
+    assert cipher(f"ssl_ca={certificates}/other/ca.pem&ssl_verify_cert=False")
+
+
+MYSQLCLIENT = """
+import json, sys
+sys.modules["pymysql"] = sys.modules["aiomysql"] = None
+import MySQLdb
+from tallymq import ConfigurationError, Tally
+from tallymq.databases.sources import source_of
+from tallymq.memory import Broker
+
+def raises(kind, call):
+    try:
+        call()
+    except kind:
+        return True
+    return False
+
+def block():
+    with tally.transaction(connection):
+        pass
+
+url, folder = sys.argv[1:]
+with Broker() as broker, Tally(broker.url, group="a", checker=url) as tally, source_of(url).open() as connection:
+    seen = {"idle": raises(ConfigurationError, block)}
+    connection.cursor().execute("UPDATE account SET balance = 0")
+    seen["open"] = raises(ConfigurationError, block)
+for name in ("ours", "other"):
+    seen[name] = raises(MySQLdb.OperationalError, source_of(f"{url}?ssl_ca={folder}/{name}/ca.pem").open)
+print(json.dumps(seen))
+"""
+
+
+@pytest.mark.needs_mariadb
+@pytest.mark.needs_mysqlclient
+def test_mysqlclient_refuses_an_open_transaction_and_a_foreign_certificate(mysql, certificates):
+    """In a process of its own, because Django's tests install PyMySQL under the name MySQLdb."""
+    refused = run_program(sys.executable, MYSQLCLIENT, mysql.url(), certificates)
+    assert refused == {"idle": False, "open": True, "ours": False, "other": True}
+    assert mysql.balance() == 1000
+
+
+@pytest.mark.parametrize(
+    ("query", "cause"),
+    [
+        ("ssl_ca=absent.pem", "not a file"),
+        ("ssl_verify_cert=perhaps", "true or false"),
+        ("ssl_verify_identity=1", "needs ssl_ca"),
+        ("ssl_verify_identity=1&ssl_verify_cert=0", "contradicts"),
+        ("sslmode=require", "The options are"),
+    ],
+)
+def test_a_wrong_option_of_a_mysql_url_is_named(query, cause):
+    with pytest.raises(ConfigurationError, match=cause):
+        source_of(f"mysql://root@127.0.0.1/bank?{query}")
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.needs_pgbouncer
+async def test_checks_over_an_asyncpg_engine_leave_no_named_statement_behind_pgbouncer(postgres, pg):
+    with PgBouncer(postgres) as bouncer:
+        url = f"postgresql://bank@127.0.0.1:{bouncer.port}/postgres"
+        names = {"prepared_statement_name_func": lambda: f"unique_{uuid.uuid4().hex}"}
+        engine = create_async_engine(url.replace(":", "+asyncpg:", 1), poolclass=NullPool, connect_args=names)
+        assert await outcomes(engine) == {ID: False}
+        with psycopg.connect(url) as connection:
+            left = connection.execute("SELECT name FROM pg_prepared_statements WHERE name !~ '^unique_'").fetchall()
+        assert left == []
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect])
+def test_a_block_on_an_autocommit_connection_has_its_access_mode(pg, place, connect):
+    with contextlib.closing(connect(pg.url())) as connection, Tally(place.url, group="a", checker=pg.url()) as tally:
+        setattr(connection, "read_only" if connect == psycopg.connect else "readonly", True)
+        connection.deferrable = True
+        connection.autocommit = True
+        with tally.transaction(connection), connection.cursor() as cursor:
+            cursor.execute("SELECT current_setting('transaction_read_only'), current_setting('transaction_deferrable')")
+            assert cursor.fetchone() == ("on", "on")
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("autocommit", [True, False])
+def test_psycopg2_sends_nothing_after_a_rollback_by_hand_and_works_inside_its_own_with(pg, place, autocommit):
+    place.create_topic("transfers")
+
+    def transfer(body, then):
+        with tally.transaction(connection) as tx:
+            on_cursor(connection, SUBTRACT)
+            tx.publish("transfers", body)
+            then()
+
+    with (
+        contextlib.closing(psycopg2.connect(pg.url())) as connection,
+        Tally(place.url, group="a", checker=pg.url()) as tally,
+    ):
+        connection.autocommit = autocommit
+        with pytest.raises(ConfigurationError, match="ended before its block"):
+            transfer("rolled back", connection.rollback)
+        with connection:
+            transfer("sent", lambda: None)
+        place.wait_until_idle()
+    assert ([each.text() for each in place.messages("transfers")], pg.balance()) == (["sent"], 900)
+
+
+@pytest.mark.needs_postgres
+async def test_a_psycopg2_pool_gets_its_connection_back_idle_after_a_failed_fence(pg, monkeypatch):
+    with contextlib.closing(pg.connect()) as running:
+        running.execute("INSERT INTO tallymq_txn VALUES (%s, 1, 0)", [ID])
+        pool = psycopg2.pool.ThreadedConnectionPool(1, 1, pg.url())
+        assert await outcomes(pool) == {}
+    connection = pool.getconn()
+    assert (connection.autocommit, connection.info.transaction_status) == (False, 0)
+    monkeypatch.setattr(sources, "POOL_WAIT_S", 0.02)
+    with pytest.raises(psycopg2.pool.PoolError, match="exhausted"):
+        source_of(pool).open()
+    pool.closeall()
+
+
+def test_a_psycopg2_pool_that_is_not_thread_safe_is_refused():
+    with pytest.raises(ConfigurationError, match="ThreadedConnectionPool"):
+        source_of(psycopg2.pool.SimpleConnectionPool(0, 1))
+
+
+async def test_handlers_connections_of_a_sqlite_url_sync_the_whole_commit(path):
+    source, extra = source_of(f"sqlite:///{path}"), [(3,)]
+    with contextlib.closing(source.open()) as connection:
+        assert connection.execute("PRAGMA synchronous").fetchall() == extra
+    async with source.open_for_async() as connection:
+        assert await connection.execute_fetchall("PRAGMA synchronous") == extra
+
+
+SQLITE_ROLLS_BACK = """
+import contextlib, json, sqlite3, sys
+from tallymq import Tally
+from tallymq.memory import Broker
+
+connection = sqlite3.connect(sys.argv[1], autocommit=False)
+with Broker() as broker, Tally(broker.url, group="a", checker=f"sqlite:///{sys.argv[1]}") as tally:
+    with contextlib.suppress(sqlite3.IntegrityError), tally.transaction(connection):
+        connection.execute("INSERT OR ROLLBACK INTO account VALUES ('it', 0)")
+print(json.dumps(connection.in_transaction))
+"""
+
+
+@pytest.mark.needs_python312
+def test_sqlite_with_autocommit_off_is_still_in_a_transaction_after_it_rolled_back_by_itself(path):
+    assert run_program(PYTHON312, SQLITE_ROLLS_BACK, path) is True
