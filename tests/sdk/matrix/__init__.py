@@ -1,0 +1,1 @@
+"""Every database driver with every setting that changes transactions or rows."""
