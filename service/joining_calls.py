@@ -37,6 +37,9 @@ CALL_S = 15.0
 CONNECT_S = 5.0
 PAUSE_S = 0.5
 HOPS_MAX = 3
+CHANNEL_OPTIONS = (("grpc.enable_http_proxy", 0), ("grpc.address_http_proxy", ""))
+"""Connect directly, as peers do. The first option overrides http_proxy, https_proxy and grpc_proxy, the second
+GRPC_ADDRESS_HTTP_PROXY."""
 
 
 class JoinFailed(Exception):
@@ -175,7 +178,9 @@ def _authority_at(address: str, channel: grpc.Channel, token: Token, end_s: floa
 
 
 def _channel(address: str, credentials: grpc.ChannelCredentials | None) -> grpc.Channel:
-    return grpc.insecure_channel(address) if credentials is None else grpc.secure_channel(address, credentials)
+    if credentials is None:
+        return grpc.insecure_channel(address, CHANNEL_OPTIONS)
+    return grpc.secure_channel(address, credentials, CHANNEL_OPTIONS)
 
 
 def _failure(address: str, error: grpc.RpcError) -> Exception:

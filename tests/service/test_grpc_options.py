@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import re
+import socket
 from pathlib import Path
 
+import pytest
 from grpc._cython import cygrpc
 from h2.connection import H2Connection
 from h2.events import ConnectionTerminated, PingAckReceived
 
+from tallymq.proto import admin_pb2, admin_pb2_grpc
+from tallymq.service.joining_calls import _channel
 from tallymq.service.node import GRPC_OPTIONS
 from tests.service.running import SECONDS, running
 
@@ -46,3 +50,20 @@ async def test_a_client_without_a_call_may_ping_as_often_as_the_interval_allows(
                     connection.ping(bytes(8))
         writer.close()
         await writer.wait_closed()
+
+
+@pytest.mark.parametrize("variable", ["http_proxy", "https_proxy", "grpc_proxy", "GRPC_ADDRESS_HTTP_PROXY"])
+async def test_joining_ignores_proxy_variables(tmp_path, monkeypatch, variable) -> None:
+    def ask(address):
+        with _channel(address, None) as channel:
+            return admin_pb2_grpc.AdminStub(channel).GetAuthority(admin_pb2.GetAuthorityRequest(), timeout=SECONDS)
+
+    async with running(tmp_path, instant=True) as served:
+        with socket.socket() as proxy:
+            # Bound but not listening: a call through it fails at once.
+            proxy.bind(("127.0.0.1", 0))
+            scheme = "" if variable.isupper() else "http://"
+            monkeypatch.setenv(variable, f"{scheme}127.0.0.1:{proxy.getsockname()[1]}")
+            monkeypatch.setenv("GRPC_ADDRESS_HTTP_PROXY_ENABLED_ADDRESSES", "127.0.0.1")
+            monkeypatch.setenv("no_grpc_proxy", "")
+            assert await asyncio.to_thread(ask, str(served.node.address)) == admin_pb2.GetAuthorityReply()
