@@ -4,6 +4,32 @@
 groups:
   - name: tallymq
     rules:
+      # A target or job counts as TallyMQ if it served TallyMQ's metrics in the last day, or if the job is `tallymq`.
+      - alert: TallyMQAllNodesDown
+        expr: >-
+          (count by (job) (last_over_time(tallymq_writes_refused[1d])) unless count by (job) (tallymq_writes_refused))
+          or on () absent(tallymq_writes_refused)
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "No TallyMQ node reports metrics{{ with $labels.job }} in job {{ . }}{{ end }}."
+          description: >-
+            Every node is down, or Prometheus cannot reach any. The alerts about shards, transactions and groups cannot
+            fire meanwhile. Run `tallymq cluster health` and read the nodes' logs.
+      - alert: TallyMQNodeDown
+        expr: >-
+          (up == 0 and on (job, instance) last_over_time(tallymq_writes_refused[1d]))
+          or up{job="tallymq"} == 0
+          or (tallymq_process_running unless on (job, instance, node) tallymq_writes_refused)
+        for: 2m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "TallyMQ node {{ with $labels.node }}{{ . }} {{ end }}at {{ $labels.instance }} is down."
+          description: >-
+            Its shards keep working while a majority of their replicas is up. Start the node again, or replace it with
+            `tallymq node replace`. `tallymq cluster health` shows how many more failures the cluster tolerates.
       - alert: TallyMQShardWithoutLeader
         expr: max by (job, shard) (tallymq_shard_has_leader) == 0
         for: 30s

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import re
+import subprocess
 from pathlib import Path
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tallymq.proto import admin_pb2, messaging_pb2
@@ -16,8 +19,8 @@ from tests.service.test_joint import Transaction, commit, handle
 from tests.support.waiting import until
 
 RULES = Path(__file__).resolve().parents[2] / "packaging/prometheus/tallymq.rules.yaml"
-RULE = re.compile(r"- alert: (\w+)\n +expr: (.+)\n(?: +for: \w+\n)? +labels:\n +severity: (?:page|ticket)\n"
-                  r" +annotations:\n +summary: \".+\"\n +description: >-\n")  # fmt: skip
+RULE = re.compile(r"- alert: (\w+)\n +expr: (.+(?:\n {10}.+)*)\n(?: +for: \w+\n)?"
+                  r" +labels:\n +severity: (?:page|ticket)\n +annotations:\n +summary: \".+\"\n +description: >-\n")  # fmt: skip
 HIGHEST = re.compile(r"max by \((?:shard|instance|group, topic)\) \((\w+)\) > (\d+)")
 NOBODY = re.compile(r"max by \(job, shard\) \((\w+)\) == 0")
 
@@ -115,6 +118,58 @@ async def test_alerts_ask_for_metrics_that_a_node_has(instant: Running) -> None:
     # One about which there is nothing to say has no value.
     names = {family.name for family in text_string_to_metric_families(instant.node._metrics.page().decode())}
     for name, expression in rules().items():
-        asked = set(re.findall(r"tallymq_\w+", expression))
+        asked = set(re.findall(r"tallymq_\w+", expression)) - {"tallymq_process_running"}  # Of the supervisor.
         assert asked, name
         assert {each.removesuffix("_total") for each in asked} <= {each.removesuffix("_total") for each in names}, name
+
+
+UP, DIES, VANISHES = ("1x40", "0x40"), ("1 1 0x38", "0 0 stale"), ("1 1 stale", "0 0 stale")
+"""The values of `up` and of a node's own metric, one a minute."""
+NODE_DOWN, ALL_DOWN = "TallyMQNodeDown", "TallyMQAllNodesDown"
+
+
+def target(job, instance, values):
+    labels = f'{{job="{job}",instance="{instance}"}}'
+    return {f"up{labels}": values[0], f"tallymq_writes_refused{labels}": values[1]}
+
+
+SUPERVISED = {
+    'up{job="mq",instance="a"}': "1x40",
+    'tallymq_process_running{job="mq",instance="a",node="node-1"}': "1x40",
+    'tallymq_writes_refused{job="mq",instance="a",node="node-1"}': "0x40",
+    'tallymq_process_running{job="mq",instance="a",node="node-2"}': "1 1 0x38",
+    'tallymq_writes_refused{job="mq",instance="a",node="node-2"}': "0 0 stale",
+}
+OUTAGES = {
+    "healthy": (target("mq", "a", UP) | {'up{job="web",instance="w"}': "0x40"}, {}),
+    "short restart": (target("mq", "a", ("1x28 0 1x10", "0x28 stale 0x10")), {}),
+    "one node": (target("mq", "a", UP) | target("mq", "b", DIES), {NODE_DOWN: 1}),
+    "all nodes": (target("mq", "a", DIES) | target("mq", "b", DIES), {NODE_DOWN: 2, ALL_DOWN: 1}),
+    "targets removed by service discovery": (target("mq", "a", VANISHES), {ALL_DOWN: 1}),
+    "one of two clusters": (target("mq", "a", UP) | target("other", "b", DIES), {NODE_DOWN: 1, ALL_DOWN: 1}),
+    "never up": ({'up{job="tallymq",instance="a"}': "0x40"}, {NODE_DOWN: 1, ALL_DOWN: 1}),
+    "one process of a supervisor": (SUPERVISED, {NODE_DOWN: 1}),
+}
+
+
+@pytest.mark.needs_promtool
+def test_nodes_that_are_down_are_alerted(tmp_path: Path) -> None:
+    tests = [
+        {
+            "name": name,
+            "interval": "1m",
+            "input_series": [{"series": each, "values": values} for each, values in series.items()],
+            "promql_expr_test": [
+                {
+                    "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+                    "eval_time": "30m",
+                    "exp_samples": [{"labels": f'{{alertname="{each}"}}', "value": n} for each, n in firing.items()],
+                }
+            ],
+        }
+        for name, (series, firing) in OUTAGES.items()
+    ]
+    file = tmp_path / "outages.json"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": tests}))
+    ran = subprocess.run(["promtool", "test", "rules", str(file)], capture_output=True, text=True, check=False)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
