@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from tallymq.raftlog import system_calls
 from tallymq.raftlog.disk import free_bytes, synchronize_folder
 from tallymq.raftlog.errors import (
     DirectoryDamaged,
@@ -183,7 +184,7 @@ class DataDirectory:
             with draft.open("wb") as file:
                 file.write(json.dumps(identity, indent=1).encode() + b"\n")
                 file.flush()
-                os.fsync(file.fileno())
+                system_calls.synchronize(file.fileno())
             draft.replace(self.folder / _IDENTITY)
             synchronize_folder(self.folder)
             synchronize_folder(self.folder.parent)

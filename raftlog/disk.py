@@ -11,11 +11,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
-# IOV_MAX of Linux: more pieces than this in one call are refused by the kernel.
+from tallymq.raftlog import system_calls
+
+# IOV_MAX of Linux and macOS: more pieces than this in one call are refused by the kernel.
 PIECES_MAX = 1024
 DIRECT_BYTES = 4096
 """What reads past the cache are aligned to."""
-LOST = frozenset({errno.EIO, errno.ENODATA, errno.EILSEQ, errno.EREMOTEIO, errno.EBADMSG, errno.EUCLEAN})
+_LOST_NAMES = ("EIO", "ENODATA", "EILSEQ", "EREMOTEIO", "EBADMSG", "EUCLEAN")
+LOST = frozenset(getattr(errno, name) for name in _LOST_NAMES if hasattr(errno, name))
 """With one of these a read ends where the disk has lost what was written; any other error is no word on that.
 
 Linux says EIO of all that goes through its cache. Past it a bad sector is ENODATA, a checksum that the device keeps
@@ -116,7 +119,7 @@ class RealFile:
         if is_past_written:
             # Before writing: a write that fails may be done in part, and zeros must never go over that.
             self._blank_start = end
-        if uncached:
+        if uncached and system_calls.HAS_FADVISE:
             self._write_apart(offset, pieces, uncached)
         else:
             self._write_all(offset, pieces)
@@ -136,7 +139,7 @@ class RealFile:
         for first in range(0, len(pieces), PIECES_MAX):
             group = pieces[first : first + PIECES_MAX]
             wanted = sum(map(len, group))
-            written = os.pwritev(self._descriptor, group, offset)
+            written = os.pwritev(self._descriptor, group, offset) if system_calls.HAS_PWRITEV else 0
             if written < wanted:
                 self._write_rest(offset + written, b"".join(group)[written:])
             offset += wanted
@@ -171,10 +174,13 @@ class RealFile:
         return data
 
     def synchronize(self) -> None:
-        """Call fdatasync, which releases Python's global lock; then have the cache give up what nobody will read."""
+        """Sync the file, which releases the GIL; then drop the `uncached` ranges from the page cache."""
         # Counted first: what is written meanwhile is not clean by then, and would stay in the cache.
         stretch_count = len(self._uncached)
-        os.fdatasync(self._descriptor)
+        if system_calls.HAS_FDATASYNC:
+            os.fdatasync(self._descriptor)
+        else:
+            system_calls.synchronize(self._descriptor)
         for _ in range(stretch_count):
             stretch = self._uncached.popleft()
             # Advice that is refused takes nothing from what the sync has done.
@@ -182,9 +188,9 @@ class RealFile:
                 os.posix_fadvise(self._descriptor, stretch.start, len(stretch), os.POSIX_FADV_DONTNEED)
 
     def allocate(self, length: int) -> None:
-        """Call fallocate, so that a round within `length` cannot find the disk full."""
+        """Reserve the space, so that a round within `length` cannot find the disk full."""
         before = self.length()
-        os.posix_fallocate(self._descriptor, 0, length)
+        system_calls.allocate(self._descriptor, length)
         self._blank_start, self._blank_end = before, length
 
     def truncate(self, length: int) -> None:
@@ -262,13 +268,14 @@ class RealDisk:
         return RealFile(os.open(self._folder / name, os.O_RDWR | os.O_CLOEXEC))
 
     def open_past_cache(self, name: str) -> RealFile:
-        """Open with O_DIRECT, which some file systems do not know."""
-        try:
-            return DirectFile(os.open(self._folder / name, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC))
-        except OSError as error:
-            if error.errno != errno.EINVAL:
-                raise
-        return RealFile(os.open(self._folder / name, os.O_RDONLY | os.O_CLOEXEC))
+        """Open with O_DIRECT, which macOS and some file systems do not support."""
+        if system_calls.O_DIRECT:
+            try:
+                return DirectFile(os.open(self._folder / name, os.O_RDONLY | system_calls.O_DIRECT | os.O_CLOEXEC))
+            except OSError as error:
+                if error.errno != errno.EINVAL:
+                    raise
+        return RealFile(system_calls.open_uncached(self._folder / name))
 
     def names(self) -> list[str]:
         """List regular files only."""
@@ -308,6 +315,6 @@ def synchronize_folder(folder: Path) -> None:
     """Make the names in a folder durable."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        system_calls.synchronize(descriptor)
     finally:
         os.close(descriptor)

@@ -25,6 +25,8 @@ from rocksdict import (
     WriteOptions,
 )
 
+from tallymq.raftlog import system_calls
+from tallymq.raftlog.disk import synchronize_folder
 from tallymq.raftlog.errors import StoreFailed, StoreFull, TooManyTombstones
 from tallymq.raftlog.store import Pair, StoreReader
 
@@ -69,8 +71,12 @@ class RocksStore:
         self._options.disable_wal = True  # type: ignore[method-assign,assignment]
         self._readers: WeakSet[_RocksReader] = WeakSet()
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._folder = folder
+        options = _options(create, settings or RocksSettings())
         try:
-            self._database: Rdict | None = Rdict(str(folder), options=_options(create, settings or RocksSettings()))
+            # Without `column_families`, rocksdict reloads each family's options from the OPTIONS file of the last run,
+            # which has neither the block cache nor the deletion collector.
+            self._database: Rdict | None = Rdict(str(folder), options=options, column_families={"default": options})
         except Exception as error:
             raise _failure("open", error) from error
         # Each transaction reads a dozen keys, one by one.
@@ -144,6 +150,9 @@ class RocksStore:
         """Write the memory table to a synced file; releases Python's global lock."""
         try:
             self._open().flush(wait=True)
+            if system_calls.F_FULLFSYNC is not None:
+                # RocksDB may have been built to use plain fsync. Empty the drive's cache before the log is trimmed.
+                synchronize_folder(self._folder)
         except Exception as error:
             raise _failure("flush", error) from error
 

@@ -10,11 +10,11 @@ on by itself, and soon has the higher number: it is the runs that tell the two a
 from __future__ import annotations
 
 import json
-import os
 import secrets
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from tallymq.raftlog import system_calls
 from tallymq.raftlog.disk import synchronize_folder
 from tallymq.raftlog.errors import DirectoryDamaged, DirectoryRefused, how_to_replace
 
@@ -86,7 +86,7 @@ def _write(folder: Path, record: _Record) -> None:
         with draft.open("wb") as file:
             file.write(json.dumps(written).encode() + b"\n")
             file.flush()
-            os.fsync(file.fileno())
+            system_calls.synchronize(file.fileno())
         draft.replace(folder / STARTS_FILE)
         synchronize_folder(folder)
     except OSError as error:

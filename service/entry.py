@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 import sys
 
 from tallymq.raftlog.errors import EngineRefused
@@ -9,6 +10,9 @@ from tallymq.raftlog.errors import EngineRefused
 
 def main() -> int:
     """Run the server program; return its exit code."""
+    if platform.system() == "Windows":
+        sys.stderr.write("tallymqd: the server does not run on Windows; run it in WSL 2 or a Linux container\n")
+        return 1
     try:
         from tallymq.service.__main__ import main as serve
     except ModuleNotFoundError as error:

@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from tallymq.raftlog import system_calls
 from tallymq.raftlog.data_directory import LOST_AND_FOUND
 from tallymq.raftlog.disk import synchronize_folder
 from tallymq.service.settings import MemberSetting
@@ -136,7 +137,7 @@ def write(path: Path, content: bytes, mode: int) -> None:
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(file.fileno())
+        system_calls.synchronize(file.fileno())
     draft.replace(path)
     synchronize_folder(path.parent)
 
