@@ -14,6 +14,7 @@ import fcntl
 import json
 import os
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,87 @@ _IDENTITY_BYTES_MAX = 64 * 1024
 _MIB = 1 << 20
 
 
+@dataclass(frozen=True)
+class DirectoryIdentity:
+    """What the settings say a data directory belongs to."""
+
+    folder: Path
+    node: str
+    cluster: str
+    shard_count: int
+    copies: int
+    founders: Sequence[str]
+
+    def check(self) -> bool:
+        """Return whether the folder was set up before, for this node. Only reads; raises DirectoryRefused."""
+        found = _read_identity(self.folder)
+        if found is None:
+            return False
+        if found.get("format") not in (FORMAT_VERSION, SPREAD_FORMAT_VERSION):
+            raise DirectoryFormatUnknown(
+                f"The data directory {self.folder} has format {found.get('format')}, this version of TallyMQ uses "
+                f"{SPREAD_FORMAT_VERSION}: start the version that wrote it."
+            )
+        if (found.get("cluster"), found.get("node")) != (self.cluster, self.node):
+            raise DirectoryOfAnotherNode(
+                f"The data directory {self.folder} belongs to node {found.get('node')!r} of cluster "
+                f"{found.get('cluster')!r}, this is node {self.node!r} of cluster {self.cluster!r}: "
+                "start with the other folder or the other name."
+            )
+        shard_count = found.get("shard_count")
+        # Without it nobody knows how many shards there are, and with too few some would be left out without a word. No
+        # release wrote a folder that does not say; so such a file was changed by hand, or is damaged.
+        if not isinstance(shard_count, int) or isinstance(shard_count, bool):
+            raise DirectoryDamaged(
+                f"The file {self.folder / _IDENTITY} does not say how many shards this node has (shard_count)."
+            )
+        if shard_count != self.shard_count:
+            raise DirectoryOfAnotherNode(
+                f"The data directory {self.folder} was made with shards = {shard_count}, the settings say "
+                f"{self.shard_count}: the number is fixed when the cluster is made, set it back."
+            )
+        self._check_copies(VOTERS_MAX if found["format"] == FORMAT_VERSION else found.get("copies"))
+        self._check_founders(found.get("founders"))
+        return True
+
+    def _check_copies(self, copies: object) -> None:
+        """Refuse another number of copies: who the founding members of a shard are follows from it."""
+        if not isinstance(copies, int) or isinstance(copies, bool):
+            raise DirectoryDamaged(
+                f"The file {self.folder / _IDENTITY} does not say how many copies a shard has (copies)."
+            )
+        if copies != self.copies:
+            raise DirectoryOfAnotherNode(
+                f"The data directory {self.folder} was made with copies = {copies}, the settings say {self.copies}: "
+                "the number is fixed when the cluster is made, set it back."
+            )
+
+    def _check_founders(self, founders: object) -> None:
+        """Refuse other founders than those it was set up with.
+
+        Until the log names members the founders are the members: with fewer of them than before this node could be a
+        majority of its own, and acknowledge what the others never hear of.
+        """
+        if not isinstance(founders, list) or not all(isinstance(name, str) for name in founders):
+            raise DirectoryDamaged(
+                f"The file {self.folder / _IDENTITY} does not say who founded the cluster (founders)."
+            )
+        expected = sorted(self.founders)
+        if not founders and expected:
+            raise DirectoryOfAnotherNode(
+                f"The data directory {self.folder} was made by a node that joined its cluster, or was replaced; the "
+                f"settings say that it is one of the founders ({', '.join(expected)}): start it with `tallymqd "
+                f"--data {self.folder}`, without --config, or set `joins = true`."
+            )
+        if founders != expected:
+            made = f"with the members {', '.join(founders)}"
+            say = f"say {', '.join(expected)}" if expected else "say that it joins one"
+            raise DirectoryOfAnotherNode(
+                f"The data directory {self.folder} was made {made}, the settings {say}: who founded the cluster stays "
+                "in the settings for ever, set it back; nodes come and go with `tallymq node add|remove|replace`."
+            )
+
+
 class DataDirectory:
     """An opened data directory. Every error of opening is a DirectoryRefused whose text is one clear sentence."""
 
@@ -62,20 +144,16 @@ class DataDirectory:
         disk are free. One that has data is opened however little room there is: only then can it give some back.
         """
         self.folder = folder
-        self._node = node
-        self._cluster = cluster
-        self._shard_count = shard_count
-        self._copies = copies
-        self._founders = sorted(founders)
+        self._identity = DirectoryIdentity(folder, node, cluster, shard_count, copies, founders)
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             # Before the lock is made, and never removed again: a folder of somebody else's stays as it was.
-            _refuse_foreign(folder)
+            refuse_foreign(folder)
             self._lock: int | None = _lock(folder)
         except OSError as error:
             raise DirectoryRefused(f"The data directory {folder} cannot be used: {error.strerror}.") from error
         try:
-            self.is_new = not self._check_identity()
+            self.is_new = not self._identity.check()
             if self.is_new:
                 self._check_room(free_bytes_min)
         except BaseException:
@@ -92,74 +170,6 @@ class DataDirectory:
         """Where the store is."""
         return self.folder / "state"
 
-    def _check_identity(self) -> bool:
-        """Return whether the folder was set up before, for this node."""
-        found = _read_identity(self.folder)
-        if found is None:
-            return False
-        if found.get("format") not in (FORMAT_VERSION, SPREAD_FORMAT_VERSION):
-            raise DirectoryFormatUnknown(
-                f"The data directory {self.folder} has format {found.get('format')}, this version of TallyMQ uses "
-                f"{SPREAD_FORMAT_VERSION}: start the version that wrote it."
-            )
-        if (found.get("cluster"), found.get("node")) != (self._cluster, self._node):
-            raise DirectoryOfAnotherNode(
-                f"The data directory {self.folder} belongs to node {found.get('node')!r} of cluster "
-                f"{found.get('cluster')!r}, this is node {self._node!r} of cluster {self._cluster!r}: "
-                "start with the other folder or the other name."
-            )
-        shard_count = found.get("shard_count")
-        # Without it nobody knows how many shards there are, and with too few some would be left out without a word. No
-        # release wrote a folder that does not say; so such a file was changed by hand, or is damaged.
-        if not isinstance(shard_count, int) or isinstance(shard_count, bool):
-            raise DirectoryDamaged(
-                f"The file {self.folder / _IDENTITY} does not say how many shards this node has (shard_count)."
-            )
-        if shard_count != self._shard_count:
-            raise DirectoryOfAnotherNode(
-                f"The data directory {self.folder} was made with shards = {shard_count}, the settings say "
-                f"{self._shard_count}: the number is fixed when the cluster is made, set it back."
-            )
-        self._check_copies(VOTERS_MAX if found["format"] == FORMAT_VERSION else found.get("copies"))
-        self._check_founders(found.get("founders"))
-        return True
-
-    def _check_copies(self, copies: object) -> None:
-        """Refuse another number of copies: who the founding members of a shard are follows from it."""
-        if not isinstance(copies, int) or isinstance(copies, bool):
-            raise DirectoryDamaged(
-                f"The file {self.folder / _IDENTITY} does not say how many copies a shard has (copies)."
-            )
-        if copies != self._copies:
-            raise DirectoryOfAnotherNode(
-                f"The data directory {self.folder} was made with copies = {copies}, the settings say {self._copies}: "
-                "the number is fixed when the cluster is made, set it back."
-            )
-
-    def _check_founders(self, founders: object) -> None:
-        """Refuse other founders than those it was set up with.
-
-        Until the log names members the founders are the members: with fewer of them than before this node could be a
-        majority of its own, and acknowledge what the others never hear of.
-        """
-        if not isinstance(founders, list) or not all(isinstance(name, str) for name in founders):
-            raise DirectoryDamaged(
-                f"The file {self.folder / _IDENTITY} does not say who founded the cluster (founders)."
-            )
-        if not founders and self._founders:
-            raise DirectoryOfAnotherNode(
-                f"The data directory {self.folder} was made by a node that joined its cluster, or was replaced; the "
-                f"settings say that it is one of the founders ({', '.join(self._founders)}): start it with `tallymqd "
-                f"--data {self.folder}`, without --config, or set `joins = true`."
-            )
-        if founders != self._founders:
-            made = f"with the members {', '.join(founders)}"
-            say = f"say {', '.join(self._founders)}" if self._founders else "say that it joins one"
-            raise DirectoryOfAnotherNode(
-                f"The data directory {self.folder} was made {made}, the settings {say}: who founded the cluster stays "
-                "in the settings for ever, set it back; nodes come and go with `tallymq node add|remove|replace`."
-            )
-
     def _check_room(self, free_bytes_min: int) -> None:
         free = free_bytes(self.folder)
         if free < free_bytes_min:
@@ -172,13 +182,13 @@ class DataDirectory:
         """Write whose folder this is, durably; called once store and log exist, so that their loss is noticed later."""
         identity: dict[str, object] = {
             "format": FORMAT_VERSION,
-            "cluster": self._cluster,
-            "node": self._node,
-            "shard_count": self._shard_count,
-            "founders": self._founders,
+            "cluster": self._identity.cluster,
+            "node": self._identity.node,
+            "shard_count": self._identity.shard_count,
+            "founders": sorted(self._identity.founders),
         }
-        if self._copies != VOTERS_MAX:
-            identity |= {"format": SPREAD_FORMAT_VERSION, "copies": self._copies}
+        if self._identity.copies != VOTERS_MAX:
+            identity |= {"format": SPREAD_FORMAT_VERSION, "copies": self._identity.copies}
         draft = self.folder / f"{_IDENTITY}.draft"
         try:
             with draft.open("wb") as file:
@@ -205,7 +215,7 @@ _OF_AN_UNFINISHED_SETUP = frozenset(
 """`node.toml` and `certificates` lie there before a node that joins a cluster is set up."""
 
 
-def _refuse_foreign(folder: Path) -> None:
+def refuse_foreign(folder: Path) -> None:
     """Refuse a folder that was not set up and holds what no node leaves there before it is."""
     names = {path.name for path in folder.iterdir()}
     strange = sorted(names - _OF_AN_UNFINISHED_SETUP)

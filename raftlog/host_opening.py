@@ -78,8 +78,8 @@ def _open(settings: HostSettings) -> Opened:
     store: Store | None = None
     try:
         check_only_copy(settings.data_directory, settings.node)
-        if directory.is_new and len(settings.founders) > nodes_max(settings.copies):
-            raise SettingsRefused(_too_many(settings))
+        if directory.is_new:
+            check_founder_count(settings)
         disk = RealDisk(directory.log_folder)
         ballast = Ballast(disk, settings.ballast_bytes, settings.free_bytes_min)
         if not directory.is_new:
@@ -102,6 +102,12 @@ def _open(settings: HostSettings) -> Opened:
         directory.close()
         raise
     return Opened(directory, disk, store, log, ballast, start)
+
+
+def check_founder_count(settings: HostSettings) -> None:
+    """Raise SettingsRefused if a new cluster cannot have this many members."""
+    if len(settings.founders) > nodes_max(settings.copies):
+        raise SettingsRefused(_too_many(settings))
 
 
 def _too_many(settings: HostSettings) -> str:

@@ -8,6 +8,7 @@ import gc
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any, Protocol
@@ -18,13 +19,17 @@ from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.settings import SettingsRefused
 from tallymq.service import logs
 from tallymq.service.config import SettingsError, load
+from tallymq.service.config_text import plain_key, trimmed
+from tallymq.service.config_values import BadValue, read_path
 from tallymq.service.greeting import greet
-from tallymq.service.joining import join, read_wish
+from tallymq.service.joining import Wish, check_join, join, read_wish
 from tallymq.service.joining_calls import ClientFiles, JoinFailed
 from tallymq.service.joining_files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
 from tallymq.service.machine import check_of_one_node
-from tallymq.service.node import LAST_S, Node, StartFailedError
+from tallymq.service.node import LAST_S, Node, StartFailedError, host_settings, refuse_unusable_address
+from tallymq.service.preflight import certificate_warnings, check_host_names, check_settings, check_writable
 from tallymq.service.program import FAILURE, OK, USAGE, complain, end_by_signals, note_unsaid, say
+from tallymq.service.reaching import wildcard_warnings
 from tallymq.service.settings import SETTINGS, ServerSettings
 from tallymq.service.supervisor import supervise
 
@@ -46,15 +51,23 @@ def main(arguments: Sequence[str] | None = None, leash: Companions | None = None
 
     That is one node, or with `processes` a supervisor of several. `leash`: of a node that a supervisor looks after.
     """
+    given = _parser().parse_args(arguments)
     try:
-        settings = read_settings(arguments)
+        settings = _settings(given)
+        if given.check:
+            return _check(settings, is_joining=given.join is not None and not settings.joins)
+        # The host reports a damaged data directory itself, with the remedy.
+        with suppress(RaftLogError):
+            check_settings(settings)
     except SettingsError as error:
         complain(str(error))
         return USAGE
-    except JoinFailed as error:
+    except (JoinFailed, RaftLogError) as error:
         complain(str(error))
         return FAILURE
     logs.set_up(settings.log_level)
+    for warning in (*settings.warnings, *wildcard_warnings(settings)):
+        log.warning(warning)
     if settings.processes > 1:
         return supervise(settings)
     # Before there is a loop to hold up: `run` leaves out of further collections what is there then.
@@ -68,50 +81,81 @@ def main(arguments: Sequence[str] | None = None, leash: Companions | None = None
         return asyncio.run(run(settings, leash))
 
 
+def _check(settings: ServerSettings, *, is_joining: bool) -> int:
+    """Do what `--check` does once the settings are read. Raises SettingsError, RaftLogError."""
+    logs.set_up("error")
+    if is_joining:
+        # The cluster supplies the other settings.
+        check_writable(settings.data)
+    else:
+        check_settings(settings)
+    check_host_names(settings)
+    for warning in (*settings.warnings, *wildcard_warnings(settings), *certificate_warnings(settings)):
+        complain(f"warning: {warning}")
+    nodes = settings.node if settings.processes == 1 else f"{settings.processes} nodes"
+    say(f"The settings are valid: {nodes} on {settings.listen}, data in {settings.data.absolute()}")
+    return OK
+
+
 def read_settings(arguments: Sequence[str] | None) -> ServerSettings:
     """Return the settings of file, environment and command line; joins a cluster first where that is asked for.
 
     Raises SettingsError, JoinFailed.
     """
-    given = _parser().parse_args(arguments)
+    return _settings(_parser().parse_args(arguments))
+
+
+def _settings(given: argparse.Namespace) -> ServerSettings:
     options = {key: value for key in OPTION_KEYS if (value := getattr(given, key)) is not None}
     for text in given.set:
         key, equals, value = text.partition("=")
         if not equals:
             raise SettingsError(f"option --set {text}: use --set KEY=VALUE")
-        options[key] = value
+        options[plain_key(key)] = value
     try:
         settings = _read(given, options)
+        if settings.processes == 1:
+            check_of_one_node(settings.data)
     except DirectoryUnusable as error:
         raise SettingsError(str(error)) from None
-    if settings.processes == 1:
-        check_of_one_node(settings.data)
+    except OSError as error:
+        raise SettingsError(f"data: cannot read {error.filename}: {error.strerror}") from None
     return settings
 
 
 def _read(given: argparse.Namespace, options: dict[str, str]) -> ServerSettings:
-    config = given.config or os.environ.get("TALLYMQ_CONFIG")
+    config = _path("--config", given.config) or _path("TALLYMQ_CONFIG", os.environ.get("TALLYMQ_CONFIG"))
     if given.join is not None:
         if config:
             raise SettingsError("--join writes the settings of the new node itself: leave out --config, or use --set")
-        return load(_join(given, options), os.environ, options)
+        wish = _wish(given, options)
+        return check_join(wish) if given.check else load(join(wish), os.environ, options)
     if config:
-        settings = load(Path(config), os.environ, options)
+        settings = load(config, os.environ, options)
         check_not_half_joined(settings.data)
         return settings
-    data = Path(options.get("data") or os.environ.get("TALLYMQ_DATA") or DATA_DEFAULT)
+    data = _path("data", options.get("data") or os.environ.get("TALLYMQ_DATA")) or Path(DATA_DEFAULT)
     check_not_half_joined(data)
     own = data / SETTINGS_FILE
     return load(own if own.is_file() else None, os.environ, options)
 
 
-def _join(given: argparse.Namespace, options: dict[str, str]) -> Path:
-    """Return the file of settings of the node that this machine is now; raises SettingsError, JoinFailed."""
+def _wish(given: argparse.Namespace, options: dict[str, str]) -> Wish:
+    """Return what `--join` and its options ask for; raises SettingsError."""
     if given.token is None:
         raise SettingsError("--join needs the --token that `tallymq node add` printed")
     token = sys.stdin.readline() if given.token == "-" else given.token  # noqa: S105 - says where to read it
-    files = ClientFiles(given.tls_ca, given.tls_cert, given.tls_key)
-    return join(read_wish(given.join, token, files, os.environ, options))
+    files = ClientFiles(
+        _path("--tls-ca", given.tls_ca), _path("--tls-cert", given.tls_cert), _path("--tls-key", given.tls_key)
+    )
+    return read_wish(given.join, token, files, os.environ, options)
+
+
+def _path(name: str, text: str | None) -> Path | None:
+    try:
+        return read_path(text) if text and trimmed(text) else None
+    except BadValue as error:
+        raise SettingsError(f"{name} is {text!r}: {error}") from None
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -121,6 +165,7 @@ def _parser() -> argparse.ArgumentParser:
         epilog="example: tallymqd --data /var/lib/tallymq --listen 127.0.0.1:7070",
     )
     parser.add_argument("--config", metavar="FILE", help="TOML file with settings; see docs/configuration.md")
+    parser.add_argument("--check", action="store_true", help="validate the settings and exit; changes nothing")
     parser.add_argument("--node", metavar="NAME", help="name of this node")
     parser.add_argument("--data", metavar="DIRECTORY", help="where this node keeps everything")
     parser.add_argument("--listen", metavar="HOST:PORT", help="where clients connect (127.0.0.1:7070)")
@@ -135,9 +180,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     joining.add_argument("--join", metavar="HOST:PORT,...", help="become a node of the cluster that is served there")
     joining.add_argument("--token", metavar="TOKEN", help="what lets this machine in, once; - reads it from input")
-    joining.add_argument("--tls-ca", type=Path, metavar="FILE", help="know the cluster by this authority instead")
-    joining.add_argument("--tls-cert", type=Path, metavar="FILE", help="certificate to show, where clients need one")
-    joining.add_argument("--tls-key", type=Path, metavar="FILE", help="its key")
+    joining.add_argument("--tls-ca", metavar="FILE", help="know the cluster by this authority instead")
+    joining.add_argument("--tls-cert", metavar="FILE", help="certificate to show, where clients need one")
+    joining.add_argument("--tls-key", metavar="FILE", help="its key")
     return parser
 
 
@@ -147,8 +192,15 @@ async def run(settings: ServerSettings, leash: Companions | None = None) -> int:
     end_by_signals(stop, at_once_by_second=leash is None)
     node = Node(settings)
     try:
+        if host_settings(settings).is_linked:
+            # Find a wrong address before the data directory is made. The start itself reports a port that is in use.
+            with suppress(StartFailedError):
+                await refuse_unusable_address(settings.listen_peers, "listen_peers")
         await node.start()
-    except (StartFailedError, SettingsRefused, RaftLogError, OSError) as error:
+    except (SettingsError, SettingsRefused) as error:
+        complain(str(error))
+        return USAGE
+    except (StartFailedError, RaftLogError, OSError) as error:
         complain(str(error))
         return FAILURE
     # What the start made stays to the end. Looking through it each time held the loop for 50 to 90 ms of CPU.

@@ -12,12 +12,13 @@ from tallymq.service import admin_replies as replies
 from tallymq.service.authority import Authority, RequestUnusable, SigningRequest
 from tallymq.service.calls import Calls
 from tallymq.service.cluster import Cluster
-from tallymq.service.config import is_ip, is_loopback, parse_address
+from tallymq.service.config import is_ip, is_loopback
+from tallymq.service.config_values import parse_address
 from tallymq.service.copies import members
 from tallymq.service.entrance import Entrance
 from tallymq.service.errors import Refused, from_outcome
 from tallymq.service.host import HEALTHY
-from tallymq.service.reaching import is_host_name
+from tallymq.service.reaching import is_host_name, is_wildcard
 from tallymq.service.registry import MEMBERS
 from tallymq.service.settings import AGREED, Address, ServerSettings
 from tallymq.service.tokens import Token, TokenUnreadable, parse
@@ -122,6 +123,8 @@ class AdminJoining:
                 client = parse_address(known.client_address)
                 taken |= {known.name.lower(), known.peer_host.lower(), client.host.lower() if client else ""}
         for host in hosts:
+            if is_wildcard(host):
+                raise Refused("WRONG_ADDRESS", f"others cannot connect to {host}")
             if is_loopback(host) or is_ip(host):
                 continue
             if not is_host_name(host):

@@ -1,13 +1,15 @@
-"""When the certificates that this node shows end. Read once, at the start, as the certificates themselves are."""
+"""The certificates that this node shows: whether they are usable and when they expire. Read once, at the start."""
 
 from __future__ import annotations
 
+import ssl
 from pathlib import Path
 
 import structlog
 from cryptography import x509
 
 from tallymq.proto import admin_pb2
+from tallymq.service.config import SettingsError
 from tallymq.service.settings import ServerSettings
 
 TO_PEERS, TO_CLIENTS = "peers", "clients"
@@ -23,6 +25,41 @@ def certificates(settings: ServerSettings) -> tuple[admin_pb2.CertificateStatus,
         for shown_to, path in files
         if path is not None and (end_ms := ends_ms(path))
     )
+
+
+def check_server_certificate(settings: ServerSettings) -> None:
+    """Raise SettingsError if the TLS files for clients are unusable: gRPC would only fail to bind the port."""
+    if settings.server_certificate is None:
+        return
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    try:
+        # Without a password OpenSSL would ask for one on the terminal.
+        context.load_cert_chain(str(settings.server_certificate), settings.server_key, password=lambda: "")
+    except (OSError, ssl.SSLError) as error:
+        files = f"server_certificate {settings.server_certificate} with server_key {settings.server_key}"
+        raise SettingsError(f"cannot use {files}: {_cause(settings, error)}") from None
+    try:
+        if settings.client_ca is not None:
+            context.load_verify_locations(settings.client_ca)
+    except (OSError, ssl.SSLError) as error:
+        raise SettingsError(
+            f"cannot use client_ca {settings.client_ca}: it holds no PEM certificate ({error})"
+        ) from None
+
+
+def _cause(settings: ServerSettings, error: OSError) -> str:
+    """Explain a failure of `load_cert_chain`, for most of which OpenSSL says only "PEM lib"."""
+    assert settings.server_key is not None
+    if not isinstance(error, ssl.SSLError):
+        return str(error)
+    if error.reason == "KEY_VALUES_MISMATCH":
+        return "the key does not belong to the certificate"
+    key = settings.server_key.read_bytes()
+    if b"ENCRYPTED" in key:
+        return "the key is encrypted; give one without a password"
+    if b"PRIVATE KEY-----" not in key:
+        return "server_key holds no PEM private key"
+    return f"one of them is not valid PEM ({error})" if "PEM lib" in str(error) else str(error)
 
 
 def ends_ms(path: Path) -> int:

@@ -9,19 +9,22 @@ from __future__ import annotations
 import ipaddress
 import re
 import tomllib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
-from tallymq.service.settings import SETTINGS, Address, MemberSetting, ServerSettings, Setting
+from tallymq.service.config_text import encoding_of, plain_key, plain_toml
+from tallymq.service.config_values import MEMBER_KEYS, BadValue, is_in_use_literally, parse_value
+from tallymq.service.settings import SETTINGS, MemberSetting, ServerSettings, Setting
 
 PREFIX = "TALLYMQ_"
+FILE_BYTES_MAX = 1 << 20
 
-_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _BY_KEY = {setting.key: setting for setting in SETTINGS}
-_FLAGS = {"true": True, "1": True, "yes": True, "false": False, "0": False, "no": False}
+_SERVICE_VARIABLE = re.compile(r".*_(SERVICE_(HOST|PORT(_\w+)?)|PORT_[0-9]+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)")
+_SERVICE_URL = re.compile(r"(tcp|udp|sctp)://.+")
 
 
 class SettingsError(ValueError):
@@ -42,6 +45,7 @@ class Given:
 
     value: Any
     where: str
+    warning: str = ""
 
 
 def load(file: Path | None, environment: Mapping[str, str], options: Mapping[str, str]) -> ServerSettings:
@@ -52,10 +56,11 @@ def load(file: Path | None, environment: Mapping[str, str], options: Mapping[str
     given.update(_from_environment(environment))
     for key, text in options.items():
         where = f"option {key}"
-        given[key] = Given(_parse(_known(key, where), text, where), where)
-    defaults = {setting.key: _parse(setting, setting.default, "the default") for setting in SETTINGS}
+        given[key] = _given(_known(key, where), text, where)
+    defaults = {setting.key: parse_value(setting, setting.default) for setting in SETTINGS}
     values = {**defaults, **{key: each.value for key, each in given.items()}}
-    settings = ServerSettings(**values, said=frozenset(given))
+    warnings = tuple(each.warning for each in given.values() if each.warning)
+    settings = ServerSettings(**values, said=frozenset(given), warnings=warnings)
     if "heartbeat_ms" not in given:
         # Who wants quick elections need not know of heartbeats.
         settings = replace(settings, heartbeat_ms=min(settings.heartbeat_ms, settings.election_ms_min // 2))
@@ -67,29 +72,46 @@ def load(file: Path | None, environment: Mapping[str, str], options: Mapping[str
     return settings
 
 
-def _from_file(file: Path) -> dict[str, Given]:
+def read_document(file: Path) -> tuple[dict[str, Any], str]:
+    """Return the content of a TOML file, and its text. Raises SettingsError."""
+    text = plain_toml(_read_text(file))
     try:
-        text = file.read_text(encoding="utf-8")
-    except OSError as error:
-        raise SettingsError(f"cannot read {file}: {error}") from None
-    except UnicodeDecodeError as error:
-        line = error.object.count(b"\n", 0, error.start) + 1
-        raise SettingsError(f"{file}, line {line}: not UTF-8: {error.reason}") from None
-    try:
-        document = tomllib.loads(text)
+        # Floats stay text: as a float, 1.000 could not be told from 1.
+        return tomllib.loads(text, parse_float=str), text
     except tomllib.TOMLDecodeError as error:
         raise SettingsError(f"{file}, {_syntax(str(error), text)}") from None
-    given = {}
-    for key, value in document.items():
-        where = f"{file}, line {line_of(text, key)}"
+    except (ValueError, RecursionError):
+        raise SettingsError(f"{file}: a value is too long or too deeply nested") from None
+
+
+def _read_text(file: Path) -> str:
+    try:
+        with file.open("rb") as opened:
+            content = opened.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise SettingsError(f"cannot read {file}: {error.strerror}") from None
+    if len(content) > FILE_BYTES_MAX:
+        raise SettingsError(f"{file} is larger than {FILE_BYTES_MAX >> 20} MiB: it is not a configuration file")
+    encoding = encoding_of(content)
+    try:
+        return content.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = content[: error.start].decode(encoding, "replace").count("\n") + 1
+        raise SettingsError(f"{file}, line {line}: not {encoding.upper()}: {error.reason}; save it as UTF-8") from None
+
+
+def _from_file(file: Path) -> dict[str, Given]:
+    document, text = read_document(file)
+    given: dict[str, Given] = {}
+    for written, value in document.items():
+        key, where = plain_key(written), f"{file}, line {line_of(text, written)}"
         setting = _known(key, where)
-        if setting.kind == "members":
+        if key in given:
+            raise SettingsError(f"{where}: {key} is set twice")
+        if setting.kind == "members" and isinstance(value, list) and any(isinstance(each, dict) for each in value):
             given[key] = Given(_members(value, file, text), where)
-        elif isinstance(value, str) and setting.kind in ("integer", "flag"):
-            # A file has numbers and flags of its own; a text in their place is a slip.
-            raise _not_allowed(setting, value, where)
         else:
-            given[key] = Given(_parse(setting, value, where), where)
+            given[key] = _given(setting, value, where)
     return given
 
 
@@ -98,7 +120,9 @@ def _syntax(said: str, text: str) -> str:
     placed = re.fullmatch(r"(.*) \(at line (\d+), column (\d+)\)", said, re.DOTALL)
     if placed:
         what, line, column = placed.groups()
-        return f"line {line}: {what} at column {column}"
+        is_bare = what.startswith(("Invalid value", "Expected newline"))
+        advice = '; a value with letters or punctuation needs quotes, as in "30s"' if is_bare else ""
+        return f"line {line}: {what} at column {column}{advice}"
     return f"line {max(1, len(text.splitlines()))}: {said.removesuffix(' (at end of document)')} at the end of the file"
 
 
@@ -106,14 +130,23 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, Given]:
     variables = {setting.variable: setting for setting in SETTINGS}
     given = {}
     for name, text in environment.items():
-        if not name.startswith(PREFIX) or name in OTHER_VARIABLES:
+        if not name.startswith(PREFIX) or name in OTHER_VARIABLES or _is_from_kubernetes(name, text):
             continue
         setting = variables.get(name)
         if setting is None:
-            raise SettingsError(f"environment variable {name} names no setting of tallymqd")
-        where = f"environment variable {name}"
-        given[setting.key] = Given(_parse(setting, text, where), where)
+            near = get_close_matches(name.removeprefix(PREFIX).lower(), _BY_KEY, n=1)
+            advice = f"; perhaps {_BY_KEY[near[0]].variable} is meant" if near else ""
+            raise SettingsError(f"environment variable {name} names no setting of tallymqd{advice}")
+        given[setting.key] = _given(setting, text, f"environment variable {name}")
     return given
+
+
+def _is_from_kubernetes(name: str, text: str) -> bool:
+    """Return whether this is one of the variables that Kubernetes sets for each Service of the namespace.
+
+    NAME_PORT counts only with a value such as tcp://10.0.0.1:7070: TALLYMQ_PORT=7070 is a mistaken setting.
+    """
+    return bool(_SERVICE_VARIABLE.fullmatch(name) or (name.endswith("_PORT") and _SERVICE_URL.fullmatch(text)))
 
 
 OTHER_VARIABLES = frozenset(
@@ -158,150 +191,59 @@ def line_of(text: str, key: str, occurrence: int = 1, after: int = 0) -> int:
     return max(1, after)
 
 
-def _parse(setting: Setting, value: object, where: str) -> object:
-    """Return the value as its kind has it; raises SettingsError."""
-    parsed = _PARSERS[setting.kind](setting, value)
-    if parsed is _BAD:
-        raise _not_allowed(setting, value, where)
-    return parsed
+def _given(setting: Setting, value: object, where: str) -> Given:
+    """Return the parsed value; raises SettingsError."""
+    try:
+        parsed = parse_value(setting, value)
+    except BadValue as error:
+        reasons = "".join(f"; {reason}" for reason in (str(error), setting.reason) if reason)
+        raise SettingsError(f"{where}: {setting.key} is {value!r}, allowed: {setting.allowed}{reasons}") from None
+    if isinstance(parsed, Path) and is_in_use_literally(str(value)):
+        warning = (
+            f"{where}: {setting.key} {value!r} is taken literally because {str(parsed.absolute())!r} exists; set that "
+            "full path, or stop the node and move it to the intended place"
+        )
+        return Given(parsed, where, warning)
+    return Given(parsed, where)
 
 
-def _not_allowed(setting: Setting, value: object, where: str) -> SettingsError:
-    reason = f"; {setting.reason}" if setting.reason else ""
-    return SettingsError(f"{where}: {setting.key} is {value!r}, allowed: {setting.allowed}{reason}")
-
-
-_BAD = object()
-NAME_MAX = 64
-"""Characters that the common name of a certificate may have."""
-HOST_BYTES_MAX = 253
-"""No name in the DNS is longer."""
-
-
-def _parse_text(_setting: Setting, value: object) -> object:
-    return value if isinstance(value, str) and _NAME.fullmatch(value) else _BAD
-
-
-def _parse_names(_setting: Setting, value: object) -> object:
-    if not isinstance(value, str):
-        return _BAD
-    names = tuple(part.strip() for part in value.split(",")) if value else ()
-    return names if all(1 <= len(name) <= NAME_MAX and name.isprintable() for name in names) else _BAD
-
-
-def _parse_path(setting: Setting, value: object) -> object:
-    if not isinstance(value, str) or "\0" in value:
-        return _BAD
-    if not value:
-        return None if setting.default == "" else _BAD
-    return Path(value)
-
-
-def _parse_address(setting: Setting, value: object) -> object:
-    if value == "" and setting.default == "":
-        return None
-    address = parse_address(value)
-    return _BAD if address is None else address
-
-
-def parse_address(value: object) -> Address | None:
-    """Return HOST:PORT as an address, None if it is none."""
-    if not isinstance(value, str):
-        return None
-    host, colon, port = value.rpartition(":")
-    host = host.removeprefix("[").removesuffix("]")
-    if (
-        not colon
-        or not 1 <= len(host.encode()) <= HOST_BYTES_MAX
-        or not port.isascii()
-        or not port.isdigit()
-        or not 0 <= int(port) <= 65_535
-    ):
-        return None
-    return Address(host, int(port))
-
-
-def _parse_integer(setting: Setting, value: object) -> object:
-    if isinstance(value, str):
-        value = int(value) if re.fullmatch(r"[0-9]{1,18}", value) else _BAD
-    if isinstance(value, bool) or not isinstance(value, int) or not setting.low <= value <= setting.high:
-        return _BAD
-    return value
-
-
-def _parse_flag(_setting: Setting, value: object) -> object:
-    if isinstance(value, str):
-        return _FLAGS.get(value.lower(), _BAD)
-    return value if isinstance(value, bool) else _BAD
-
-
-def _parse_choice(setting: Setting, value: object) -> object:
-    return value if value in setting.choices else _BAD
-
-
-def _parse_members(_setting: Setting, value: object) -> object:
-    """Return members from NODE=PEER/CLIENT,... as variables and options give them."""
-    if not isinstance(value, str):
-        return _BAD
-    members = []
-    for part in value.split(",") if value else []:
-        matched = re.fullmatch(r"([^=]+)=([^/]+)/([^/]+)(?:/(.+))?", part.strip())
-        member = _member(*matched.groups(default="")) if matched else None
-        if member is None:
-            return _BAD
-        members.append(member)
-    return tuple(members)
-
-
-def _member(node: object, peer: object, client: object, zone: object) -> MemberSetting | None:
-    values = {"node": node, "peer": peer, "client": client, "zone": zone}
-    parsed = {key: parse(values[key]) for key, (parse, _) in _MEMBER.items()}
-    return None if None in parsed.values() else MemberSetting(**parsed)
-
-
-_MEMBER: dict[str, tuple[Callable[[object], Any], str]] = {
-    "node": (lambda value: value if isinstance(value, str) and _NAME.fullmatch(value) else None, "a node's name"),
-    "peer": (parse_address, "HOST:PORT, a port up to 65,535"),
-    "client": (parse_address, "HOST:PORT, a port up to 65,535"),
-    "zone": (lambda value: value if value == "" or _parse_text(_BY_KEY["node"], value) is value else None, "a name"),
-}
-"""How each key of a member is read (None: it is wrong), and what is allowed."""
-
-
-def _members(value: object, file: Path, text: str) -> tuple[MemberSetting, ...]:
+def _members(tables: list[object], file: Path, text: str) -> tuple[MemberSetting, ...]:
     """Return members from their tables in a file."""
-    allowed = _BY_KEY["members"].allowed
-    if not isinstance(value, list):
-        raise SettingsError(f"{file}, line {line_of(text, 'members')}: members must be {allowed}")
     members = []
-    for number, table in enumerate(value, start=1):
+    for number, table in enumerate(tables, start=1):
         begin = line_of(text, "members", number)
         exactly = "a member must have exactly the keys node, peer and client, and zone where it is said"
-        if not isinstance(table, dict) or not {*table, "zone"} >= set(_MEMBER):
+        if not isinstance(table, dict) or not {*map(plain_key, table), "zone"} >= set(MEMBER_KEYS):
             raise SettingsError(f"{file}, line {begin}: {exactly}")
         parsed = {}
-        for key, given in table.items():
-            where = f"{file}, line {line_of(text, key, after=begin)}"
-            if key not in _MEMBER:
-                raise SettingsError(f"{where}: unknown key {key!r}: {exactly}")
-            parse, of_key = _MEMBER[key]
-            parsed[key] = parse(given)
-            if parsed[key] is None:
-                raise SettingsError(f"{where}: {key} of a member is {given!r}, allowed: {of_key}")
+        for written, given in table.items():
+            key, where = plain_key(written), f"{file}, line {line_of(text, written, after=begin)}"
+            if key not in MEMBER_KEYS or key in parsed:
+                advice = "; put settings above the first [[members]]" if key in _BY_KEY else ""
+                raise SettingsError(f"{where}: unknown key {written!r}: {exactly}{advice}")
+            parse, allowed = MEMBER_KEYS[key]
+            try:
+                parsed[key] = parse(given)
+            except BadValue:
+                raise SettingsError(f"{where}: {key} of a member is {given!r}, allowed: {allowed}") from None
         members.append(MemberSetting(**parsed))
     return tuple(members)
 
 
-_PARSERS: dict[str, Callable[[Setting, object], object]] = {
-    "text": _parse_text,
-    "names": _parse_names,
-    "path": _parse_path,
-    "address": _parse_address,
-    "integer": _parse_integer,
-    "flag": _parse_flag,
-    "choice": _parse_choice,
-    "members": _parse_members,
-}
+def listening_keys(settings: ServerSettings) -> list[str]:
+    """Return the keys of the addresses that the node listens on."""
+    return ["listen", "listen_metrics"] + (["listen_peers"] if settings.members else [])
+
+
+def unreadable(path: Path) -> str:
+    """Return why a file cannot be read, or "" if it can."""
+    try:
+        if not path.is_file():
+            return f"{path} is not a file" if path.exists() else f"there is no file {path}"
+        path.open("rb").close()
+    except OSError as error:
+        return f"cannot read {path}: {error.strerror}"
+    return ""
 
 
 def is_ip(host: str) -> bool:
@@ -346,9 +288,8 @@ def _check_together(settings: ServerSettings) -> None:
 
 def _check_ports(settings: ServerSettings) -> None:
     """Refuse one address for two of the node's own ports; port 0, any free one, may stand again."""
-    keys = ["listen", "listen_metrics"] + (["listen_peers"] if settings.members else [])
     taken: dict[object, str] = {}
-    for key in keys:
+    for key in listening_keys(settings):
         address = getattr(settings, key)
         if address.port and address in taken:
             raise _Contradiction(
@@ -372,8 +313,8 @@ def _check_files(settings: ServerSettings) -> None:
         raise _Contradiction(("client_ca",), "client_ca needs server_certificate")
     for setting in SETTINGS:
         path = getattr(settings, setting.key)
-        if setting.unit == "PEM" and path is not None and not path.is_file():
-            raise _Contradiction((setting.key,), f"{setting.key}: there is no file {path}")
+        if setting.unit == "PEM" and path is not None and (problem := unreadable(path)):
+            raise _Contradiction((setting.key,), f"{setting.key}: {problem}")
 
 
 def _check_secure(settings: ServerSettings) -> None:

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import structlog
 
-from tallymq.service.config import parse_address
+from tallymq.service.config_values import parse_address
 from tallymq.service.node import READY_S_MAX, Node
-from tallymq.service.reaching import ANYWHERE, reached_at
+from tallymq.service.reaching import is_wildcard, reached_at
 from tallymq.service.settings import Address
 
 DEFAULT_SERVER = "127.0.0.1:7070"
@@ -65,7 +65,7 @@ def _command(node: Node, words: str) -> str:
 
 def _reached_here(node: Node) -> Address:
     """Return where it is reached: to every address of a machine one may listen, but not connect."""
-    if node.address.host not in ANYWHERE:
+    if not is_wildcard(node.address.host):
         return node.address
     return parse_address(reached_at(node.settings).client) or Address("localhost", node.address.port)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import socket
+import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from importlib.metadata import version
@@ -22,7 +23,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from tallymq.proto import admin_pb2, certificates
 from tallymq.raftlog.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
 from tallymq.service.authority import UNREADABLE, find_pinned, is_issued_by
-from tallymq.service.config import SettingsError, is_loopback, load, parse_address
+from tallymq.service.certificates import check_server_certificate
+from tallymq.service.config import SettingsError, is_loopback, load, unreadable
+from tallymq.service.config_text import trimmed
+from tallymq.service.config_values import CLIENT_PORT, SCHEME, BadValue, parse_address, parse_value, read_address
 from tallymq.service.joining_calls import ClientFiles, JoinFailed, ask, check_still_a_node
 from tallymq.service.joining_files import DirectoryUnusable, JoiningFiles
 from tallymq.service.reaching import ANYWHERE
@@ -31,7 +35,7 @@ from tallymq.service.tokens import SECRET_BYTES, Token, TokenUnreadable, parse
 
 OF_THE_CLUSTER = ("cluster", "members", "joins", "shards", "copies")
 """Settings that the answer brings."""
-_KINDS = {setting.key: setting.kind for setting in SETTINGS}
+_BY_KEY = {setting.key: setting for setting in SETTINGS}
 
 
 @dataclass(frozen=True)
@@ -49,16 +53,55 @@ def read_wish(
     join: str, token: str, files: ClientFiles, environment: Mapping[str, str], options: Mapping[str, str]
 ) -> Wish:
     """Return what a command line asks for; raises SettingsError."""
-    addresses = [parse_address(part) for part in join.split(",")]
-    if None in addresses:
-        raise SettingsError(f"option --join {join}: give the address of a node of the cluster, HOST:PORT")
     try:
-        parsed = parse(token)
+        addresses = tuple(read_address(part, CLIENT_PORT) for part in _urls(join))
+    except BadValue:
+        raise SettingsError(f"option --join {join}: give the address of a node of the cluster, HOST:PORT") from None
+    try:
+        parsed = parse(trimmed(token))
     except TokenUnreadable as error:
         raise SettingsError(f"option --token: {error}") from None
     if (files.certificate is None) != (files.key is None):
         raise SettingsError("--tls-cert and --tls-key must be given together")
-    return Wish(tuple(each for each in addresses if each), parsed, files, environment, options)
+    for option, path in (("--tls-ca", files.ca), ("--tls-cert", files.certificate), ("--tls-key", files.key)):
+        if path is not None and (problem := unreadable(path)):
+            raise SettingsError(f"option {option}: {problem}")
+    _check_client_files(files)
+    return Wish(addresses, parsed, files, environment, options)
+
+
+def _urls(join: str) -> list[str]:
+    """Split a list of addresses. In tally://a,b the scheme applies to all of them."""
+    parts = [trimmed(part) for part in trimmed(join).removesuffix(",").split(",")]
+    scheme = SCHEME if parts[0].lower().startswith(SCHEME) else ""
+    return [part if "://" in part else scheme + part for part in parts]
+
+
+def _check_client_files(files: ClientFiles) -> None:
+    """Reject files that are not valid PEM: gRPC would report an unavailable cluster, after a minute of retries."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        if files.ca is not None:
+            context.load_verify_locations(files.ca)
+    except OSError as error:
+        raise SettingsError(f"cannot use --tls-ca {files.ca}: {error}") from None
+    try:
+        if files.certificate is not None:
+            context.load_cert_chain(files.certificate, files.key, password=lambda: "")
+    except OSError as error:
+        raise SettingsError(f"cannot use --tls-cert {files.certificate} with --tls-key {files.key}: {error}") from None
+
+
+def check_join(wish: Wish) -> ServerSettings:
+    """Return the settings known before joining, without writing or connecting. Raises SettingsError, OSError."""
+    settings = _tried(wish)
+    files = JoiningFiles(settings.data)
+    if files.has_joined:
+        _check_same(files, wish.token)
+        return load(files.settings, wish.environment, wish.options)
+    if files.data.is_dir():
+        files.check_is_new()
+    return settings
 
 
 def join(wish: Wish) -> Path:
@@ -94,17 +137,20 @@ def _tried(wish: Wish) -> ServerSettings:
     if told:
         # Another value than the cluster's would spend the token on a node that every other refuses.
         raise SettingsError(f"{told[0]}: the cluster says it; leave it out with --join")
-    if wish.options.get("node", wish.token.node) != wish.token.node:
+    if trimmed(wish.options.get("node", wish.token.node)) != wish.token.node:
         raise SettingsError(f"option node: the token is for {wish.token.node}")
     if wish.token.is_tls:
         # Its certificate comes with the answer.
         given["insecure"] = "true"
     settings = load(None, wish.environment, given)
+    check_server_certificate(settings)
     if settings.processes > 1:
         raise SettingsError("a token lets one node in: leave out `processes`, and add each node by itself")
-    for key, address in (("listen", settings.advertise or settings.listen), ("listen_peers", settings.listen_peers)):
+    for key in ("advertise" if settings.advertise else "listen", "listen_peers"):
+        address = getattr(settings, key)
         if address.host in ANYWHERE or address.port == 0:
-            raise SettingsError(f"{key} is {address}: say with --{key.replace('_', '-')} where others reach this node")
+            option = "--set advertise=HOST:PORT" if key == "advertise" else f"--{key.replace('_', '-')}"
+            raise SettingsError(f"{key} is {address}: say with {option} where others reach this node")
     if not wish.token.authority and not settings.insecure and not is_loopback(settings.listen_peers.host):
         raise SettingsError(
             f"listen_peers is {settings.listen_peers}, beyond loopback, and the nodes of this cluster speak without "
@@ -212,12 +258,15 @@ def _settings(
 
 def _as_in_file(key: str, text: str) -> object:
     """Return a value as a file of settings has it; whatever is wrong with it is found when the file is read."""
-    kind = _KINDS[key]
-    if kind == "integer" and text.isdecimal():
-        return int(text)
-    if kind == "flag":
-        return text.lower() in ("true", "1", "yes")
-    return Path(text).absolute() if kind == "path" and text else text
+    try:
+        value = parse_value(_BY_KEY[key], text)
+    except BadValue:
+        return text
+    if isinstance(value, tuple):
+        return ",".join(value)
+    if isinstance(value, Path):
+        return value.absolute()
+    return value if isinstance(value, int) else str(value or "")
 
 
 def _member(node: admin_pb2.NodeStatus) -> MemberSetting:

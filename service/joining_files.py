@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -21,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from tallymq.raftlog import system_calls
 from tallymq.raftlog.data_directory import LOST_AND_FOUND
 from tallymq.raftlog.disk import synchronize_folder
+from tallymq.service.config import read_document
 from tallymq.service.settings import MemberSetting
 
 SETTINGS_FILE = "node.toml"
@@ -53,16 +53,16 @@ class JoiningFiles:
 
     def setting(self, key: str) -> str:
         """Return a setting of the node that this machine became, "" if it is not there."""
-        return str(tomllib.loads(self.settings.read_text(encoding="utf-8")).get(key, ""))
+        return str(read_document(self.settings)[0].get(key, ""))
 
     @contextmanager
     def held(self) -> Iterator[None]:
         """Keep the directory, made if it is missing, from other processes; raises DirectoryUnusable, OSError."""
         if self.data.is_dir():
             # Before the lock is made there: a folder of somebody else's stays as it was.
-            self._check_is_new()
+            self.check_is_new()
         with held(self.data):
-            self._check_is_new()
+            self.check_is_new()
             yield
 
     def load_or_make_key(self) -> ec.EllipticCurvePrivateKey:
@@ -88,7 +88,8 @@ class JoiningFiles:
         """Write the last file: the machine has joined."""
         write(self.settings, settings_text(values, members).encode(), mode=0o600)
 
-    def _check_is_new(self) -> None:
+    def check_is_new(self) -> None:
+        """Raise DirectoryUnusable if the directory holds anything that joining did not put there."""
         if self.has_joined:
             return
         strange = sorted(path.name for path in self.data.iterdir() if path.name not in _OF_A_NEW_NODE)

@@ -12,7 +12,6 @@ import socket
 import subprocess
 import sys
 import time
-import tomllib
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -20,7 +19,7 @@ from typing import Any
 
 from tallymq.raftlog.membership import nodes_max
 from tallymq.service.certificates import ends_ms
-from tallymq.service.config import PREFIX, SettingsError, load
+from tallymq.service.config import PREFIX, SettingsError, load, read_document
 from tallymq.service.joining_files import FOLDER, SETTINGS_FILE, settings_text, write
 from tallymq.service.reaching import ANYWHERE
 from tallymq.service.settings import SETTINGS, Address, MemberSetting, ServerSettings
@@ -43,7 +42,7 @@ HEAD = "Written at each start of `tallymqd --processes`: give settings to that, 
 def prepare(settings: ServerSettings) -> tuple[ServerSettings, ...]:
     """Return the settings of each node, with all that they are started by in place. Raises SettingsError, OSError."""
     nodes = nodes_of(settings)
-    _check_made_so(settings, nodes)
+    check_made_so(settings, nodes)
     _make_certificates(settings.data / FOLDER, nodes)
     if not (settings.data / FOLDER / "ca-key.pem").is_file():
         # Taken away to where it is safe: certificates are there, and nobody can be let in.
@@ -170,7 +169,7 @@ def _check_ports(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> N
             taken[port] = whose
 
 
-def _check_made_so(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> None:
+def check_made_so(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> None:
     """Refuse a directory that was made otherwise: who founded a cluster, and how many shards it has, stays so."""
     data, made = settings.data, _made(settings.data)
     if made is None:
@@ -191,7 +190,7 @@ def _check_made_so(settings: ServerSettings, nodes: Sequence[ServerSettings]) ->
 def _made(data: Path) -> dict[str, Any] | None:
     """Return what the file of the first node says that `--processes` made here, None where it made none."""
     file = data / "node-1" / SETTINGS_FILE
-    return tomllib.loads(file.read_text(encoding="utf-8")) if file.is_file() else None
+    return read_document(file)[0] if file.is_file() else None
 
 
 def _make_certificates(folder: Path, nodes: Sequence[ServerSettings]) -> None:
@@ -201,7 +200,7 @@ def _make_certificates(folder: Path, nodes: Sequence[ServerSettings]) -> None:
     if not names:
         return
     command = [sys.executable, "-P", "-m", "tallymq.cli", "certs", "--force", "--days", str(CERTIFICATE_DAYS)]
-    command += ["--out", str(folder), "--san", nodes[0].listen_peers.host, *names]
+    command += ["--out", str(folder.absolute()), "--san", nodes[0].listen_peers.host, *names]
     made = subprocess.run(command, capture_output=True, text=True, env=environment(), check=False)  # noqa: S603 - our own program
     if made.returncode:
         raise SettingsError(f"no certificates for the nodes in {folder}: {made.stderr.strip()}")

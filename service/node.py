@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import gc
+import socket
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -23,8 +24,9 @@ from tallymq.raftlog.tls import check_own
 from tallymq.service import admin, messaging
 from tallymq.service.accepting import make_server
 from tallymq.service.authority import Authority, AuthorityUnusable, open_authority, signs_clients
+from tallymq.service.certificates import check_server_certificate
 from tallymq.service.cluster import Cluster, NodeAddress
-from tallymq.service.config import is_loopback
+from tallymq.service.config import SettingsError, is_loopback
 from tallymq.service.fields import RECEIVE_BYTES_MAX
 from tallymq.service.gauges import add_log_gauges, add_scrub_gauges
 from tallymq.service.host import HEALTHY, Shard
@@ -32,7 +34,7 @@ from tallymq.service.lag import LoopLag
 from tallymq.service.metrics import Metrics
 from tallymq.service.open_files import make_room_for
 from tallymq.service.pages import Pages
-from tallymq.service.reaching import reached_at
+from tallymq.service.reaching import dialable, reached_at
 from tallymq.service.settings import Address, ServerSettings
 from tallymq.service.standard import Standard
 from tallymq.service.wiring import Parts, put_together
@@ -85,7 +87,7 @@ class Node:
         self._is_draining = False
 
     async def start(self) -> None:
-        """Return once clients are served; raises StartFailedError, SettingsRefused, or what the host raises."""
+        """Return once clients are served; raises StartFailedError, SettingsError, or what the host raises."""
         told = host_settings(self.settings)
         if told.tls is not None:
             # Before anything is made: with another node's certificate every peer would refuse this one.
@@ -174,7 +176,7 @@ class Node:
     async def _bind(self) -> None:
         """Take the ports before anything else is touched."""
         listen = self.settings.listen
-        await refuse_taken_port(listen)
+        problem = await refuse_taken_port(listen)
         try:
             credentials = self._credentials()
             if credentials is None:
@@ -182,7 +184,7 @@ class Node:
             else:
                 port = self._server.add_secure_port(str(listen), credentials)
         except RuntimeError:
-            raise StartFailedError(_port_sentence("listen", listen)) from None
+            raise _listen_failure("listen", listen, problem) from None
         self.address = Address(listen.host, port)
         await start_pages(self._pages, self.settings)
 
@@ -190,7 +192,7 @@ class Node:
         settings = self.settings
         if settings.server_certificate is None or settings.server_key is None:
             return None
-        _check_certificate(settings)
+        check_server_certificate(settings)
         pair = (settings.server_key.read_bytes(), settings.server_certificate.read_bytes())
         ca = settings.client_ca.read_bytes() if settings.client_ca is not None else None
         return grpc.ssl_server_credentials([pair], ca, settings.client_certificate_required)
@@ -226,9 +228,10 @@ class Node:
         if not settings.members:
             client = settings.advertise or self.address
             # On its own it has no port for peers.
-            return [NodeAddress(settings.node, str(client), "")]
+            return [NodeAddress(settings.node, dialable(str(client)), "")]
         return [
-            NodeAddress(member.node, str(member.client), str(member.peer), member.zone) for member in settings.members
+            NodeAddress(member.node, dialable(str(member.client)), dialable(str(member.peer)), member.zone)
+            for member in settings.members
         ]
 
     def _report(self) -> tuple[bool, dict[str, Any]]:
@@ -300,32 +303,16 @@ def host_settings(settings: ServerSettings) -> HostSettings:
     )
 
 
-def _check_certificate(settings: ServerSettings) -> None:
-    """Say it when files for clients cannot be used: gRPC would only say that the port cannot be had."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    try:
-        # Without a password OpenSSL would ask for one on the terminal.
-        context.load_cert_chain(str(settings.server_certificate), settings.server_key, password=lambda: "")
-    except (OSError, ssl.SSLError) as error:
-        files = f"server_certificate {settings.server_certificate} with server_key {settings.server_key}"
-        raise StartFailedError(f"cannot use {files}: {error}") from None
-    try:
-        if settings.client_ca is not None:
-            context.load_verify_locations(settings.client_ca)
-    except (OSError, ssl.SSLError) as error:
-        raise StartFailedError(f"cannot use client_ca {settings.client_ca}: {error}") from None
-
-
 async def start_pages(pages: Pages, settings: ServerSettings) -> None:
-    """Serve metrics and health where the settings say. Raises StartFailedError."""
+    """Serve metrics and health where the settings say. Raises StartFailedError, SettingsError."""
     listen, tls = settings.listen_metrics, None
     if settings.server_certificate is not None and not is_loopback(listen.host):
         tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         tls.load_cert_chain(settings.server_certificate, settings.server_key)
     try:
         await pages.start(listen.host, listen.port, tls)
-    except OSError:
-        raise StartFailedError(_port_sentence("listen_metrics", listen)) from None
+    except (OSError, UnicodeError) as error:
+        raise _listen_failure("listen_metrics", listen, error) from None
 
 
 def _connections(wanted: int) -> tuple[str, int]:
@@ -335,20 +322,41 @@ def _connections(wanted: int) -> tuple[str, int]:
     return "grpc.max_allowed_incoming_connections", room
 
 
-async def refuse_taken_port(listen: Address, key: str = "listen") -> None:
-    """Say in a sentence what gRPC would also say, in lines of its own that nobody can turn off.
+async def refuse_taken_port(listen: Address, key: str = "listen") -> Exception | None:
+    """Raise if the port is taken or forbidden: gRPC would print lines of its own, and not say why.
 
-    Raises StartFailedError.
+    Returns any other error, such as an unknown host: gRPC may still be able to listen there.
+    Raises StartFailedError, SettingsError.
     """
     try:
         listener = await asyncio.get_running_loop().create_server(asyncio.Protocol, listen.host, listen.port)
-    except OSError as error:
-        if error.errno in (errno.EADDRINUSE, errno.EACCES):
-            raise StartFailedError(_port_sentence(key, listen)) from None
-        return
+    except (OSError, UnicodeError) as error:
+        if getattr(error, "errno", None) in (errno.EADDRINUSE, errno.EACCES):
+            raise _listen_failure(key, listen, error) from None
+        return error
     listener.close()
     await listener.wait_closed()
+    return None
 
 
-def _port_sentence(key: str, address: Address) -> str:
-    return f"cannot listen on {address}: the port is in use or not ours; choose another with --{key.replace('_', '-')}"
+async def refuse_unusable_address(listen: Address, key: str) -> None:
+    """Raise StartFailedError or SettingsError unless this process can listen on the address."""
+    if problem := await refuse_taken_port(listen, key):
+        raise _listen_failure(key, listen, problem)
+
+
+def _listen_failure(key: str, address: Address, error: Exception | None) -> StartFailedError | SettingsError:
+    """Return a SettingsError if the address is wrong, a StartFailedError if a later attempt may succeed."""
+    code = getattr(error, "errno", None)
+    failure: type[StartFailedError | SettingsError] = SettingsError
+    if isinstance(error, socket.gaierror | UnicodeError):
+        cause = f"the host name does not resolve ({error})"
+        failure = StartFailedError if code == socket.EAI_AGAIN else SettingsError
+    elif code == errno.EACCES:
+        cause = "this user may not use the port"
+    elif error is not None and code in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, None):
+        cause = "this machine has no such address"
+    else:
+        cause = "the port is in use" if code in (errno.EADDRINUSE, None) else str(error)
+        failure = StartFailedError
+    return failure(f"cannot listen on {address}: {cause}; choose another with --{key.replace('_', '-')}")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from collections.abc import Collection
 from typing import NamedTuple
 
-from tallymq.service.config import is_ip, is_loopback, parse_address
+from tallymq.service.config import is_ip, is_loopback
+from tallymq.service.config_values import parse_address
 from tallymq.service.settings import Address, ServerSettings
 
 ANYWHERE = ("0.0.0.0", "::")  # noqa: S104 - refused, not listened on
@@ -17,6 +19,36 @@ _HOST = re.compile(rf"{_LABEL}(\.{_LABEL})*\.?")
 def is_host_name(host: str) -> bool:
     """Return whether `host` has the shape of a name in the DNS."""
     return _HOST.fullmatch(host) is not None
+
+
+def is_wildcard(host: str) -> bool:
+    """Return whether `host` means "all interfaces", however it is spelt. Such an address is only for listening."""
+    try:
+        return ipaddress.ip_address(host).is_unspecified
+    except ValueError:
+        return host == "0"
+
+
+def dialable(address: str) -> str:
+    """Return host:port to give to others: a wildcard becomes localhost, which is where connecting to it leads.
+
+    The machine's name would be wrong in a container whose port is published on the host.
+    """
+    parsed = parse_address(address)
+    return f"localhost:{parsed.port}" if parsed is not None and is_wildcard(parsed.host) else address
+
+
+def wildcard_warnings(settings: ServerSettings) -> list[str]:
+    """Return a warning for each address that would be given to others but is a wildcard."""
+    given = [("`advertise`", settings.advertise or (None if settings.members else settings.listen))]
+    given += [(f"`client` of member {each.node}", each.client) for each in settings.members]
+    given += [(f"`peer` of member {each.node}", each.peer) for each in settings.members]
+    return [
+        f"others cannot connect to {address}, so they are given localhost, which works only on this machine: set "
+        f"{key} to an address that they can reach"
+        for key, address in given
+        if address is not None and is_wildcard(address.host)
+    ]
 
 
 class Reached(NamedTuple):
@@ -43,7 +75,7 @@ def _place(own: Address | None, listening: Address) -> Address:
 
 
 def _text(address: Address) -> str:
-    return "" if address.host in ANYWHERE or address.port == 0 else str(address)
+    return "" if is_wildcard(address.host) or address.port == 0 else str(address)
 
 
 def believed(told: Reached, others: Collection[str], *, loopback: bool) -> tuple[Address, Address] | None:
@@ -56,7 +88,7 @@ def believed(told: Reached, others: Collection[str], *, loopback: bool) -> tuple
     if client is None or peer is None:
         return None
     for address in (client, peer):
-        if not address.port or address.host in ANYWHERE or (is_loopback(address.host) and not loopback):
+        if not address.port or is_wildcard(address.host) or (is_loopback(address.host) and not loopback):
             return None
         if is_ip(address.host) or is_loopback(address.host):
             continue

@@ -11,8 +11,9 @@ from tallymq.raftlog.membership import VOTERS_MAX, nodes_max
 from tallymq.raftlog.settings import Member
 from tallymq.service.alarm import Alarm
 from tallymq.service.cluster import Cluster, NodeAddress
-from tallymq.service.config import is_loopback, parse_address
-from tallymq.service.reaching import Reached, believed
+from tallymq.service.config import is_loopback
+from tallymq.service.config_values import parse_address
+from tallymq.service.reaching import Reached, believed, dialable
 from tallymq.service.settings import Address
 from tallymq.txn import queries
 from tallymq.txn.answers import NodeInfo
@@ -167,7 +168,8 @@ def _command(founder: NodeAddress, most: int) -> PutNode | None:
 
 
 def _address(info: NodeInfo) -> NodeAddress:
-    return NodeAddress(info.name, *_reached(info))
+    # Earlier versions stored wildcard addresses.
+    return NodeAddress(info.name, *map(dialable, _reached(info)))
 
 
 def _reached(info: NodeInfo) -> Reached:

@@ -256,9 +256,11 @@ class ServerSettings:
     log_level: str
     said: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     """Keys of those that somebody set: the others have their defaults."""
+    warnings: tuple[str, ...] = field(default=(), compare=False, repr=False)
+    """What the operator should know about how the values were read."""
 
 
-assert [each.name for each in fields(ServerSettings)] == [*(setting.key for setting in SETTINGS), "said"]
+assert [each.name for each in fields(ServerSettings)] == [*(setting.key for setting in SETTINGS), "said", "warnings"]
 
 
 SEVERAL = """\
@@ -289,6 +291,80 @@ beginning once it ran for a minute. One that ends for wrong settings (exit code 
 """
 """Of the page: what is to be said of several nodes on one machine."""
 
+
+_INTRODUCTION = """\
+`tallymqd` without arguments runs one node with the defaults below. Settings come from three sources, and a later one
+overrides an earlier one:
+
+1. a TOML file of up to 1 MiB, named by `--config` or `TALLYMQ_CONFIG`;
+2. environment variables;
+3. options: `--node`, `--data`, `--listen`, `--listen-peers`, `--listen-metrics`, `--processes`, `--insecure`, and
+   `--set KEY=VALUE` for any setting.
+
+## Checking a configuration
+
+Add `--check` to the command that you would run: `tallymqd --config node.toml --check`. It validates the values, loads
+the certificates and keys, resolves the host names to listen on, and compares the settings with the data directory. It
+writes nothing, binds no port and contacts no other node, so it is safe beside a running node. For the same reason it
+cannot tell whether a port is free, whether an address belongs to this machine, or whether a join token is still valid.
+
+| exit code | meaning, for a start and for `--check` |
+| --- | --- |
+| 0 | The node was stopped, or the check passed. Warnings go to standard error. |
+| 1 | A failure that is not in the settings: a port or data directory in use, a full disk, damaged data. |
+| 2 | A wrong setting, named in the message. This includes unusable certificates and another node's data directory. |
+
+## Writing values
+
+All three sources accept the same forms. In a file, anything but a plain number, `true` and `false` needs quotes.
+
+| kind | examples | notes |
+| --- | --- | --- |
+| number | `6000`, `"6000"`, `"6,000"` | |
+| duration (ms) | `"500ms"`, `"1.5s"`, `"5 min"`, `"1h30m"`, `"7d"`, `"2w"` | A plain number is milliseconds. |
+| size, rate | `"64MiB"`, `"1Gi"`, `"10GB"`, `"32MiB/s"` | `GB` is 1000³ bytes, `GiB` 1024³. A bare `G` is rejected. |
+| flag | `true`, `"yes"`, `"on"`, `1` | Flags and `log_level` ignore case. |
+| list | `["ann", "ops"]`, `"ann, ops"` | For `operators` and `members`. |
+| address | `"mq1:7070"`, `"[::1]:7070"`, `"tally://mq1:7070"` | The URL of a client address defaults to port 7070. |
+| path | `"~/data"`, `"$HOME/data"` | Only a leading `~` or variable is expanded. |
+
+Files may be UTF-8 or UTF-16, with or without a byte order mark, and with any line ends. No-break spaces and typographic
+quotes count as plain ones. Keys ignore case and may use `-` for `_`. Blanks and quotes around a value are dropped.
+
+Relative paths start at the working directory. If a path exists there exactly as written, such as data in a directory
+named `~`, the node uses it and logs a warning. To move such data, stop the node, move the directory and start again.
+
+An unknown `TALLYMQ_` variable is an error, so that a misspelling is noticed. The client's variables are exempt, and so
+are those that Kubernetes sets for a Service whose name begins with `tallymq`, such as `TALLYMQ_SERVICE_HOST` and
+`TALLYMQ_METRICS_PORT=tcp://...`.
+
+## Settings
+"""
+
+_OPERATION = """\
+## Addresses that clients are given
+
+A node tells clients where each node is: `advertise`, else its `client` in `members`, else `listen`. Set `advertise`
+when the node listens on all interfaces or sits behind a port mapping.
+
+`0.0.0.0` and `::` are never given out. A node that would have to gives out `localhost` instead, which works only on
+its own machine, and logs a warning. `--join` and `--processes` reject such an address. `--join` connects directly and
+ignores `http_proxy` and related variables.
+
+Clients may send an HTTP/2 ping every 5 seconds, with or without an open call.
+
+## Supported systems
+
+| system | server | tested |
+| --- | --- | --- |
+| Linux | supported | yes, on x86-64 |
+| macOS | for development | only by simulating its system calls on Linux, never on a Mac |
+| Windows | does not run; use WSL 2 or a Linux container | |
+
+On macOS the node syncs with `F_FULLFSYNC`, or with `fsync` on a file system that lacks it. RocksDB's background
+compactions use the sync call that RocksDB was built with, so they may not survive a power cut there. The scrub may read
+cached pages instead of the disk, and the node does not detect CPU contention.
+"""
 
 _EXAMPLE = """\
 A node of a cluster:
@@ -323,11 +399,7 @@ def configuration_page() -> str:
     lines = [
         "# Configuration",
         "",
-        "`tallymqd` without arguments runs one node with the defaults below. `tallymqd --config node.toml` (or the",
-        "variable `TALLYMQ_CONFIG`) reads a TOML file whose keys are the names below; an environment variable goes",
-        "before the file, and an option of the command line (`--node`, `--data`, `--listen`, `--listen-peers`,",
-        "`--listen-metrics`, `--processes`, `--insecure`, `--set KEY=VALUE`) before both. An unknown key or a bad",
-        "value is an error naming the line: nothing starts.",
+        *_INTRODUCTION.splitlines(),
         "",
         "| key | default | unit | allowed | environment | meaning |",
         "| --- | --- | --- | --- | --- | --- |",
@@ -367,5 +439,6 @@ def configuration_page() -> str:
         "nodes alone, and give clients another one: where `client_ca` is the same, the log says so at each start.",
         "",
         _EXAMPLE,
+        _OPERATION,
     ]
     return "\n".join(lines)

@@ -20,7 +20,7 @@ from tallymq.service.gathering import Gathering
 from tallymq.service.joining_files import DirectoryUnusable, held
 from tallymq.service.logs import Relay
 from tallymq.service.machine import environment, nodes_of, prepare
-from tallymq.service.node import StartFailedError, refuse_taken_port, start_pages
+from tallymq.service.node import StartFailedError, refuse_unusable_address, start_pages
 from tallymq.service.pages import Pages
 from tallymq.service.program import DRAINED, FAILURE, OK, USAGE, complain, end_by_signals, note_unsaid, say
 from tallymq.service.settings import ServerSettings
@@ -204,10 +204,10 @@ def supervise(settings: ServerSettings) -> int:
 
 
 async def _refuse_taken_ports(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> None:
-    await refuse_taken_port(settings.listen_metrics, "listen_metrics")
+    await refuse_unusable_address(settings.listen_metrics, "listen_metrics")
     for node in nodes:
         for key in ("listen", "listen_peers", "listen_metrics"):
-            await refuse_taken_port(getattr(node, key), key)
+            await refuse_unusable_address(getattr(node, key), key)
 
 
 async def _run(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> int:

@@ -20,7 +20,8 @@ from tests.support.waiting import until
 
 RULES = Path(__file__).resolve().parents[2] / "packaging/prometheus/tallymq.rules.yaml"
 RULE = re.compile(r"- alert: (\w+)\n +expr: (.+(?:\n {10}.+)*)\n(?: +for: \w+\n)?"
-                  r" +labels:\n +severity: (?:page|ticket)\n +annotations:\n +summary: \".+\"\n +description: >-\n")  # fmt: skip
+                  r" +labels:\n +severity: (?:page|ticket)\n"
+                  r" +annotations:\n +summary: \".+\"\n +description: >-\n")  # fmt: skip
 HIGHEST = re.compile(r"max by \((?:shard|instance|group, topic)\) \((\w+)\) > (\d+)")
 NOBODY = re.compile(r"max by \(job, shard\) \((\w+)\) == 0")
 

@@ -298,7 +298,7 @@ def test_what_the_cluster_says_is_not_said_by_a_variable_either(tmp_path: Path, 
 
 @pytest.mark.parametrize(
     ("where", "token", "why"),
-    [("nowhere", "", "--join nowhere"), ("127.0.0.1:1", "tallymq1.x", "--token"), ("127.0.0.1:1,", "", "--join")],
+    [("nowhere", "", "--join nowhere"), ("127.0.0.1:1", "tallymq1.x", "--token"), ("127.0.0.1:1,,", "", "--join")],
 )
 def test_a_command_line_that_cannot_be_is_refused(where: str, token: str, why: str) -> None:
     with pytest.raises(SettingsError, match=why):

@@ -300,7 +300,9 @@ async def test_a_machine_that_no_other_could_reach_is_not_let_in(tmp_path: Path)
         await join(node, peer_address="10.0.0.4:7071", client_address="10.0.0.4:7070")
 
 
-@pytest.mark.parametrize("host", ["node-2", "NODE-2", "bank.example.org", "a..b", "*.example.org", "b nk", "-a"])
+@pytest.mark.parametrize(
+    "host", ["node-2", "NODE-2", "bank.example.org", "a..b", "*.example.org", "b nk", "-a", "0.0.0.0", "[::]"]
+)
 async def test_nobody_gets_a_certificate_for_another_nodes_host(first: Running, host: str) -> None:
     await first.host.shards[0].propose(commands.PutNode("node-3", "Bank.example.org:7370", "127.0.0.1", 7371, ""))
     await add(first)

@@ -277,7 +277,7 @@ def test_a_data_directory_in_use_or_of_another_node_is_one_clear_sentence(tmp_pa
         running.process.send_signal(signal.SIGTERM)
         assert running.process.wait(SECONDS) == 0
     ended = refused(tmp_path, "--data", str(tmp_path / "data"), "--node", "node-2", *free)
-    assert_one_sentence(ended, 1, "belongs to node 'node-1'")
+    assert_one_sentence(ended, 2, "belongs to node 'node-1'")
 
 
 def test_a_full_disk_at_start_is_one_clear_sentence(tmp_path: Path) -> None:

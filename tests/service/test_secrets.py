@@ -238,7 +238,7 @@ def test_no_secret_is_in_the_sentence_of_a_node_that_cannot_start(
     not_a_key.write_text((folder / "node-1-key.pem").read_text(encoding="ascii")[40:], encoding="ascii")
     for wrong in ("server_key", "peer_key"):
         ended = refused(tmp_path, *free, *options(folder), "--set", f"{wrong}={not_a_key}")
-        assert ended.returncode == 1
+        assert ended.returncode == 2
         assert "tallymqd: cannot use " in ended.stderr
         assert str(not_a_key) in ended.stderr
         assert_silent(ended.stderr + ended.stdout, folder)

@@ -1,0 +1,259 @@
+"""Parse the value of one setting. Files, variables and options all accept the same forms."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+import tomllib
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from fractions import Fraction
+from pathlib import Path
+from typing import Any
+
+from tallymq.service.config_text import trimmed
+from tallymq.service.settings import Address, MemberSetting, Setting
+
+NAME_MAX = 64
+"""Characters that the common name of a certificate may have."""
+HOST_BYTES_MAX = 253
+"""No name in the DNS is longer."""
+SCHEME = "tally://"
+CLIENT_PORT = 7070
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+_FLAGS = dict.fromkeys(("true", "1", "yes", "on"), True) | dict.fromkeys(("false", "0", "no", "off"), False)
+_CHOICE_ALIASES = {"warn": "warning"}
+_MEMBER = re.compile(rf"([^=]+)=(\s*(?:{SCHEME})?[^/]+)/(\s*(?:{SCHEME})?[^/]+)(?:/(.+))?", re.IGNORECASE)
+_LEADING_VARIABLE = re.compile(r"\$(?:(\w+)|\{(\w+)\})(?=/|$)")
+
+_WHOLE_NUMBER = re.compile(r"\+?([0-9]{1,18}|[0-9]{1,3}(?:[,_\s][0-9]{3}){1,5})(?:\.0)?")
+_QUANTITY = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?)\s*([A-Za-z%/]+)\s*")
+_AMBIGUOUS_POINT = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
+_TIME_UNITS = {
+    name: milliseconds
+    for names, milliseconds in (
+        ("ms msec millisecond milliseconds", 1),
+        ("s sec secs second seconds", 1_000),
+        ("m min mins minute minutes", 60_000),
+        ("h hr hrs hour hours", 3_600_000),
+        ("d day days", 86_400_000),
+        ("w week weeks", 604_800_000),
+    )
+    for name in names.split()
+}
+_SIZE_UNITS = dict.fromkeys(("b", "byte", "bytes"), 1) | {
+    prefix + suffix: base**power
+    for power, prefix in enumerate("kmgtp", start=1)
+    for suffix, base in (("b", 1_000), ("ib", 1_024), ("i", 1_024))
+}
+_UNITS: dict[str, Mapping[str, int]] = {
+    "ms": _TIME_UNITS,
+    "bytes": _SIZE_UNITS,
+    "bytes/s": _SIZE_UNITS | {f"{name}/s": size for name, size in _SIZE_UNITS.items()},
+    "%": {"%": 1},
+}
+_EXAMPLES = {
+    "ms": "write milliseconds, or a duration such as 500ms, 30s, 1h30m or 7d",
+    "bytes": "write bytes, or a size such as 64MiB or 1GB",
+    "bytes/s": "write bytes per second, or a rate such as 32MiB/s",
+}
+
+
+class BadValue(ValueError):
+    """The value is not allowed. The text, which may be empty, adds to what `Setting.allowed` says."""
+
+
+def parse_value(setting: Setting, value: object) -> Any:  # noqa: ANN401 - the type depends on the setting
+    """Return a TOML value or a text as the type of the setting. Raises BadValue."""
+    if isinstance(value, str) and setting.kind != "path":
+        value = trimmed(value)
+    return _PARSERS[setting.kind](setting, value)
+
+
+def parse_address(value: object) -> Address | None:
+    """Return HOST:PORT, as nodes send it to each other, as an address; None if it is not one."""
+    if not isinstance(value, str):
+        return None
+    host, _, port = value.rpartition(":")
+    host = host.removeprefix("[").removesuffix("]")
+    if not 1 <= len(host.encode()) <= HOST_BYTES_MAX or not re.fullmatch("[0-9]{1,18}", port) or int(port) > 65_535:
+        return None
+    return Address(host, int(port))
+
+
+def read_address(value: object, default_port: int | None = None) -> Address:
+    """Return HOST:PORT or tally://HOST:PORT as an address; the URL may omit a `default_port`. Raises BadValue."""
+    text = trimmed(value) if isinstance(value, str) else ""
+    # Earlier versions took the scheme for part of an IPv6 host, and `--join` wrote [tally://host]:port to node.toml.
+    text = re.sub(rf"^\[({SCHEME}[^:\]]+)\]", r"\1", text)
+    if text.lower().startswith(SCHEME):
+        text = text[len(SCHEME) :].rstrip("/")
+        if default_port and (":" not in text or text.endswith("]")):
+            text = f"{text}:{default_port}"
+    if "://" in text:
+        raise BadValue(f"the only scheme is {SCHEME}")
+    if "," in text:
+        raise BadValue("give one address")
+    address = parse_address(text) if text.isprintable() else None
+    if address is None or re.search(r"[\s/@\[\]\"'$]", address.host):
+        raise BadValue
+    if ":" in address.host:
+        try:
+            ipaddress.IPv6Address(address.host)
+        except ValueError:
+            raise BadValue("an IPv6 address is written as [::1]:7070") from None
+    return address
+
+
+def read_path(text: str) -> Path:
+    """Return a path, trimmed and with a leading `~` or `$VARIABLE` expanded. Raises BadValue.
+
+    The text is taken literally if `is_in_use_literally`.
+    """
+    return Path(text if is_in_use_literally(text) else _expanded(text))
+
+
+def is_in_use_literally(text: str) -> bool:
+    """Return whether a path would be rewritten, but names a file or a non-empty directory exactly as it is written.
+
+    Earlier versions took every path literally, so `~/data` put a node's data below a directory named `~`. Such a node
+    must keep its data and not start empty somewhere else.
+    """
+    if not (text.startswith(("~", "$")) or text != trimmed(text)) or not os.path.lexists(text):
+        return False
+    # Also true if it cannot be listed: the start then fails on it.
+    with suppress(OSError):
+        return any(Path(text).iterdir())
+    return True
+
+
+def _expanded(text: str) -> str:
+    text = trimmed(text)
+    if variable := _LEADING_VARIABLE.match(text):
+        name = variable[1] or variable[2]
+        if not os.environ.get(name):
+            raise BadValue(f"the variable {name} is not set")
+        return os.environ[name] + text[variable.end() :]
+    expanded = os.path.expanduser(text)
+    if expanded.startswith("~"):
+        raise BadValue(f"the home directory {text.partition('/')[0]} is unknown")
+    return expanded
+
+
+def _read_name(value: object) -> str:
+    text = trimmed(str(value)) if isinstance(value, str) or type(value) is int else ""
+    if not _NAME.fullmatch(text):
+        raise BadValue
+    return text
+
+
+MEMBER_KEYS: dict[str, tuple[Callable[[object], Any], str]] = {
+    "node": (_read_name, "a node's name"),
+    "peer": (read_address, "HOST:PORT, a port up to 65,535"),
+    "client": (lambda value: read_address(value, CLIENT_PORT), "HOST:PORT, a port up to 65,535"),
+    "zone": (lambda value: "" if value == "" else _read_name(value), "a name"),
+}
+"""For each key of a member, its parser, which raises BadValue, and what is allowed."""
+
+
+def _items(value: object) -> list[str]:
+    """Return the items of a TOML list, of such a list in a text, or of a text with commas."""
+    if isinstance(value, str) and value.startswith("["):
+        with suppress(ValueError, RecursionError):
+            value = tomllib.loads(f"items = {value}")["items"]
+    if isinstance(value, str):
+        value = value.removesuffix(",").split(",") if value else []
+    if not isinstance(value, list) or not all(isinstance(item, str) and "," not in item for item in value):
+        raise BadValue
+    return [trimmed(item) for item in value]
+
+
+def _parse_names(_setting: Setting, value: object) -> tuple[str, ...]:
+    names = tuple(_items(value))
+    if not all(1 <= len(name) <= NAME_MAX and name.isprintable() for name in names):
+        raise BadValue
+    return names
+
+
+def _parse_members(_setting: Setting, value: object) -> tuple[MemberSetting, ...]:
+    members = []
+    for item in _items(value):
+        matched = _MEMBER.fullmatch(item)
+        if matched is None:
+            raise BadValue
+        parts = zip(MEMBER_KEYS.values(), matched.groups(default=""), strict=True)
+        members.append(MemberSetting(*(parse(part) for (parse, _), part in parts)))
+    return tuple(members)
+
+
+def _parse_path(setting: Setting, value: object) -> Path | None:
+    if not isinstance(value, str) or "\0" in value:
+        raise BadValue
+    if trimmed(value):
+        return read_path(value)
+    if setting.default:
+        raise BadValue
+    return None
+
+
+def _parse_address(setting: Setting, value: object) -> Address | None:
+    if value == "" and setting.default == "":
+        return None
+    return read_address(value, CLIENT_PORT if setting.key in ("listen", "advertise") else None)
+
+
+def _parse_integer(setting: Setting, value: object) -> int:
+    number = _read_number(value, setting.unit) if isinstance(value, str) else value
+    if type(number) is not int:
+        raise BadValue(_EXAMPLES.get(setting.unit, ""))
+    if not setting.low <= number <= setting.high:
+        raise BadValue(f"that is {number:,} {setting.unit}" if isinstance(value, str) and value[-1].isalpha() else "")
+    return number
+
+
+def _read_number(text: str, unit: str) -> int | None:
+    """Return a whole number, or a quantity converted to `unit`; None if the text is neither."""
+    if whole := _WHOLE_NUMBER.fullmatch(text):
+        return int(re.sub("[^0-9]", "", whole[1]))
+    parts, units = _QUANTITY.findall(text), _UNITS.get(unit, {})
+    if not parts or _QUANTITY.sub("", text) or (len(parts) > 1 and unit != "ms"):
+        return None
+    total = Fraction()
+    for number, name in parts:
+        # "1M" could be a month, a minute, a million or a mebibyte.
+        if name == "M" or name.lower() not in units:
+            return None
+        if _AMBIGUOUS_POINT.fullmatch(number):
+            raise BadValue(f"the point in {number} could be a decimal point or a thousands separator")
+        total += Fraction(number) * units[name.lower()]
+    # Rounding to 0 would change the meaning: for several settings 0 is "never".
+    return round(total) if total >= 1 or total == 0 else None
+
+
+def _parse_flag(_setting: Setting, value: object) -> bool:
+    flag = _FLAGS.get(str(value).lower())
+    if flag is None:
+        raise BadValue
+    return flag
+
+
+def _parse_choice(setting: Setting, value: object) -> str:
+    choice = str(value).lower()
+    choice = _CHOICE_ALIASES.get(choice, choice)
+    if choice not in setting.choices:
+        raise BadValue
+    return choice
+
+
+_PARSERS: dict[str, Callable[[Setting, object], object]] = {
+    "text": lambda _setting, value: _read_name(value),
+    "names": _parse_names,
+    "path": _parse_path,
+    "address": _parse_address,
+    "integer": _parse_integer,
+    "flag": _parse_flag,
+    "choice": _parse_choice,
+    "members": _parse_members,
+}

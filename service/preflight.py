@@ -1,0 +1,81 @@
+"""Check the settings against this machine without changing anything: before every start, and for `--check`."""
+
+from __future__ import annotations
+
+import os
+import socket
+from pathlib import Path
+
+from tallymq.raftlog.data_directory import DirectoryIdentity, refuse_foreign
+from tallymq.raftlog.errors import DirectoryFormatUnknown, DirectoryOfAnotherNode
+from tallymq.raftlog.host_opening import check_founder_count
+from tallymq.raftlog.settings import SettingsRefused
+from tallymq.raftlog.tls import check_own
+from tallymq.service.authority import AuthorityUnusable, open_authority
+from tallymq.service.certificates import check_server_certificate, ends_ms
+from tallymq.service.config import SettingsError, is_ip, listening_keys
+from tallymq.service.machine import check_made_so, nodes_of
+from tallymq.service.node import host_settings, now_ms
+from tallymq.service.settings import ServerSettings
+
+
+def check_settings(settings: ServerSettings) -> None:
+    """Raise SettingsError if the settings do not fit the certificates or the data directory.
+
+    Raises DirectoryRefused if the data directory is damaged or has an unknown format, which no setting can mend.
+    """
+    check_server_certificate(settings)
+    try:
+        check_writable(settings.data)
+        if settings.processes > 1:
+            check_made_so(settings, nodes_of(settings))
+        else:
+            _check_node(settings)
+    except (SettingsRefused, AuthorityUnusable, DirectoryOfAnotherNode, OSError) as error:
+        raise SettingsError(str(error)) from None
+
+
+def check_host_names(settings: ServerSettings) -> None:
+    """Raise SettingsError if a name to listen on does not resolve. A start finds that out by binding."""
+    for key in listening_keys(settings):
+        address = getattr(settings, key)
+        try:
+            if not is_ip(address.host):
+                socket.getaddrinfo(address.host, address.port)
+        except (OSError, UnicodeError) as error:
+            raise SettingsError(f"{key} is {address}, and the host name does not resolve: {error}") from None
+
+
+def certificate_warnings(settings: ServerSettings) -> list[str]:
+    """Return what is wrong with certificates that the node starts with, but that others will reject."""
+    warnings = []
+    if settings.server_certificate is not None and 0 < ends_ms(settings.server_certificate) < now_ms():
+        warnings.append(f"server_certificate {settings.server_certificate} has expired: clients will refuse it")
+    tls = host_settings(settings).tls
+    if tls is not None and (problem := check_own(tls, settings.node)):
+        warnings.append(f"peer_certificate {tls.certificate} {problem}")
+    return warnings
+
+
+def _check_node(settings: ServerSettings) -> None:
+    host = host_settings(settings)
+    if host.tls is not None:
+        check_own(host.tls, host.node)
+    open_authority(settings)
+    if settings.data.exists():
+        try:
+            refuse_foreign(settings.data)
+        except DirectoryFormatUnknown as error:
+            raise SettingsError(str(error)) from None
+    identity = DirectoryIdentity(settings.data, host.node, host.cluster, host.shard_count, host.copies, host.founders)
+    if not identity.check():
+        check_founder_count(host)
+
+
+def check_writable(data: Path) -> None:
+    """Raise SettingsError unless the data directory, or the directory to create it in, is writable."""
+    nearest = next(path for path in (data, *data.absolute().parents) if os.path.lexists(path))
+    if not nearest.is_dir():
+        raise SettingsError(f"data is {data}, but {nearest} is not a directory")
+    if not os.access(nearest, os.W_OK | os.X_OK):
+        raise SettingsError(f"data is {data}, but this user cannot write to {nearest}")
