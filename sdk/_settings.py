@@ -9,7 +9,6 @@ from numbers import Real
 from typing import TYPE_CHECKING
 
 from tallymq._compression import Compression, check_compression
-from tallymq._optional import load
 from tallymq._records import check_name
 from tallymq.exceptions import ConfigurationError, Refused
 from tallymq.types import Encoder, Tls
@@ -162,7 +161,6 @@ def settings_of(
 
 
 def _broker_of(url: str) -> Broker:
-    load("msgspec", "Struct", purpose="A broker in memory", install="tallymq[memory]")
     from tallymq.memory.broker import broker_at
 
     return broker_at(url)

@@ -394,10 +394,14 @@ def _sqlite_url(url: str) -> Source:
 
     source = Source(lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None, factory=Durable))
     source.open_own = lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None)
-    if _installed("aiosqlite"):
+
+    def open_async() -> Any:  # noqa: ANN401 - an awaitable connection
         import aiosqlite
 
-        source.open_for_async = lambda: aiosqlite.connect(path, timeout=CONNECT_TIMEOUT_S, factory=Durable)
+        return aiosqlite.connect(path, timeout=CONNECT_TIMEOUT_S, factory=Durable)
+
+    if _installed("aiosqlite"):
+        source.open_for_async = open_async
     return source
 
 

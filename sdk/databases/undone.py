@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
-from sqlite3 import SQLITE_CONSTRAINT, SQLITE_FULL, SQLITE_INTERRUPT, SQLITE_IOERR, SQLITE_NOMEM
 from typing import Any
 
 from tallymq.databases.steps import Plain, Statement
@@ -27,7 +26,8 @@ _SAVEPOINT = "tallymq_whole"
 _MYSQL_GIVES_UP = {1020, 1206, 1213}
 """A row that changed since the snapshot (MariaDB), no room for locks, a deadlock."""
 _MYSQL_LOCK_TIMEOUT = 1205
-_SQLITE_MAY_GIVE_UP = {SQLITE_CONSTRAINT, SQLITE_FULL, SQLITE_INTERRUPT, SQLITE_IOERR, SQLITE_NOMEM}
+_SQLITE_MAY_GIVE_UP = {7, 9, 10, 13, 19}
+"""NOMEM, INTERRUPT, IOERR, FULL and CONSTRAINT, by number: Python may be built without sqlite3."""
 
 
 def mark() -> Plain:

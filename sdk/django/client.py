@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import threading
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
@@ -11,7 +10,9 @@ from typing import Any, TypeVar, cast
 from django.conf import settings
 from django.core.signals import setting_changed
 from django.db import close_old_connections
+from django.utils.module_loading import import_string
 
+from tallymq._callables import check_function, is_async
 from tallymq._handlers import Handler, Ordered, wants_database
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
@@ -19,20 +20,6 @@ from tallymq.types import Retry, Tls
 
 AnyHandler = TypeVar("AnyHandler", bound=Handler)
 
-KNOWN = {
-    "URL",
-    "GROUP",
-    "DATABASE",
-    "TIMEOUT_S",
-    "SHUTDOWN_TIMEOUT_S",
-    "CHECK_AFTER_S",
-    "CHECK_BY",
-    "FALLBACK",
-    "FALLBACK_AFTER_S",
-    "COMPRESSION",
-    "CLUSTER",
-    "TLS",
-}
 OPTIONS = (
     "TIMEOUT_S",
     "SHUTDOWN_TIMEOUT_S",
@@ -42,7 +29,9 @@ OPTIONS = (
     "FALLBACK_AFTER_S",
     "COMPRESSION",
     "CLUSTER",
+    "ENCODER",
 )
+KNOWN = {"URL", "GROUP", "DATABASE", "TLS", *OPTIONS}
 _lock = threading.Lock()
 _client: Tally | None = None
 
@@ -52,7 +41,8 @@ def tally() -> Tally:
 
     `URL`; `GROUP`, the producer group; `DATABASE`, the alias whose transactions messages go out with and in which the
     tables are ("default"); `TIMEOUT_S`, `SHUTDOWN_TIMEOUT_S`, `CHECK_AFTER_S`, `CHECK_BY`, `FALLBACK`,
-    `FALLBACK_AFTER_S`, `COMPRESSION` and `CLUSTER` as of Tally; `TLS` with `CA`, `CERTIFICATE` and `KEY`.
+    `FALLBACK_AFTER_S`, `COMPRESSION`, `CLUSTER` and `ENCODER` (also as a dotted path) as of Tally; `TLS` with `CA`,
+    `CERTIFICATE` and `KEY`.
     """
     global _client
     with _lock:
@@ -85,6 +75,11 @@ def _made() -> Tally:
     if alias() not in settings.DATABASES:
         raise ConfigurationError(f"settings.TALLYMQ names database {alias()!r}, which settings.DATABASES has not.")
     options: dict[str, Any] = {name.lower(): told[name] for name in OPTIONS if name in told}
+    if isinstance(options.get("encoder"), str):
+        try:
+            options["encoder"] = import_string(options["encoder"].strip())
+        except ImportError as error:
+            raise ConfigurationError(f"settings.TALLYMQ['ENCODER'] cannot be imported: {error}.") from error
     tls: Mapping[str, str] | None = told.get("TLS")
     source = source_of_alias(alias())
     return Tally(
@@ -125,6 +120,8 @@ def consumer(
     lease_s: float = 30.0,
     start_at: str = "earliest",
     batch: int = 0,
+    prefetch: int | None = None,
+    handler_timeout_s: float | None = None,
 ) -> Callable[[AnyHandler], AnyHandler]:
     """Register a handler of (message) or (message, db), which `manage.py tallymq_worker` runs; see Tally.consumer.
 
@@ -142,6 +139,8 @@ def consumer(
             lease_s=lease_s,
             start_at=start_at,
             batch=batch,
+            prefetch=prefetch,
+            handler_timeout_s=handler_timeout_s,
         )(_with_fresh_connections(handler))
         return handler
 
@@ -150,14 +149,15 @@ def consumer(
 
 def _with_fresh_connections(handler: AnyHandler) -> AnyHandler:
     """As Django does around a request, where no inbox looks after the connection."""
-    if inspect.iscoroutinefunction(handler) or wants_database(handler):
+    check_function(handler, "handler")
+    if is_async(handler) or wants_database(handler):
         return handler
 
     @functools.wraps(handler)
-    def handle(*arguments: Any) -> None:  # noqa: ANN401 - a message, or a list of them
+    def handle(*arguments: Any) -> object:  # noqa: ANN401 - a message, or a list of them
         close_old_connections()
         try:
-            handler(*arguments)
+            return handler(*arguments)
         finally:
             close_old_connections()
 

@@ -247,7 +247,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
     client._need_checker("publish() in a transaction")
     if is_undone(connection):
         raise undone()
-    sent = outgoing(topic, body, compression=client.settings.compression, **options)
+    sent = outgoing(topic, body, compression=client.settings.compression, encoder=client.settings.encoder, **options)
     blocks = _blocks(connection)
     if blocks and blocks[0].outermost:
         transaction.on_commit(_Noted(sent, client._timeout(timeout_s)), using=connection.alias, robust=True)

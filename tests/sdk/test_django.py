@@ -267,6 +267,25 @@ def test_without_a_transaction_a_message_is_stored_at_once(world: World) -> None
         connection.set_autocommit(True)
 
 
+def test_the_encoder_setting_applies_and_a_decorated_async_handler_runs(project: None) -> None:
+    from tallymq.django import consumer, publish, tally
+
+    handled = []
+
+    async def handle(message):
+        handled.append(message.json())
+
+    with Broker() as place, override_settings(TALLYMQ={"URL": place.url, "ENCODER": "builtins.str"}):
+        World("default", place).prepare()
+        publish("transfers", {"root": 1j})
+        consumer("transfers", group="g", prefetch=1, handler_timeout_s=WAIT_S)(lambda message: handle(message))
+        tally().start()
+        place.wait_until_idle(WAIT_S)
+        tally().close()
+        tally().consumers.clear()
+    assert handled == [{"root": "1j"}]
+
+
 def test_consumers_do_their_work_once_in_batches_too(world: World) -> None:
     from tallymq.django import consumer, publish
 

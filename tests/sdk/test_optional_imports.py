@@ -15,7 +15,7 @@ from tests.support.waiting import DEADLINE_S
 
 OPTIONAL = (
     "aiomysql aiosqlite asyncpg cryptography django gevent greenlet hdrh lz4 msgspec MySQLdb psycopg psycopg2 pydantic "
-    "pymysql rich sqlalchemy uvloop zstandard"
+    "pymysql rich sqlalchemy sqlite3 uvloop zstandard"
 )
 PROGRAM = """
 import decimal, sys, types
