@@ -30,9 +30,8 @@ class SqliteStack:
 
     def execute(self, connection: sqlite3.Connection, statement: Statement) -> Rows:
         """Run one statement. Rows are tuples, whatever the connection's `row_factory` is."""
-        cursor = connection.cursor()
+        cursor = connection.execute(statement.sql, tuple(statement.parameters))
         cursor.row_factory = None
-        cursor.execute(statement.sql, tuple(statement.parameters))
         return Rows(cursor.rowcount, cursor.fetchall())
 
     def in_transaction(self, connection: sqlite3.Connection) -> bool:
