@@ -76,7 +76,8 @@ async def test_a_consumer_that_takes_no_answers_is_not_read_from_for_ever(instan
     for request in (too_much, empty, done):
         client: Any = Deaf([request] * 3 * REQUESTS_MAX)
         subscription = Subscription(parts.cluster, parts.messaging.leases, Metrics(), Draining(), client)
-        member: Any = type("Nobody", (), {"credit_records": 0, "credit_bytes": 0, "is_paused": False})()
+        fields = {"credit_records": 0, "credit_bytes": 0, "is_paused": False, "until_settled": lambda _: turns()}
+        member: Any = type("Nobody", (), fields)()
         subscription.begin(member, 1)
         serving = asyncio.create_task(subscription.serve())
         await turns()
