@@ -1597,7 +1597,9 @@ type PutGroupReply struct {
 	// The group; if a topic was given, with the settings in effect on that topic.
 	Group *Group `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// A topic was given, but a node runs an older version: the settings were applied to the whole group.
-	GroupWide     bool `protobuf:"varint,2,opt,name=group_wide,json=groupWide,proto3" json:"group_wide,omitempty"`
+	GroupWide bool `protobuf:"varint,2,opt,name=group_wide,json=groupWide,proto3" json:"group_wide,omitempty"`
+	// The settings that the group had for this topic before the call, if it had any of their own.
+	Replaced      *GroupSettings `protobuf:"bytes,3,opt,name=replaced,proto3" json:"replaced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1644,6 +1646,13 @@ func (x *PutGroupReply) GetGroupWide() bool {
 		return x.GroupWide
 	}
 	return false
+}
+
+func (x *PutGroupReply) GetReplaced() *GroupSettings {
+	if x != nil {
+		return x.Replaced
+	}
+	return nil
 }
 
 // Asks for all groups.
@@ -6187,11 +6196,12 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x0fPutGroupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
 	"\bsettings\x18\x02 \x01(\v2\x19.tallymq.v1.GroupSettingsR\bsettings\x12\x14\n" +
-	"\x05topic\x18\x03 \x01(\tR\x05topic\"W\n" +
+	"\x05topic\x18\x03 \x01(\tR\x05topic\"\x8e\x01\n" +
 	"\rPutGroupReply\x12'\n" +
 	"\x05group\x18\x01 \x01(\v2\x11.tallymq.v1.GroupR\x05group\x12\x1d\n" +
 	"\n" +
-	"group_wide\x18\x02 \x01(\bR\tgroupWide\"?\n" +
+	"group_wide\x18\x02 \x01(\bR\tgroupWide\x125\n" +
+	"\breplaced\x18\x03 \x01(\v2\x19.tallymq.v1.GroupSettingsR\breplaced\"?\n" +
 	"\x11ListGroupsRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
@@ -6724,114 +6734,115 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	19, // 12: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
 	19, // 13: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
 	20, // 14: tallymq.v1.PutGroupReply.group:type_name -> tallymq.v1.Group
-	20, // 15: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
-	20, // 16: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
-	35, // 17: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	90, // 18: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	40, // 19: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	91, // 20: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
-	92, // 21: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
-	2,  // 22: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
-	3,  // 23: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	40, // 24: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	40, // 25: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	41, // 26: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	40, // 27: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	52, // 28: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	53, // 29: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
-	4,  // 30: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	52, // 31: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	52, // 32: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	58, // 33: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	62, // 34: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	60, // 35: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	59, // 36: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	61, // 37: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	67, // 38: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	67, // 39: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	53, // 40: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	68, // 41: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
-	5,  // 42: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
-	6,  // 43: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
-	7,  // 44: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	70, // 45: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	69, // 46: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	70, // 47: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	69, // 48: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	70, // 49: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	69, // 50: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	70, // 51: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	69, // 52: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	69, // 53: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	70, // 54: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	69, // 55: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	52, // 56: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	89, // 57: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	11, // 58: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
-	13, // 59: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
-	15, // 60: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
-	17, // 61: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
-	23, // 62: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
-	25, // 63: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
-	27, // 64: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
-	29, // 65: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
-	31, // 66: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	33, // 67: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	36, // 68: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	38, // 69: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	42, // 70: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	44, // 71: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	46, // 72: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	48, // 73: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	50, // 74: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	54, // 75: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	56, // 76: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	63, // 77: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	65, // 78: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	71, // 79: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	73, // 80: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	75, // 81: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	77, // 82: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	79, // 83: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	81, // 84: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	83, // 85: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	85, // 86: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	87, // 87: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	12, // 88: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	14, // 89: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	16, // 90: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	18, // 91: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	24, // 92: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	26, // 93: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	28, // 94: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	30, // 95: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	32, // 96: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	34, // 97: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	37, // 98: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	39, // 99: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	43, // 100: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	45, // 101: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	47, // 102: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	49, // 103: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	51, // 104: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	55, // 105: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	57, // 106: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	64, // 107: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	66, // 108: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	72, // 109: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	74, // 110: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	76, // 111: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	78, // 112: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	80, // 113: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	82, // 114: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	84, // 115: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	86, // 116: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	88, // 117: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	88, // [88:118] is the sub-list for method output_type
-	58, // [58:88] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	19, // 15: tallymq.v1.PutGroupReply.replaced:type_name -> tallymq.v1.GroupSettings
+	20, // 16: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
+	20, // 17: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
+	35, // 18: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	90, // 19: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	40, // 20: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	91, // 21: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	92, // 22: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	2,  // 23: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
+	3,  // 24: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
+	40, // 25: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	40, // 26: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	41, // 27: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	40, // 28: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	52, // 29: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	53, // 30: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	4,  // 31: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
+	52, // 32: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	52, // 33: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	58, // 34: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	62, // 35: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	60, // 36: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	59, // 37: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	61, // 38: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	67, // 39: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	67, // 40: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	53, // 41: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	68, // 42: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	5,  // 43: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
+	6,  // 44: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
+	7,  // 45: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
+	70, // 46: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 47: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	70, // 48: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 49: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	70, // 50: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 51: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	70, // 52: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 53: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	69, // 54: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	70, // 55: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	69, // 56: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	52, // 57: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	89, // 58: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	11, // 59: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
+	13, // 60: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
+	15, // 61: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
+	17, // 62: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
+	23, // 63: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
+	25, // 64: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
+	27, // 65: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
+	29, // 66: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
+	31, // 67: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	33, // 68: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	36, // 69: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	38, // 70: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	42, // 71: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	44, // 72: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	46, // 73: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	48, // 74: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	50, // 75: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	54, // 76: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	56, // 77: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	63, // 78: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	65, // 79: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	71, // 80: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	73, // 81: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	75, // 82: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	77, // 83: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	79, // 84: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	81, // 85: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	83, // 86: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	85, // 87: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	87, // 88: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	12, // 89: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	14, // 90: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	16, // 91: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	18, // 92: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	24, // 93: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	26, // 94: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	28, // 95: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	30, // 96: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	32, // 97: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	34, // 98: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	37, // 99: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	39, // 100: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	43, // 101: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	45, // 102: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	47, // 103: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	49, // 104: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	51, // 105: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	55, // 106: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	57, // 107: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	64, // 108: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	66, // 109: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	72, // 110: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	74, // 111: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	76, // 112: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	78, // 113: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	80, // 114: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	82, // 115: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	84, // 116: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	86, // 117: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	88, // 118: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	89, // [89:119] is the sub-list for method output_type
+	59, // [59:89] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_admin_proto_init() }

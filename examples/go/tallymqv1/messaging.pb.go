@@ -3183,7 +3183,9 @@ type Delivery struct {
 	OrderedByKey bool `protobuf:"varint,15,opt,name=ordered_by_key,json=orderedByKey,proto3" json:"ordered_by_key,omitempty"`
 	// Only for consumers that set refund_expired: an earlier lease of this message expired, so it may be what stopped its
 	// consumer. It is the only message of its lease. Handle it alone, and send ExtendRequest.begin_attempt just before.
-	Suspect       bool `protobuf:"varint,16,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	Suspect bool `protobuf:"varint,16,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// The consumer set refund_expired and it is in force: neither an expiry nor a Release of this lease uses an attempt.
+	Refundable    bool `protobuf:"varint,17,opt,name=refundable,proto3" json:"refundable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3326,6 +3328,13 @@ func (x *Delivery) GetOrderedByKey() bool {
 func (x *Delivery) GetSuspect() bool {
 	if x != nil {
 		return x.Suspect
+	}
+	return false
+}
+
+func (x *Delivery) GetRefundable() bool {
+	if x != nil {
+		return x.Refundable
 	}
 	return false
 }
@@ -4521,7 +4530,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\bdelivery\x18\x02 \x01(\v2\x14.tallymq.v1.DeliveryH\x00R\bdelivery\x12.\n" +
 	"\x05lease\x18\x03 \x01(\v2\x16.tallymq.v1.LeaseReplyH\x00R\x05lease\x12/\n" +
 	"\arefusal\x18\x04 \x01(\v2\x13.tallymq.v1.RefusalH\x00R\arefusalB\a\n" +
-	"\x05reply\"\xf5\x03\n" +
+	"\x05reply\"\x95\x04\n" +
 	"\bDelivery\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12!\n" +
@@ -4539,7 +4548,10 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x06crc32c\x18\r \x01(\aR\x06crc32c\x121\n" +
 	"\arecords\x18\x0e \x01(\v2\x17.tallymq.v1.RecordBatchR\arecords\x12$\n" +
 	"\x0eordered_by_key\x18\x0f \x01(\bR\forderedByKey\x12\x18\n" +
-	"\asuspect\x18\x10 \x01(\bR\asuspect\"\xe5\x02\n" +
+	"\asuspect\x18\x10 \x01(\bR\asuspect\x12\x1e\n" +
+	"\n" +
+	"refundable\x18\x11 \x01(\bR\n" +
+	"refundable\"\xe5\x02\n" +
 	"\fFetchRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1a\n" +
