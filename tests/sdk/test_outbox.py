@@ -224,7 +224,7 @@ def test_who_waits_for_the_turn_of_another_inserts_nothing() -> None:
         statement = next(steps_of)
         while True:
             said.append(statement.sql.split()[0])
-            statement = steps_of.send(steps.Rows(0, [(1,)]))
+            statement = steps_of.send(steps.Rows(0, [(0 if "read_only" in statement.sql else 1,)]))
     assert "UPDATE" in said
     assert "INSERT" not in said
 
