@@ -10,7 +10,18 @@ from tallymq.databases.stack import _MODULES
 ROOT = Path(__file__).resolve().parents[2]
 GUIDES = ROOT / "docs" / "guides"
 EXAMPLES = [*(ROOT / "examples" / "stacks").glob("*.py"), *(ROOT / "examples" / "django").rglob("*.py")]
-NAMES = {"sqlite3", "aiosqlite", "psycopg", "asyncpg", "pymysql", "aiomysql", "sqlalchemy", "django"}
+NAMES = {
+    "sqlite3",
+    "aiosqlite",
+    "psycopg",
+    "psycopg2",
+    "asyncpg",
+    "pymysql",
+    "mysqlclient",
+    "aiomysql",
+    "sqlalchemy",
+    "django",
+}
 
 
 @pytest.mark.parametrize("page", sorted(GUIDES.glob("*.md")), ids=lambda page: page.name)
@@ -24,7 +35,7 @@ def test_a_guide_shows_code_that_runs(page: Path) -> None:
 
 
 def test_every_stack_has_a_guide() -> None:
-    assert set(_MODULES) == NAMES
+    assert {name.replace("MySQLdb", "mysqlclient") for name in _MODULES} == NAMES
     overview = (GUIDES / "README.md").read_text(encoding="utf-8").lower()
     for name in NAMES:
         assert name in overview
