@@ -35,12 +35,12 @@ PLACES: Sequence[tuple[str, re.Pattern[str]]] = tuple(
         ("propose", rf"{RAFTLOG}(proposals|stamps)|(propose|gather|_append|_encode) {RAFTLOG}host_shard"),
         ("peer send", rf"(_flush|_flush_soon|send|put|take) {RAFTLOG}(links|links_connection|framing|host)\."),
         ("peer send", rf"SSLProtocol__(process_outgoing|do_write|write_appdata)|replicate {RAFTLOG}"),
-        ("apply", rf"{RAFTLOG}(replica|rocks|store|keys|host_shards|consensus_applying)|\(tallymq/txn/"),
-        ("log", rf"{RAFTLOG}(log|segments|records|disk|journal|locations|host_worker)"),
+        ("apply", rf"{RAFTLOG}(replica|rocks|store|keys|host_shards|raft/applying)|\(tallymq/txn/"),
+        ("log", rf"{RAFTLOG}(log|segments|records|disk|raft/journal|locations|host_worker)"),
         ("log", rf"(_write|_synced|_seal) {RAFTLOG}host_rounds"),
         ("peer receive", rf"{RAFTLOG}framing|(buffer_updated|get_buffer|received|peer_frames) {RAFTLOG}(links|host)"),
         ("peer receive", r"SSLProtocol_+(buffer_updated|do_read)|uv__read|decode_addressed"),
-        ("consensus", rf"{RAFTLOG}(consensus|membership|host_rounds|host_shard|host_members)"),
+        ("consensus", rf"{RAFTLOG}(raft/|membership|host_rounds|host_shard|host_members)"),
     )
 )
 

@@ -20,7 +20,7 @@ from google.protobuf.message import Message as Protobuf
 
 from tallymq.proto import raft_pb2, replicated_pb2
 from tallymq.raftlog.membership import address, incarnation_of, member_and_memory
-from tallymq.raftlog.messages import (
+from tallymq.raftlog.raft.messages import (
     AppendEntries,
     AppendReply,
     Farewell,

@@ -30,7 +30,7 @@ from tallymq.raftlog.host_upkeep import Upkeep
 from tallymq.raftlog.host_worker import Worker
 from tallymq.raftlog.links import Links
 from tallymq.raftlog.membership import Membership, node_of
-from tallymq.raftlog.messages import AppendEntries, Message
+from tallymq.raftlog.raft.messages import AppendEntries, Message
 from tallymq.raftlog.settings import HostSettings, Member
 from tallymq.txn.types import Effect
 

@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from tallymq.raftlog.consensus import Consensus, Done, ProposalKind, ProposalOutcome
 from tallymq.raftlog.membership import DIRECTORY_BYTES, Bind, Change
+from tallymq.raftlog.raft.consensus import Consensus, Done, ProposalKind, ProposalOutcome
 
 
 class MemberChanges:

@@ -24,7 +24,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from tallymq.proto.hello_pb2 import TurnedAway
-from tallymq.raftlog.consensus import Consensus
 from tallymq.raftlog.errors import DirectoryRefused, how_to_replace
 from tallymq.raftlog.host_founding import Founding
 from tallymq.raftlog.links import Roster
@@ -39,6 +38,7 @@ from tallymq.raftlog.membership import (
     member_and_memory,
     node_of,
 )
+from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member
 from tallymq.raftlog.starts import note_other_copy, why_other_copy
 

@@ -6,11 +6,11 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
-from tallymq.raftlog.consensus import Consensus
 from tallymq.raftlog.disk import total_bytes
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.host_upkeep import Upkeep
 from tallymq.raftlog.log import NodeLog
+from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.reclaiming import Reclaiming
 from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.settings import HostSettings

@@ -16,11 +16,11 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from tallymq.raftlog.company import BUSY, CLOCK_S, Company
-from tallymq.raftlog.consensus import Consensus
 from tallymq.raftlog.errors import LogFull, RaftLogError
 from tallymq.raftlog.host_worker import Worker
 from tallymq.raftlog.log import NodeLog
 from tallymq.raftlog.processor import Processor
+from tallymq.raftlog.raft.consensus import Consensus
 
 LOG = logging.getLogger(__name__)
 

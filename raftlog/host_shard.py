@@ -12,8 +12,6 @@ import google_crc32c
 
 from tallymq.raftlog.answer import Answer
 from tallymq.raftlog.codec import encode_entry
-from tallymq.raftlog.consensus import Consensus, ProposalKind, ProposalOutcome, ReadKind
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.errors import (
     BodyDamaged,
     DiskFull,
@@ -29,6 +27,8 @@ from tallymq.raftlog.host_told import ToldLeader
 from tallymq.raftlog.log import NodeLog
 from tallymq.raftlog.membership import AddLearner, Change, Configuration, Refusal, node_of
 from tallymq.raftlog.proposals import Body, Proposal, Proposals, proposal_bytes
+from tallymq.raftlog.raft.consensus import Consensus, ProposalKind, ProposalOutcome, ReadKind
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.settings import METADATA_SHARD, PAYLOAD_BYTES_MAX
 from tallymq.raftlog.stamps import Stamps

@@ -9,16 +9,16 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
-from tallymq.raftlog.consensus import Consensus, ConsensusSettings
 from tallymq.raftlog.errors import RaftLogError, StoreFailed, StoreFull
 from tallymq.raftlog.gaps import Gaps
 from tallymq.raftlog.host_opening import Opened
 from tallymq.raftlog.host_shard import Caller, ShardHandle
-from tallymq.raftlog.journal import Journal
 from tallymq.raftlog.membership import Place
-from tallymq.raftlog.messages import Message, Payload
 from tallymq.raftlog.placement import NodePlace, Wished, wished_members
 from tallymq.raftlog.proposals import Proposals
+from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings
+from tallymq.raftlog.raft.journal import Journal
+from tallymq.raftlog.raft.messages import Message, Payload
 from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings
 from tallymq.raftlog.stamps import Stamps

@@ -11,10 +11,10 @@ Rule 4. A node that has data starts on a full disk, for only then can it give ro
 
 from __future__ import annotations
 
-from tallymq.raftlog.consensus import Space
 from tallymq.raftlog.disk import Disk
 from tallymq.raftlog.errors import DiskFull, Taken
 from tallymq.raftlog.payloads import decode_round
+from tallymq.raftlog.raft.consensus import Space
 from tallymq.raftlog.records import BLOCK_BYTES, HEADER_BYTES, Kind, peek_header, plausible, round_up, verify
 from tallymq.raftlog.recovery import NO_ROOM
 from tallymq.raftlog.segments import Segments

@@ -6,10 +6,10 @@ import asyncio
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.host_rounds import Rounds
 from tallymq.raftlog.host_shard import ShardHandle
 from tallymq.raftlog.placement import successors
+from tallymq.raftlog.raft.progress import PeerCopy
 
 
 async def hand_over(shards: Mapping[int, ShardHandle], reachable: Collection[str], within_s: float) -> None:

@@ -29,7 +29,7 @@ from tallymq.raftlog.keys import (
 )
 from tallymq.raftlog.log import NodeLog
 from tallymq.raftlog.membership import is_configuration
-from tallymq.raftlog.messages import Payload
+from tallymq.raftlog.raft.messages import Payload
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.state_format import MORE_NODES_FORMAT, REFUNDS_FORMAT, raised_to
 from tallymq.raftlog.store import Pair, Store

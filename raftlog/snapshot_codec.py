@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 from tallymq.proto import snapshot_pb2
 from tallymq.raftlog.codec import NUMBER_MAX, DecodeError
 from tallymq.raftlog.membership import CONFIGURATION_BYTES_MAX
-from tallymq.raftlog.messages import Payload
+from tallymq.raftlog.raft.messages import Payload
 from tallymq.raftlog.settings import FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX, SHARDS_MAX
 from tallymq.raftlog.snapshot_messages import (
     Ack,

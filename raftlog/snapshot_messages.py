@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.raftlog.messages import Struct
+from tallymq.raftlog.raft.messages import Struct
 from tallymq.raftlog.state_format import STATE_FORMAT
 
 

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.log import NodeLog
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.snapshot_intake import Intake

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.host_told import ToldLeader
 from tallymq.raftlog.membership import Change, Configuration, Membership, Refusal
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.settings import Member
 from tallymq.txn.commands import Command
 from tallymq.txn.outcomes import Result

@@ -26,7 +26,7 @@ from tallymq.raftlog.membership import (
     encode_configuration,
     founding,
 )
-from tallymq.raftlog.messages import AppendEntries, AppendReply, LogEntry, RequestVote, VoteReply
+from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RequestVote, VoteReply
 from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot
 from tallymq.raftlog.snapshot_messages import (
     Ack,

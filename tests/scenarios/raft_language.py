@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from tallymq.raftlog.consensus import ConsensusSettings, Space
 from tallymq.raftlog.membership import AddLearner, Change, Demote, Promote, Remove
+from tallymq.raftlog.raft.consensus import ConsensusSettings, Space
 from tests.scenarios.raft_world import World
 
 HEARTBEAT_MS, ELECTION_MS = 100, (400, 800)

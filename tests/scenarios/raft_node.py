@@ -12,16 +12,16 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from tallymq.raftlog.codec import encode_entry
-from tallymq.raftlog.consensus import Consensus
-from tallymq.raftlog.consensus_door import CANDIDATE, LEADER
-from tallymq.raftlog.journal import Journal
 from tallymq.raftlog.keys import log_mark_key
 from tallymq.raftlog.locations import decode_location
 from tallymq.raftlog.log import LogSettings, NodeLog
 from tallymq.raftlog.log_mark import BEGINNING, decode_mark
 from tallymq.raftlog.log_reader import LogReader
 from tallymq.raftlog.membership import Refusal
-from tallymq.raftlog.messages import AppendReply, Message, Payload, RequestVote, VoteReply
+from tallymq.raftlog.raft.adapter import CANDIDATE, LEADER
+from tallymq.raftlog.raft.consensus import Consensus
+from tallymq.raftlog.raft.journal import Journal
+from tallymq.raftlog.raft.messages import AppendReply, Message, Payload, RequestVote, VoteReply
 from tallymq.raftlog.records import HEADER_BYTES, Kind
 from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.segments import Segments, segment_name

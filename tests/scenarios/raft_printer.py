@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from tallymq.raftlog.codec import decode_entry
 from tallymq.raftlog.membership import Configuration, decode_configuration, is_configuration
-from tallymq.raftlog.messages import (
+from tallymq.raftlog.raft.messages import (
     AppendEntries,
     AppendReply,
     Farewell,

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from tallymq.raftlog.codec import decode_addressed, encode_message
-from tallymq.raftlog.consensus import ConsensusSettings, ProposalKind, ProposalOutcome
 from tallymq.raftlog.membership import Refusal, node_of
-from tallymq.raftlog.messages import Message
+from tallymq.raftlog.raft.consensus import ConsensusSettings, ProposalKind, ProposalOutcome
+from tallymq.raftlog.raft.messages import Message
 from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot
 from tallymq.raftlog.snapshot_messages import Envelope
 from tests.scenarios.raft_node import SHARD, Node, Violation

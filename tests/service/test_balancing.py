@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.membership import Refusal
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service import balancing
 from tallymq.service.balancing import heir
 from tallymq.txn import commands

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.membership import AddLearner, Remove
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service import leaderless, placing
 from tallymq.txn import commands, queries
 from tallymq.txn.types import OperationStage

@@ -12,8 +12,8 @@ import pytest
 import structlog
 
 from tallymq.proto import admin_pb2
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.membership import Refusal
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service import tokens
 from tallymq.service.errors import Refused
 from tallymq.service.node import now_ms

@@ -11,10 +11,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from tallymq.proto import admin_pb2
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.errors import DiskFull
 from tallymq.raftlog.membership import AddLearner, Configuration, Place, Promote, founding
 from tallymq.raftlog.placement import NodePlace, wished_voters
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service.authority import fingerprint_of, is_issued_by
 from tallymq.service.config import load
 from tallymq.service.tokens import Token

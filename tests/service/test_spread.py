@@ -9,9 +9,9 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, relay_pb2
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
 from tallymq.raftlog.placement import NodePlace, wished_voters
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service import leaderless, placing
 from tallymq.service.copies import Members
 from tallymq.service.tokens import Token

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from tallymq.raftlog.consensus import ReadKind
 from tallymq.raftlog.errors import DiskFull, NotLeader
 from tallymq.raftlog.host_shard import ShardHandle, is_taken
 from tallymq.raftlog.proposals import Body, proposal_bytes
+from tallymq.raftlog.raft.consensus import ReadKind
 from tallymq.txn.commands import Command
 from tallymq.txn.outcomes import Result
 

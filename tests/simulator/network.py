@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from tallymq.raftlog.codec import decode_addressed, encode_message
-from tallymq.raftlog.messages import Message
+from tallymq.raftlog.raft.messages import Message
 
 if TYPE_CHECKING:
     from tests.simulator.world import World

@@ -8,7 +8,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
-from tallymq.raftlog.consensus import Consensus, Space
 from tallymq.raftlog.errors import (
     DiskFull,
     LogDamaged,
@@ -19,13 +18,14 @@ from tallymq.raftlog.errors import (
     SyncFailed,
 )
 from tallymq.raftlog.host_space import Settling
-from tallymq.raftlog.journal import Journal
 from tallymq.raftlog.log import LogSettings
 from tallymq.raftlog.membership import Place, is_configuration, node_of
-from tallymq.raftlog.messages import Message, VoteReply
 from tallymq.raftlog.payloads import NOWHERE
 from tallymq.raftlog.placement import Wished
 from tallymq.raftlog.proposals import Proposals
+from tallymq.raftlog.raft.consensus import Consensus, Space
+from tallymq.raftlog.raft.journal import Journal
+from tallymq.raftlog.raft.messages import Message, VoteReply
 from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.stamps import Stamps
 from tests.simulator.disk import SimulatedDisk, SimulatedStore

@@ -18,7 +18,7 @@ from tallymq.raftlog.membership import (
 )
 
 if TYPE_CHECKING:
-    from tallymq.raftlog.messages import Payload
+    from tallymq.raftlog.raft.messages import Payload
     from tests.simulator.node import Node
     from tests.simulator.world import World
 

@@ -5,8 +5,8 @@ from random import Random
 
 import msgspec
 
-from tallymq.raftlog.consensus import ConsensusSettings
 from tallymq.raftlog.membership import VOTERS_MAX
+from tallymq.raftlog.raft.consensus import ConsensusSettings
 
 SECOND_US = 1_000_000
 HEARTBEAT_MS = (150, 300, 500)

@@ -9,7 +9,6 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from tallymq.raftlog.consensus import ProposalKind, ProposalOutcome
 from tallymq.raftlog.errors import NotLeader, OutcomeUnknown
 from tallymq.raftlog.membership import (
     VOTERS_MAX,
@@ -21,6 +20,7 @@ from tallymq.raftlog.membership import (
     Refusal,
     Remove,
 )
+from tallymq.raftlog.raft.consensus import ProposalKind, ProposalOutcome
 from tests.simulator.calls import Answer, Answered, Ask, Call, Client, Script, Sleep
 from tests.workloads.history import Outcome
 

@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 import pytest
 
-from tallymq.raftlog.consensus import ConsensusSettings
-from tallymq.raftlog.consensus_applying import Applying
-from tallymq.raftlog.consensus_configuration import Configurations, Configured
-from tallymq.raftlog.journal import Journal
 from tallymq.raftlog.membership import VOTERS_MAX, AddLearner, Promote, Remove
-from tallymq.raftlog.messages import AppendEntries, Message, RequestVote
+from tallymq.raftlog.raft.applying import Applying
+from tallymq.raftlog.raft.configuration import Configurations, Configured
+from tallymq.raftlog.raft.consensus import ConsensusSettings
+from tallymq.raftlog.raft.journal import Journal
+from tallymq.raftlog.raft.messages import AppendEntries, Message, RequestVote
 from tallymq.txn.commands import Barrier
 from tallymq.txn.outcomes import Done
 from tests.simulator.handle import Caller

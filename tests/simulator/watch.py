@@ -16,8 +16,8 @@ from zlib import crc32
 
 from tallymq.raftlog.log import NodeLog
 from tallymq.raftlog.membership import Configuration, is_configuration, member_and_memory
-from tallymq.raftlog.messages import AppendEntries, AppendReply, Message, RequestVote, VoteReply
 from tallymq.raftlog.payloads import NOWHERE, Base, Position
+from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Message, RequestVote, VoteReply
 
 if TYPE_CHECKING:
     from tests.simulator.node import Node

@@ -2,11 +2,11 @@
 
 import asyncio
 
-from tallymq.raftlog.consensus import ProposalOutcome
 from tallymq.raftlog.host_changes import MemberChanges
 from tallymq.raftlog.membership import DIRECTORY_BYTES, AddLearner
-from tests.raftlog.consensus.test_transfer import led, settle
-from tests.raftlog.consensus.world import World
+from tallymq.raftlog.raft.consensus import ProposalOutcome
+from tests.raftlog.raft.test_transfer import led, settle
+from tests.raftlog.raft.world import World
 
 
 async def test_what_a_node_changes_by_itself_is_handed_to_the_next_round() -> None:

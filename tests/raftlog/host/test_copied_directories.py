@@ -11,7 +11,6 @@ from typing import cast
 import pytest
 
 from tallymq.proto.hello_pb2 import TurnedAway
-from tallymq.raftlog.consensus import Consensus
 from tallymq.raftlog.errors import DirectoryFormatUnknown, DirectoryRefused
 from tallymq.raftlog.host import Host
 from tallymq.raftlog.host_members import HostMembers, PeerLinks
@@ -19,7 +18,8 @@ from tallymq.raftlog.links_connection import PeerConnection
 from tallymq.raftlog.links_copies import Copies
 from tallymq.raftlog.links_hello import Greeting, HelloRefused, OtherCopy, OtherDirectory
 from tallymq.raftlog.membership import AddLearner, Configuration, Place, address
-from tallymq.raftlog.messages import TimeoutNow
+from tallymq.raftlog.raft.consensus import Consensus
+from tallymq.raftlog.raft.messages import TimeoutNow
 from tallymq.raftlog.starts import EARLIER_RUNS_MAX, STARTS_FILE, count_start
 from tests.raftlog.host.growing import NAMES, SHARDS, Growing, Load, growing
 from tests.raftlog.host.traffic import settings_for

@@ -11,11 +11,11 @@ import pytest
 
 from tallymq.raftlog import host as host_module
 from tallymq.raftlog import host_opening
-from tallymq.raftlog.consensus import Consensus
 from tallymq.raftlog.host_members import HostMembers, PeerLinks
 from tallymq.raftlog.host_opening import close, open_node
 from tallymq.raftlog.links_hello import Greeting, Identity
 from tallymq.raftlog.membership import Bind, Configuration, Place
+from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member, SettingsRefused
 from tallymq.raftlog.starts import STARTS_FILE, Start
 from tallymq.raftlog.state_format import format_of

@@ -11,11 +11,11 @@ from typing import cast
 import pytest
 
 from tallymq.raftlog import host_founding, host_opening
-from tallymq.raftlog.consensus import Consensus
 from tallymq.raftlog.host_founding import Founding
 from tallymq.raftlog.host_members import HostMembers, PeerLinks
 from tallymq.raftlog.links_hello import Greeting
 from tallymq.raftlog.membership import Configuration, Place
+from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import Member
 from tests.raftlog.host.growing import ALL, SHARDS
 from tests.raftlog.host.test_founders import bound

@@ -9,7 +9,6 @@ from unittest.mock import patch
 
 import pytest
 
-from tallymq.raftlog.consensus import Consensus, ConsensusSettings, Space
 from tallymq.raftlog.errors import DiskFull, LogFull, Taken
 from tallymq.raftlog.host import Host
 from tallymq.raftlog.host_rounds import FULL_RETRY_S, Rounds
@@ -18,6 +17,7 @@ from tallymq.raftlog.host_shards import IN_FLIGHT_BYTES_MAX
 from tallymq.raftlog.host_space import BALLAST, SCARCE_SHARE, SETTLE_ELECTIONS, Ballast, Room, Settling, make_way
 from tallymq.raftlog.host_worker import Worker
 from tallymq.raftlog.log import NodeLog
+from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings, Space
 from tallymq.raftlog.recovery import ROOMY_FILES, SMALL_SHARE
 from tallymq.raftlog.rocks import MERGE_BYTES_MAX
 from tallymq.raftlog.settings import HostSettings

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.consensus_losing import LOST
 from tallymq.raftlog.errors import LogDamaged, NotLeader, ShardStopped
 from tallymq.raftlog.host import Host
+from tallymq.raftlog.raft.rejoin import LOST
 from tallymq.raftlog.records import Kind
 from tests.raftlog.host.test_three_nodes import Cluster, a_cluster
 from tests.raftlog.host.traffic import Ear, ensure_queue, publish, publish_all, running, settings_for

@@ -10,12 +10,12 @@ from random import Random
 import google_crc32c
 
 from tallymq.raftlog.codec import encode_entry
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.errors import Taken
-from tallymq.raftlog.journal import Journal
 from tallymq.raftlog.keys import applied_range, location_range, stage_key, state_range
 from tallymq.raftlog.log import LogSettings, NodeLog
 from tallymq.raftlog.payloads import GIVEN_UP
+from tallymq.raftlog.raft.journal import Journal
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.snapshot import Parts, Rate, Slots, Snapshots, SnapshotSettings
 from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog import snapshot_receiver, snapshot_source
-from tallymq.raftlog.consensus_progress import PeerCopy
 from tallymq.raftlog.keys import state_key, state_range_end
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.rocks import RocksStore
 from tallymq.raftlog.snapshot_messages import Offer, Pieces
 from tallymq.raftlog.snapshot_receiver import Phase

@@ -28,7 +28,7 @@ from tallymq.txn.draft import reading
 from tallymq.txn.outcomes import DeadLettersDropped, Decided, DecisionOutcome, HalfBatchStored, OperationBegun, Prepared
 from tallymq.txn.state import FrameState, HalfState
 from tallymq.txn.types import Batch, Identity, Role
-from tests.raftlog.consensus.memory_log import MemoryLog
+from tests.raftlog.raft.memory_log import MemoryLog
 from tests.raftlog.snapshot.pair import is_done, started
 from tests.support.power_cut_store import PowerCutStore
 

@@ -1,0 +1,1 @@
+"""Raft consensus for one shard."""

@@ -1,0 +1,190 @@
+"""A node that is added by an entry that is withdrawn, and again at a lower index, comes to be a member that counts."""
+
+import pytest
+
+from tallymq.raftlog.membership import (
+    AddLearner,
+    Configuration,
+    Place,
+    Promote,
+    Remove,
+    encode_configuration,
+    founding,
+)
+from tallymq.raftlog.raft.configuration import Configurations
+from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RequestVote, VoteReply
+from tests.raftlog.raft.test_membership import beat, change, settle, with_learner
+from tests.raftlog.raft.world import Node, World
+
+
+def redone(*, is_entry_there: bool) -> tuple[World, Node, Node, str, str]:
+    """a added d at an index, whose entry is withdrawn; the next leader is about to add it at a lower one."""
+    world = World("abc", manual=True)
+    former = world.elect("a")
+    node, leader = world.add_node("d"), world.nodes["b"]
+    for number in range(5):
+        world.propose(former, b"nobody else hears %d" % number)
+    former.sync()
+    change(world, former, AddLearner("d", "host", 7071))
+    withdrawn = former.consensus.configuration.member_on("d")
+    world.in_flight = [sent for sent in world.in_flight if sent[1] == withdrawn]
+    if is_entry_there:
+        for _ in range(6):
+            world.deliver(lambda s, t, m: {s[:1], t[:1]} == {"a", "d"})
+            former.sync()
+            node.sync()
+            world.now += world.settings.heartbeat_ms
+            former.consensus.tick()
+        assert node.consensus.configuration.member_on("d") == withdrawn
+    else:
+        world.now += world.settings.heartbeat_ms
+        former.consensus.tick()
+        world.deliver(lambda s, t, m: t[:1] == "d")
+        node.sync()
+        assert node.consensus.configuration.member_on("d") == ""
+    assert node.consensus.member == withdrawn
+    former.alive = False
+    world.in_flight.clear()
+    world.now += world.settings.election_ms_max + 1
+    leader.consensus.tick()
+    settle(world, 8, without="a")
+    assert leader.consensus.is_ready
+    return world, leader, node, withdrawn, f"d+{leader.consensus.last_index + 1}"
+
+
+@pytest.mark.parametrize("is_entry_there", [True, False])
+def test_one_that_is_added_again_at_a_lower_index_hears_so(is_entry_there: bool) -> None:
+    world, leader, node, withdrawn, again = redone(is_entry_there=is_entry_there)
+    assert int(again[2:]) < int(withdrawn[2:])
+    change(world, leader, AddLearner("d", "host", 7071))
+    settle(world, without="a")
+    beat(world, leader, 6, without="a")
+    assert node.consensus.member == again
+    assert node.state == leader.state
+    assert change(world, leader, Promote(again)) == []
+    settle(world, without="a")
+    assert again in leader.consensus.configuration.voter_names
+
+
+def test_nobody_votes_under_a_lower_index_and_no_earlier_leader_is_heard_under_it() -> None:
+    """Only a leader of this term or a later one is known to have the entry that removed a former disk."""
+    world, _, node, withdrawn, again = redone(is_entry_there=False)
+    term = node.consensus.term
+    world.sent.clear()
+    node.consensus.received("b", RequestVote(term + 5, 99, term + 4), again)
+    node.consensus.received("b", AppendEntries(term - 1, 1, 0, 0, 0), again)
+    node.sync()
+    assert (node.consensus.member, node.consensus.term, world.sent) == (withdrawn, term, [])
+
+
+def test_what_is_applied_names_a_node_for_good() -> None:
+    """A message of the same leader to what the node was before, late on its way, does not bring that back."""
+    world, leader, node, member = with_learner()
+    change(world, leader, Remove(member))
+    settle(world)
+    change(world, leader, AddLearner("d", "host", 7071))
+    settle(world)
+    beat(world, leader)
+    again = node.consensus.member
+    assert int(again[2:]) > int(member[2:])
+    node.consensus.received("a", AppendEntries(leader.consensus.term, 1, 0, 0, 0), member)
+    assert node.consensus.member == again
+
+
+def counted_again() -> tuple[World, Node, Node, str, str]:
+    """As `redone`, and by now d votes under the lower index; the former leader is there again, and knows nothing."""
+    world, leader, node, withdrawn, again = redone(is_entry_there=False)
+    change(world, leader, AddLearner("d", "host", 7071))
+    settle(world, without="a")
+    beat(world, leader, without="a")
+    change(world, leader, Promote(again))
+    settle(world, without="a")
+    beat(world, leader, without="a")
+    assert again in node.consensus.configuration.voter_names
+    assert node.consensus.member == again
+    world.nodes["a"].alive = True
+    assert world.nodes["a"].consensus.is_leader
+    assert world.nodes["a"].consensus.configuration.member_on("d") == withdrawn
+    return world, leader, node, withdrawn, again
+
+
+def test_a_late_word_of_a_deposed_leader_renames_nobody() -> None:
+    """It would be deaf to the leader there is from then on; and the deposed one is to hear that it is."""
+    world, leader, node, withdrawn, again = counted_again()
+    former = world.nodes["a"]
+    world.sent.clear()
+    node.consensus.received("a", AppendEntries(former.consensus.term, 99, 0, 0, 0), withdrawn)
+    assert node.consensus.member == again
+    assert [(s, t) for s, t, m in world.sent if isinstance(m, AppendReply)] == [(withdrawn, "a")]
+    world.deliver(lambda s, t, m: (s, t) == (withdrawn, "a"))
+    assert (former.consensus.is_leader, former.consensus.term) == (False, leader.consensus.term)
+    world.propose(leader, b"later")
+    beat(world, leader, without="a")
+    assert node.state[-1][1] == b"later"
+
+
+def test_a_vote_is_given_under_the_id_that_it_was_asked_of_and_the_leader_is_heard_as_before() -> None:
+    """Also where it leaves later, for the vote has to be stored first."""
+    world, _, node, withdrawn, again = counted_again()
+    term = node.consensus.term + 1
+    world.sent.clear()
+    node.consensus.received("a", RequestVote(term, 99, term), withdrawn)
+    assert node.consensus.member == again
+    assert world.sent == []
+    node.sync()
+    assert [(s, t, m.granted) for s, t, m in world.sent if isinstance(m, VoteReply)] == [(withdrawn, "a", True)]
+    node.consensus.received("b", AppendEntries(term, 1, 0, 0, 0), again)
+    assert (node.consensus.leader, node.consensus.member) == ("b", again)
+
+
+def test_a_node_with_an_empty_disk_does_not_take_itself_for_the_founder_that_it_reads_of() -> None:
+    """It has got the log up to where its former self was the only voter: as that it would lead a shard of its own."""
+    world = World("a", manual=True)
+    founder, other = world.elect("a"), world.add_node("d")
+    change(world, founder, AddLearner("d", "host", 1))
+    founder.sync()
+    beat(world, founder)
+    member = founder.consensus.configuration.member_on("d")
+    change(world, founder, Promote(member))
+    settle(world)
+    founder.consensus.transfer(member, lambda refused: None)
+    settle(world, 8)
+    change(world, other, Remove("a"))
+    settle(world)
+    change(world, other, AddLearner("a", "host", 1))
+    other.sync()
+    again = other.consensus.configuration.member_on("a")
+    world.names = []
+    node = world.nodes["a"] = Node(world, "a")
+    (first, second) = [LogEntry(term, payload) for term, payload in other.state[:2]]
+    term = other.consensus.term
+    node.consensus.received(member, AppendEntries(term, 1, 0, 0, 2, (first, second)), again)
+    node.sync()
+    assert node.consensus.configuration.voter_names == {"a"}
+    node.start()
+    assert node.consensus.member == ""
+    world.now += world.settings.election_ms_max + 1
+    node.consensus.tick()
+    node.sync()
+    assert not node.consensus.is_leader
+    beat(world, other)
+    assert node.consensus.member == again
+    assert node.state == other.state
+
+
+def test_what_a_node_was_with_another_data_directory_it_is_no_more() -> None:
+    """Also where an earlier entry names that member, and does not know its directory yet."""
+    unbound, bound = Place("d+3", "d", "host", 1), Place("d+3", "d", "host", 1, directory=b"former directory")
+    for directory, own in ((b"former directory", "d+3"), (b"", "d+3"), (b"present directo.", "")):
+        noted = Configurations(founding(()), directory)
+        noted.note(3, encode_configuration(Configuration((unbound,))))
+        noted.note(5, encode_configuration(Configuration((bound,))))
+        assert noted.own("d", 0) == own
+
+
+def test_a_founder_goes_by_its_name_whatever_its_directory() -> None:
+    """The only node of a cluster whose directory got another id has nobody who would add it anew."""
+    bound = Place("a", "a", "host", 1, directory=b"former directory")
+    noted = Configurations(founding((Place("a", "a", "host", 1),)), b"present directo.")
+    noted.rebase(7, encode_configuration(Configuration((bound,))))
+    assert noted.own("a", 0) == "a"

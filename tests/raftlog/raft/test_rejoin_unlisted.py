@@ -1,0 +1,252 @@
+"""A member that lost its memory and is named nowhere: it was removed, or what added it is among what it lost."""
+
+import pytest
+
+from tallymq.raftlog.membership import AddLearner, Demote, Promote, Remove, incarnation_of
+from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Farewell, LogEntry
+from tallymq.raftlog.raft.rejoin import LOST
+from tests.raftlog.raft.test_membership import beat, change, settle, with_learner
+from tests.raftlog.raft.test_rejoin import lose, regained, started
+from tests.raftlog.raft.world import Node, World
+
+
+def test_who_lost_its_memory_and_was_removed_hears_so_and_asks_no_more() -> None:
+    world, leader = started()
+    node = world.nodes["c"]
+    node.alive = False
+    change(world, leader, Remove("c"))
+    settle(world, without="c")
+    beat(world, leader, without="c")
+    lose(node, 9)
+    world.now += world.settings.election_ms_max
+    node.consensus.tick()
+    settle(world)
+    assert node.consensus.is_removed
+    assert node.consensus.health == "ok"
+    world.sent.clear()
+    world.now += world.settings.election_ms_max
+    node.consensus.tick()
+    assert [message for source, _, message in world.sent if source == "c"] == []
+    assert node.log.let_gone
+
+
+def test_one_that_was_rebuilt_and_removed_keeps_no_files_after_a_restart() -> None:
+    """Each start holds the files of a shard with a memory: where others are served they would fill the disk."""
+    world, leader = started()
+    node = world.nodes["c"]
+    lose(node, 9)
+    regained(world, leader, node)
+    node = world.elect("c")
+    change(world, node, Remove(node.consensus.member))
+    settle(world)
+    assert node.consensus.configuration.place_on("c") is None
+    node.flushed = len(node.state)
+    node.crash()
+    node.start()
+    assert node.consensus.configuration.place_on("c") is None
+    assert node.log.let_gone
+    assert node.consensus.health == "ok"
+
+
+@pytest.mark.parametrize("is_voter", [True, False])
+def test_who_was_removed_before_it_had_stored_that_it_was_rebuilt_hears_so(is_voter: bool) -> None:
+    """Nobody speaks to it any more: it asks, as long as it holds files for what it had said."""
+    world, leader = started()
+    node = world.nodes["c"]
+    lose(node, 9)
+    regained(world, leader, node)
+    if not is_voter:
+        change(world, leader, Demote(node.consensus.member))
+        settle(world)
+        beat(world, leader)
+    node.crash()
+    node.alive = False
+    change(world, leader, Remove(node.consensus.member))
+    settle(world, without="c")
+    beat(world, leader, without="c")
+    world.in_flight.clear()
+    node.start()
+    assert node.consensus.applied_index == 0
+    assert node.log.let_gone == []
+    for _ in range(3):
+        world.now += world.settings.election_ms_max
+        node.consensus.tick()
+        settle(world)
+    assert node.consensus.is_removed
+    assert node.log.let_gone
+    # And it asks no more.
+    world.sent.clear()
+    world.now += world.settings.election_ms_max
+    node.consensus.tick()
+    assert [message for source, _, message in world.sent if source == "c"] == []
+
+
+def joined() -> tuple[World, Node, Node, int]:
+    """A cluster that a fourth node joined as a voter, and the index at which it was added."""
+    world, leader, node, member = with_learner()
+    change(world, leader, Promote(member))
+    settle(world)
+    beat(world, leader)
+    assert member in leader.consensus.configuration.voter_names
+    return world, leader, node, incarnation_of(member)
+
+
+def test_one_that_was_added_by_an_entry_that_it_lost_asks_to_be_added_anew() -> None:
+    """What it knows does not name it; and it holds what is left of what it had said as that member."""
+    world, leader, node, added = joined()
+    node.flushed = added - 1
+    lose(node, 9)
+    assert node.consensus.configuration.place_on("d") is None
+    assert (node.log.let_gone, node.consensus.health) == ([], LOST)
+    world.sent.clear()
+    world.now += world.settings.election_ms_max
+    node.consensus.tick()
+    assert {t for s, t, m in world.sent if s == "d" and isinstance(m, AppendReply) and m.lost_memory} == {"a", "b", "c"}
+    regained(world, leader, node)
+    assert node.log.let_gone
+
+
+def test_one_that_lost_by_what_it_was_added_and_was_removed_hears_that_it_is_out() -> None:
+    world, leader, node, added = joined()
+    node.alive = False
+    change(world, leader, Remove(f"d+{added}"))
+    settle(world, without="d")
+    beat(world, leader, without="d")
+    world.in_flight.clear()
+    node.flushed = added - 1
+    lose(node, 9)
+    assert (node.log.let_gone, node.consensus.health) == ([], LOST)
+    world.now += world.settings.election_ms_max
+    node.consensus.tick()
+    settle(world)
+    assert (node.consensus.is_removed, node.consensus.health) == (True, "ok")
+    assert node.log.let_gone
+
+
+def test_a_deposed_leader_tells_nobody_that_it_is_out() -> None:
+    """It never saw the entry that added the node, which gave its word since: what is left of that must stay."""
+    world, former = started()
+    for wanted in (Demote("c"), Promote("c")):
+        change(world, former, wanted)
+        settle(world)
+        beat(world, former)
+    assert former.consensus.configuration_index
+    leader, node = world.nodes["b"], world.add_node("d")
+    world.now += world.settings.election_ms_max + 1
+    leader.consensus.tick()
+    settle(world, 8, without="a")
+    assert former.consensus.is_leader
+    assert leader.consensus.is_ready
+    flushed = len(node.state)
+    outcomes = change(world, leader, AddLearner("d", "host", 7071))
+    settle(world, without="a")
+    beat(world, leader, without="a")
+    change(world, leader, Promote(f"d+{outcomes[0].index}"))
+    settle(world, without="a")
+    beat(world, leader, without="a")
+    assert f"d+{outcomes[0].index}" in leader.consensus.configuration.voter_names
+    node.flushed = flushed
+    lose(node, 9)
+    former.consensus.received("d", AppendReply(0, 0, 0, 0, lost_memory=9))
+    # Without a tick, at which it would see that it has not heard from a majority.
+    former.sync()
+    world.deliver(lambda s, t, m: {s[:1], t[:1]} == {"a", "d"})
+    assert former.consensus.is_leader
+    assert [m for s, t, m in world.sent if s[:1] == "a" and t[:1] == "d" and isinstance(m, Farewell)] == []
+    assert (node.consensus.is_removed, node.consensus.health, node.log.let_gone) == (False, LOST, [])
+    # Once it knows, and asks again, it is added for its memory by whoever leads.
+    world.in_flight.clear()
+    regained(world, leader, node)
+    assert node.log.let_gone
+
+
+@pytest.mark.parametrize("is_to_its_former_id", [True, False])
+def test_a_farewell_that_comes_after_the_node_was_added_again_does_not_put_it_out(is_to_its_former_id: bool) -> None:
+    """It would count, and never stand for election: with too few others no leader could be found."""
+    world, leader = started()
+    node = world.nodes["c"]
+    lose(node, 9)
+    regained(world, leader, node)
+    node.alive = False
+    former = node.consensus.member
+    removed = change(world, leader, Remove(former))
+    settle(world, without="c")
+    beat(world, leader, without="c")
+    change(world, leader, AddLearner("c", "", 0))
+    settle(world, without="c")
+    beat(world, leader, without="c")
+    world.in_flight.clear()
+    node.alive = True
+    # Added for its memory, and spoken to; what it was told while it was out comes only now.
+    leader.consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=9))
+    settle(world, without="c")
+    place = leader.consensus.configuration.place_on("c")
+    assert place is not None
+    world.in_flight.clear()
+    node.consensus.received("a", AppendEntries(leader.consensus.term, 1, 0, 0, 0), f"{place.member}@9")
+    said_to = former if is_to_its_former_id else f"c+{removed[0].index}"
+    farewell = Farewell(leader.consensus.term, leader.consensus.configuration_index)
+    node.consensus.received("a", farewell, f"{said_to}@9")
+    assert (node.consensus.member, node.consensus.is_removed) == (place.member, False)
+    beat(world, leader, 6)
+    assert change(world, leader, Promote(place.member)) == []
+    regained(world, leader, node, 3)
+    assert not node.consensus.is_removed
+
+
+def test_a_learner_that_is_cut_off_knows_no_leader() -> None:
+    world, leader, node, _ = with_learner()
+    assert node.consensus.leader == "a"
+    beat(world, leader, 2 * world.settings.election_ms_max // world.settings.heartbeat_ms, without="d")
+    node.consensus.tick()
+    assert node.consensus.leader == ""
+    beat(world, leader)
+    assert node.consensus.leader == "a"
+
+
+def half_given(*, is_removed: bool) -> tuple[World, Node, Node]:
+    """A node that got the first entries of a shard, was restarted, and may have been taken out meanwhile."""
+    world, leader = started()
+    node = world.add_node("d")
+    change(world, leader, AddLearner("d", "host", 7071))
+    settle(world, without="d")
+    member = leader.consensus.configuration.member_on("d")
+    entries = tuple(LogEntry(term, payload) for term, payload in leader.state[:3])
+    node.consensus.received("a", AppendEntries(leader.consensus.term, 1, 0, 0, 3, entries), member)
+    node.sync()
+    node.crash()
+    if is_removed:
+        change(world, leader, Remove(member))
+        settle(world, without="d")
+        beat(world, leader, without="d")
+    world.in_flight.clear()
+    node.start()
+    assert (node.consensus.member, node.consensus.last_index) == ("", 3)
+    return world, leader, node
+
+
+def test_who_was_taken_out_before_it_knew_its_name_hears_so_and_gives_up_what_it_got() -> None:
+    world, _, node = half_given(is_removed=True)
+    for _ in range(3):
+        world.now += world.settings.election_ms_max
+        node.consensus.tick()
+        settle(world)
+    assert (node.consensus.is_removed, node.consensus.is_left_over) == (True, True)
+    node.give_up()
+    node.sync()
+    world.sent.clear()
+    world.now += world.settings.election_ms_max
+    node.consensus.tick()
+    assert [message for source, _, message in world.sent if source == "d"] == []
+
+
+def test_who_does_not_know_its_name_yet_and_is_a_member_is_not_told_that_it_is_out() -> None:
+    world, leader, node = half_given(is_removed=False)
+    for _ in range(3):
+        world.now += world.settings.election_ms_max
+        node.consensus.tick()
+        settle(world)
+        assert not node.consensus.is_removed
+    beat(world, leader, 12)
+    assert node.consensus.member == leader.consensus.configuration.member_on("d")
+    assert node.state == leader.state

@@ -1,0 +1,207 @@
+"""A leader whose disk has no room for new messages lets one lead that has some, and nothing goes to and fro."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from tallymq.proto import raft_pb2
+from tallymq.raftlog.codec import decode_message, encode_message
+from tallymq.raftlog.membership import AddLearner
+from tallymq.raftlog.raft.consensus import ProposalKind, Space
+from tallymq.raftlog.raft.messages import AppendReply, RequestVote, TimeoutNow
+from tests.raftlog.raft.test_membership import beat, change, settle
+from tests.raftlog.raft.world import SETTINGS, World
+
+LONG_MS = 60 * SETTINGS.election_ms_max
+ELECTION_MS = SETTINGS.election_ms_max
+
+
+def ready(names: str = "abc", seed: int = 1) -> World:
+    """A leader, and followers that have all."""
+    world = World(names, seed)
+    assert world.run(LONG_MS, lambda: world.leader() is not None)
+    world.run(ELECTION_MS)
+    return world
+
+
+def leader_of(world: World) -> str:
+    leader = world.leader()
+    assert leader is not None
+    return leader.name
+
+
+def leads(world: World, name: str) -> bool:
+    leader = world.leader()
+    return leader is not None and leader.name == name
+
+
+def set_space(world: World, names: str, space: Space) -> None:
+    for name in names:
+        world.nodes[name].consensus.set_space(space)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_leader_without_room_lets_one_lead_that_has_room(seed: int) -> None:
+    world = ready(seed=seed)
+    first = leader_of(world)
+    terms = world.nodes[first].consensus.term
+    outcomes = world.propose(world.nodes[first], b"asked before")
+    full = random.Random(seed).choice(sorted(set("abc") - {first}))
+    (other,) = set("abc") - {first, full}
+    set_space(world, full, Space.SCARCE)
+    world.run(3 * SETTINGS.heartbeat_ms)
+    set_space(world, first, Space.SCARCE)
+    assert world.run(ELECTION_MS, lambda: leads(world, other))
+    assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
+    assert world.nodes[other].consensus.term == terms + 1, "it was handed over: nobody had to miss a leader"
+    world.run(LONG_MS)
+    assert (leader_of(world), world.nodes[other].consensus.term) == (other, terms + 1)
+
+
+def test_where_nobody_has_room_the_leader_goes_on() -> None:
+    world = ready()
+    first, term = leader_of(world), world.nodes[leader_of(world)].consensus.term
+    set_space(world, "".join(set("abc") - {first}), Space.SCARCE)
+    world.run(3 * SETTINGS.heartbeat_ms)
+    set_space(world, first, Space.SCARCE)
+    world.run(LONG_MS)
+    assert (leader_of(world), world.nodes[first].consensus.term) == (first, term)
+    assert not [message for _, _, message in world.sent if isinstance(message, TimeoutNow)]
+    read: list[object] = []
+    world.nodes[first].consensus.read_index(read.append)
+    assert world.run(ELECTION_MS, lambda: bool(read))
+    assert not world.nodes[first].consensus.is_transferring
+
+
+def test_what_has_just_regained_room_keeps_what_it_leads_and_is_handed_nothing() -> None:
+    world = ready()
+    first = leader_of(world)
+    others = "".join(sorted(set("abc") - {first}))
+    set_space(world, others, Space.REGAINED)
+    world.run(3 * SETTINGS.heartbeat_ms)
+    set_space(world, first, Space.SCARCE)
+    world.run(LONG_MS)
+    assert leader_of(world) == first
+    set_space(world, first, Space.REGAINED)
+    set_space(world, others, Space.ENOUGH)
+    world.run(LONG_MS)
+    assert leader_of(world) == first
+
+
+@pytest.mark.parametrize("full", ["b", "bc", "abc"])
+@pytest.mark.parametrize("seed", range(8))
+def test_who_has_no_room_lets_the_others_stand_first_and_then_stands(full: str, seed: int) -> None:
+    world = World("abc", seed)
+    set_space(world, full, Space.SCARCE)
+    assert world.run(10 * ELECTION_MS, lambda: world.leader() is not None)
+    assert full == "abc" or leader_of(world) not in full
+    asked = [source for source, _, message in world.sent if isinstance(message, RequestVote)]
+    assert full == "abc" or asked[0] not in full
+
+
+def test_a_full_node_leads_where_the_others_lack_what_it_has() -> None:
+    """No room is no reason to be without a leader; once another has caught up, that one leads."""
+    world = ready()
+    first = leader_of(world)
+    others = "".join(sorted(set("abc") - {first}))
+    world.nodes[others[1]].crash()
+    outcomes = world.propose(world.nodes[first], b"both have it")
+    assert world.run(ELECTION_MS, lambda: bool(outcomes))
+    world.nodes[others[0]].crash()
+    world.nodes[others[1]].start()
+    set_space(world, first, Space.SCARCE)
+    world.block(others[1])
+    world.run(4 * ELECTION_MS)
+    assert world.leader() is None
+    world.heal()
+    assert world.run(20 * ELECTION_MS, lambda: leads(world, others[1]))
+    assert world.acknowledged
+
+
+def test_a_leader_that_can_store_nothing_any_more_hands_over_all_the_same() -> None:
+    """It has sent what it could not store itself, and a majority has that; its callers hear that this is unknown."""
+    world = World("abc", manual=True)
+    leader = world.elect("a")
+    for _ in range(4):
+        world.deliver()
+        for node in world.nodes.values():
+            node.sync()
+    outcomes = world.propose(leader, b"not stored here")
+    leader.consensus.set_space(Space.SCARCE)
+    for _ in range(2 * ELECTION_MS // SETTINGS.heartbeat_ms):
+        world.now += SETTINGS.heartbeat_ms
+        for node in world.nodes.values():
+            if node is not leader:
+                node.sync()
+            node.consensus.tick()
+        world.deliver()
+    assert [outcome.kind for outcome in outcomes] == [ProposalKind.UNKNOWN]
+    assert leader.consensus.leader in ("", "b", "c")
+    (now_leading,) = [node for node in world.nodes.values() if node.consensus.is_ready]
+    assert now_leading is not leader
+    assert b"not stored here" in [payload for _, payload in now_leading.state]
+
+
+def test_one_that_stops_hands_over_to_one_with_room_if_it_lacks_no_more_than_a_moment() -> None:
+    world = ready()
+    first = world.nodes[leader_of(world)]
+    others = sorted(set("abc") - {first.name})
+    for full in others:
+        set_space(world, "abc", Space.ENOUGH)
+        set_space(world, full, Space.SCARCE)
+        world.run(3 * SETTINGS.heartbeat_ms)
+        assert first.consensus.best_successor in set(others) - {full}
+        assert {copy.member for copy in first.consensus.peer_copies() if copy.lacks_space} == {full}
+
+
+def test_a_reply_of_an_earlier_version_has_room_and_an_earlier_version_reads_ours() -> None:
+    """Decision 0033: the field is added; what does not say it is not taken for a full disk."""
+    full = AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000, lacks_space=True)
+    frame = b"".join(encode_message(1, full))
+    assert decode_message(frame) == (1, full)
+    parsed = raft_pb2.Message.FromString(frame[4:])
+    parsed.append_reply.ClearField("lacks_space")
+    plain = AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000)
+    earlier = b"".join(encode_message(1, plain))
+    assert parsed.SerializeToString() == earlier[4:], "but for the field, the very bytes that were sent before"
+    assert decode_message(earlier) == (1, plain)
+    # As one that does not know field 8 sees it: the same message, with something at its end that it passes over.
+    append_reply, lacks_space = parsed.append_reply.SerializeToString(), b"\x40\x01"
+    assert full_reply(frame) == append_reply + lacks_space
+
+
+def full_reply(frame: bytes) -> bytes:
+    return raft_pb2.Message.FromString(frame[4:]).append_reply.SerializeToString()
+
+
+@pytest.mark.parametrize("by_snapshot", [False, True])
+@pytest.mark.parametrize("awaits_room", [True, False])
+def test_a_new_copy_gets_entries_once_there_is_room_for_it(awaits_room: bool, by_snapshot: bool) -> None:
+    """Whether a snapshot fits its own node says."""
+    world = World("abc", manual=True, settings=replace(SETTINGS, awaits_room=awaits_room))
+    leader = world.elect("a")
+    for number in range(5):
+        world.propose(leader, b"entry %d" % number)
+        settle(world)
+    if by_snapshot:
+        leader.flushed = len(leader.state)
+        leader.drop_prefix(leader.flushed)
+    node = world.add_node("d")
+    node.consensus.set_space(Space.SCARCE)
+    change(world, leader, AddLearner("d", "host", 7071))
+
+    def has_begun() -> bool:
+        beat(world, leader, 6)
+        return bool(leader.behind) if by_snapshot else node.consensus.last_index > 0
+
+    assert has_begun() == (by_snapshot or not awaits_room)
+    node.consensus.set_space(Space.ENOUGH)
+    assert has_begun()
+    if not by_snapshot:
+        # It may count soon, and others go for its sake.
+        node.consensus.set_space(Space.SCARCE)
+        beat(world, leader)
+        world.propose(leader, b"one more")
+        beat(world, leader)
+        assert node.state == leader.state

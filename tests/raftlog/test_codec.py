@@ -1,0 +1,341 @@
+"""Bytes of messages and entries: what goes in comes out, and nothing else is let in."""
+
+import random
+
+import msgspec
+import pytest
+
+from tallymq.proto import raft_pb2, replicated_pb2
+from tallymq.raftlog.codec import (
+    LENGTH,
+    DecodeError,
+    UnknownEntry,
+    decode_addressed,
+    decode_entry,
+    decode_message,
+    encode_entry,
+    encode_message,
+)
+from tallymq.raftlog.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    Farewell,
+    LogEntry,
+    RequestVote,
+    TimeoutNow,
+    VoteReply,
+)
+from tallymq.txn import commands as c
+from tallymq.txn.commands_nodes import needs_more_nodes
+from tallymq.txn.draft import decode, encode
+from tallymq.txn.state import Counts, FrameState, HalfState, Source
+from tallymq.txn.types import RULES_VERSION, Batch, Coordinator, Identity, Participant, Reference, Role, TopicPolicy
+
+MESSAGES = [
+    AppendEntries(3, 4, 5, 2, 5),
+    AppendEntries(3, 4, 5, 2, 5, (LogEntry(2, b"abc"), LogEntry(3, b""), LogEntry(3, bytes(70_000)))),
+    AppendEntries(1, 1, 0, 0, 0, (LogEntry(1, b"first"),)),
+    AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000),
+    AppendReply(3, 4, 0, 0, 7),
+    AppendReply(3, 4, 9, 8, lacks_space=True, refuses_copies=True),
+    AppendReply(3, 4, 9, 8, has_backlog=True),
+    RequestVote(4, 5, 3, trial=True),
+    RequestVote((1 << 63) - 1, (1 << 63) - 1, 3),
+    VoteReply(3, granted=True, trial=True),
+    TimeoutNow(3),
+    Farewell(3, 9),
+]
+IDENTITY = Identity((1 << 64) - 1, (1 << 32) - 1, 77)
+RANGES = (c.LeasedRange("t", 1, 2, 3, 4), c.LeasedRange("u", 5, 6, 7, 8))
+
+
+def batch(length: int, *times_ms: int) -> Batch:
+    return Batch("orders", 3, 8, len(times_ms) or 1, 0, length, 0xFFFFFFFF, times_ms)
+
+
+def keyed(length: int, *key_hashes: int) -> Batch:
+    return Batch("orders", 3, 8, len(key_hashes), 0, length, 0xFFFFFFFF, (), key_hashes)
+
+
+COMMANDS = [
+    c.Barrier(),
+    c.Publish(IDENTITY, "group", "principal", (batch(5), batch(0, 1, 2))),
+    c.Prepare(IDENTITY, "group", "principal", (batch(5), batch(4)), 9),
+    c.Decide("g", "p", "operator x: why", (c.Decision(1, 2, 3, 4, 5 << 200, 0), c.Decision(9, 0, 3, 4, 0, 255))),
+    c.RecordChecks((c.CheckSent(1, 2, 3), c.CheckSent(1, 2, 3, counted=False))),
+    c.RecordChecks((c.CheckSent(1, 2, 3, asked="teller"), c.CheckSent(1, 2, 3, counted=False, answered=True))),
+    c.Lease("g", "t", 1, (1 << 64) - 1, 100, 1 << 40, 30_000, start_at_latest=True),
+    c.Lease("g", "t", 1, 1, 100, 1 << 40, 30_000, False, key_records_max=16),
+    c.Acknowledge("g", RANGES),
+    c.NegativeAcknowledge("g", RANGES, 5, "why", dead_letter=True),
+    c.Extend("g", (), 5),
+    c.Expire(10),
+    c.CreateTopic("tenant/topic", (0, 1, 2, 3), 5, 6),
+    c.DeleteTopic("t"),
+    c.UndeleteTopic("t", 5),
+    c.RemoveTopic("t", 5),
+    c.EnsureQueue("t", 1, 2, 3, 4, 5, 6),
+    c.DropQueue("t", 1, 2, 0, 4),
+    c.PutGroup("g", 1, 2, 3, 4, True),
+    c.ConfirmDelete("t", 5, 6),
+    c.TrimQueue("t", 1, 2, (1 << 63) - 1, 4),
+    c.PutNode("n1", "n1:7070", "n1", 7071, "z"),
+    c.PutNode("n1", "n1:7070", "n1", 7071, "z", nodes_max=16),
+    c.BeginAdd("n4", "z", bytes(range(32)), 1 << 41, "p"),
+    c.BeginAdd("n4", "z", bytes(range(32)), 1 << 41, "p", nodes_max=16),
+    c.Join("n4", bytes(range(32)), bytes(32), "n4:7070", "n4", 65_535),
+    c.BeginRemove("n4", "p"),
+    c.BeginReplace("n1", "n4", "z", bytes(range(32)), 1 << 41, "p"),
+    c.CancelOperation((1 << 63) - 1, "p"),
+    c.EndOperation(7, 2, "done"),
+    c.Publish(IDENTITY, "group", "principal", (batch(5), keyed(5, 1, (1 << 64) - 1))),
+    c.Prepare(IDENTITY, "group", "principal", (keyed(5, 7),), 9),
+    c.CreateTopic("tenant/topic", (0, 1, 2, 3), 5, 6, ordered_by_key=True),
+    c.EnsureQueue("t", 1, 2, 3, 4, 5, 6, ordered_by_key=True),
+    c.PutGroup("g", 1, 2, 3, 4, new_only=True, deletion=(1 << 63) - 1),
+    c.DeleteGroup("g"),
+    c.DropGroup("g", (1 << 63) - 1, 1_000),
+    c.DropDeadLetters("g", "t", 1, 2, (1 << 63) - 1, 1_000),
+]
+LISTED = (Participant(4095, (1 << 63) - 1, 3), Participant(0, 1, 0))
+NAMED = Coordinator(4095, (1 << 64) - 1, (1 << 32) - 1, 1 << 41)
+JOINT = [
+    c.PrepareCoordinator(IDENTITY, "group", "principal", (batch(5), keyed(4, 7)), 9, LISTED),
+    c.PrepareCoordinator(IDENTITY, "group", "principal", (batch(5),), 9, ()),
+    c.PrepareParticipant(IDENTITY, "group", "principal", (batch(5), batch(0, 1, 2)), 9, NAMED),
+    c.Inquire((c.Question(LISTED[0], NAMED, "g", "p"), c.Question(LISTED[1], NAMED, "g", ""))),
+    c.Resolve((c.Resolution(1, 2, NAMED, "g", "p", commit=True), c.Resolution(3, 0, NAMED, "g", "p", commit=False))),
+    c.Confirm((c.Confirmation(1, 2, LISTED[0]),)),
+    c.RaiseRules(6),
+]
+POLICY = TopicPolicy("t", 1, 2, 3, 4)
+REFUNDS = [
+    c.Lease("g", "t", 1, 1, 100, 1 << 40, 30_000, False, key_records_max=16, refund_expired=True),
+    c.Extend("g", RANGES, 5, begin_attempt=True),
+    c.Release("g", RANGES),
+    c.PutGroup("g", 1, 2, 3, 4, sets_policies=True, policies=(POLICY, POLICY)),
+    c.PutTopicPolicy("g", POLICY, remove=True),
+    c.JoinGroup("g", "t", 5, (0, 1_023), start_at_latest=True),
+]
+COMMANDS += JOINT + REFUNDS
+NODES = (c.PutNode, c.BeginAdd, c.Join, c.BeginRemove, c.BeginReplace, c.CancelOperation, c.EndOperation)
+
+
+def joined(message) -> bytes:
+    return b"".join(encode_message(3, message))
+
+
+def payload(*commands: c.Command) -> bytes:
+    with_bodies = [(command, [b"x" * b.length for b in getattr(command, "batches", ())]) for command in commands]
+    return b"".join(encode_entry(1_700_000_000_000, with_bodies))
+
+
+@pytest.mark.parametrize("message", MESSAGES)
+def test_a_message_comes_back_as_it_was(message) -> None:
+    shard, decoded = decode_message(joined(message))
+    assert shard == 3
+    assert decoded == message
+
+
+def test_a_message_says_whose_it_is_and_for_whom() -> None:
+    frame = b"".join(encode_message(3, TimeoutNow(5), "a", "d+57"))
+    assert decode_addressed(frame) == (3, TimeoutNow(5), "a", "d+57")
+    assert decode_message(frame) == (3, TimeoutNow(5))
+    assert decode_addressed(joined(TimeoutNow(5)))[2:] == ("", "")
+
+
+def test_payloads_of_a_message_are_passed_on_and_not_copied() -> None:
+    body = bytes(1000)
+    buffers = encode_message(1, AppendEntries(3, 4, 5, 2, 5, (LogEntry(2, body),)))
+    assert buffers[1] is body
+    frame = b"".join(buffers)
+    _, decoded = decode_message(frame)
+    assert isinstance(decoded, AppendEntries)
+    assert decoded.entries[0].payload.obj is frame
+
+
+@pytest.mark.parametrize("message", MESSAGES)
+def test_a_message_cut_short_or_with_more_behind_it_is_refused(message) -> None:
+    frame = joined(message)
+    for end in (0, 1, 3, 4, len(frame) // 2, len(frame) - 1):
+        with pytest.raises(DecodeError):
+            decode_message(frame[:end])
+    with pytest.raises(DecodeError):
+        decode_message(frame + b"x")
+
+
+def test_any_garbage_is_refused_and_nothing_else_happens() -> None:
+    chance = random.Random(1)
+    refused = 0
+    for _ in range(20_000):
+        frame = bytearray(joined(chance.choice(MESSAGES[:1] + MESSAGES[2:])))
+        for _ in range(chance.randint(1, 4)):
+            frame[chance.randrange(len(frame))] = chance.randrange(256)
+        try:
+            decode_message(bytes(frame))
+        except DecodeError:
+            refused += 1
+    assert refused > 5_000
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"format_version": 2},
+        {"append_entries": {"term": 0}},
+        {"append_entries": {"term": 1 << 63}},
+        {"append_entries": {"term": 5, "entry_terms": [3], "entry_lengths": [0, 0]}},
+        {"append_entries": {"term": 5, "entry_terms": [3, 2], "entry_lengths": [0, 0]}},
+        {"append_entries": {"term": 5, "entry_terms": [6], "entry_lengths": [0]}},
+        {"append_entries": {"term": 5, "previous_term": 6}},
+        {"append_entries": {"term": 5, "entry_terms": [0], "entry_lengths": [0]}},
+        {"append_entries": {"term": 5, "previous_index": 0, "previous_term": 1}},
+        {"append_entries": {"term": 5, "previous_index": (1 << 64) - 1}},
+        {"append_entries": {"term": 5, "entry_terms": [1] * 5000, "entry_lengths": [0] * 5000}},
+        {"append_reply": {"term": 5, "proven_index": 4, "synced_index": 5}},
+        {"request_vote": {"term": 0}},
+        {"timeout_now": {"term": 0}},
+        {"farewell": {"term": 0, "index": 5}},
+        {"farewell": {"term": 3, "index": 1 << 63}},
+        {"farewell": {"term": 3, "index": 0}},
+        {"timeout_now": {"term": 3}, "from_member": "d+0"},
+        {"timeout_now": {"term": 3}, "to_member": "d+57+1"},
+        {"timeout_now": {"term": 3}, "to_member": "d" * 200},
+        {"timeout_now": {"term": 3}, "to_member": "d@zz"},
+        {"request_vote": {"term": 4, "last_term": 5}},
+        {},
+    ],
+)
+def test_a_message_that_means_nothing_is_refused(change) -> None:
+    header = raft_pb2.Message(**{"format_version": 1, "shard": 1, **change}).SerializeToString()
+    with pytest.raises(DecodeError):
+        decode_message(LENGTH.pack(len(header)) + header)
+
+
+def test_every_command_comes_back_as_it_was_with_its_batches_in_place() -> None:
+    assert {type(command) for command in COMMANDS} == set(c.Command.__args__)
+    packed = payload(*COMMANDS)
+    entry = decode_entry(41, packed)
+    assert (entry.index, entry.stamped_ms) == (41, 1_700_000_000_000)
+    starts = []
+    for stored, command in zip(entry.commands, COMMANDS, strict=True):
+        if isinstance(command, c.Publish | c.Prepare):
+            for one, other in zip(stored.batches, command.batches, strict=True):
+                assert packed[one.start : one.start + one.length] == b"x" * other.length
+                starts.append((one.start, one.length))
+            fields = {name: getattr(stored, name) for name in stored.__struct_fields__ if name != "batches"}
+            assert fields == {name: getattr(command, name) for name in fields}
+        else:
+            assert stored == command
+    assert starts[-1][0] + starts[-1][1] == len(packed)
+    assert [start for start, _ in starts] == sorted(start for start, _ in starts)
+
+
+def test_a_command_field_has_a_twin_of_the_same_name_and_place() -> None:
+    for struct in [*c.Command.__args__, c.Decision, c.CheckSent, c.LeasedRange, Identity, Batch]:
+        twin = getattr(replicated_pb2, struct.__name__).DESCRIPTOR
+        assert [field.name for field in twin.fields] == list(struct.__struct_fields__)
+
+
+def test_bodies_that_are_not_the_commands_own_are_refused() -> None:
+    publish = c.Publish(IDENTITY, "g", "p", (batch(5),))
+    for bodies in ([], [b"1234"], [b"12345", b""]):
+        with pytest.raises(ValueError, match="bodies"):
+            encode_entry(1, [(publish, bodies)])
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        replicated_pb2.Entry(format_version=2, rules_version=RULES_VERSION),
+        replicated_pb2.Entry(format_version=1, rules_version=RULES_VERSION + 1),
+        replicated_pb2.Entry(format_version=1, rules_version=RULES_VERSION, commands=[replicated_pb2.Command()]),
+    ],
+)
+def test_an_entry_of_a_newer_version_is_not_guessed_at(header) -> None:
+    packed = header.SerializeToString()
+    with pytest.raises(UnknownEntry, match="install"):
+        decode_entry(7, LENGTH.pack(len(packed)) + packed)
+
+
+def test_who_was_asked_needs_rules_that_keep_it_and_checks_without_are_as_they_were() -> None:
+    plain = c.RecordChecks((c.CheckSent(1, 2, 3), c.CheckSent(1, 2, 3, counted=False)))
+    assert c.rules_version([plain]) == 1
+    assert c.rules_version([c.RecordChecks((c.CheckSent(1, 2, 3, asked="teller"),))]) == 4
+    assert c.rules_version([c.RecordChecks((c.CheckSent(1, 2, 3, answered=True),))]) == 4
+    # The bytes that the first version wrote.
+    before = replicated_pb2.CheckSent.FromString(bytes.fromhex("0801100218032001"))
+    assert (before.index, before.batch, before.next_check_ms, before.counted) == (1, 2, 3, True)
+    assert (before.asked, before.answered) == ("", False)
+
+
+def test_a_half_batch_that_an_earlier_version_stored_was_never_asked_about() -> None:
+    source = Source(Reference(5, 0, 24, 10, 1, 1), 7, 1, 0)
+    half = HalfState(source, "pay", 0, "bank", "lilei", 1_000, 7_000, checks=3)
+    before = msgspec.msgpack.encode(msgspec.msgpack.decode(encode(half))[:12])
+    assert decode(before, HalfState) == half
+    counts = msgspec.msgpack.encode(msgspec.msgpack.decode(encode(Counts(4, 2, 3, 9)))[:4])
+    assert decode(counts, Counts) == Counts(4, 2, 3, 9)
+
+
+def test_a_half_batch_of_before_there_were_others_beside_it_is_alone() -> None:
+    source = Source(Reference(5, 0, 24, 10, 1, 1), 7, 1, 0)
+    half = HalfState(source, "pay", 0, "bank", "lilei", 1_000, 7_000, checks=3, ordered_by_key=True)
+    before = msgspec.msgpack.encode(msgspec.msgpack.decode(encode(half))[:18])
+    assert decode(before, HalfState) == half
+    assert (half.role, half.coordinator) == (Role.ALONE, None)
+    frame = FrameState(True, 9, "bank", "lilei", (), 1)
+    before = msgspec.msgpack.encode(msgspec.msgpack.decode(encode(frame))[:6])
+    assert decode(before, FrameState) == frame
+    part = HalfState(source, "pay", 0, "bank", "lilei", 1, 7, role=Role.PARTICIPANT, coordinator=NAMED)
+    assert decode(encode(part), HalfState) == part
+
+
+def test_a_batch_outside_its_entry_is_refused() -> None:
+    packed = payload(c.Publish(IDENTITY, "g", "p", (batch(5),)))
+    with pytest.raises(DecodeError):
+        decode_entry(7, packed[:-1])
+
+
+def test_an_entry_is_stamped_with_the_least_version_of_the_rules_that_can_apply_it() -> None:
+    """So a node of the version before goes on until it is really needed to know more."""
+    trim = c.TrimQueue("t", 1, 2, 3, 4)
+    of_nodes = [command for command in COMMANDS if type(command) in NODES]
+    with_node = [*(command for command in of_nodes if not needs_more_nodes(command)), trim]
+    for joined, version in (([], 1), ([c.Barrier()], 1), ([c.Barrier(), trim], 2), (with_node, 3)):
+        payload = b"".join(encode_entry(1, [(command, []) for command in joined]))
+        (length,) = LENGTH.unpack_from(payload)
+        assert replicated_pb2.Entry.FromString(payload[LENGTH.size : LENGTH.size + length]).rules_version == version
+    assert {c.rules_version([command]) for command in of_nodes} == {3, 9}
+    assert [type(command) for command in of_nodes if c.rules_version([command]) == 9] == [c.PutNode, c.BeginAdd]
+    ordered = [command for command in COMMANDS if c.rules_version([command]) == 5]
+    assert [type(command) for command in ordered] == [c.Publish, c.Prepare, c.CreateTopic, c.EnsureQueue]
+    assert {c.rules_version([command]) for command in JOINT} == {6}
+    assert [c.rules_version([command]) for command in COMMANDS if type(command) is c.Lease] == [1, 7, 11]
+    assert [type(command) for command in COMMANDS if c.rules_version([command]) == 10] == [c.DropDeadLetters]
+    assert [command for command in COMMANDS if c.rules_version([command]) == 11] == REFUNDS
+    assert RULES_VERSION == 11
+    assert c.rules_version([c.RaiseRules(8)]) == 8
+
+
+def test_an_entry_of_before_topics_were_ordered_means_what_it_meant() -> None:
+    recorded = bytes.fromhex(
+        "940000000801100118e807223212300a0d090100000000000000100218031201671a017022190a01741001180220022d98000000300"
+        "33d070000004202000922351a330a0d090100000000000000100318031201671a017022190a01741001180220022d9b00000030033d"
+        "070000004202000928f02e220d5a0b0a0174120200011805200622117a0f0a0174100118012002280530063807616263616263"
+    )
+    whole = Batch("t", 1, 2, 2, 0, 3, 7, (0, 9))
+    commands = [
+        c.Publish(Identity(1, 2, 3), "g", "p", (whole,)),
+        c.Prepare(Identity(1, 3, 3), "g", "p", (whole,), 6000),
+        c.CreateTopic("t", (0, 1), 5, 6),
+        c.EnsureQueue("t", 1, 1, 2, 5, 6, 7),
+    ]
+    assert (
+        b"".join(encode_entry(1000, [(command, [b"abc"] * (n < 2)) for n, command in enumerate(commands)])) == recorded
+    )
+    for stored, command in zip(decode_entry(7, recorded).commands, commands, strict=True):
+        for batch in getattr(stored, "batches", ()):
+            assert (batch.key_hashes, batch.delivery_times_ms) == ((), (0, 9))
+        assert getattr(stored, "ordered_by_key", False) is False
+        assert type(stored) is type(command)
