@@ -35,7 +35,7 @@ PLACES: Sequence[tuple[str, re.Pattern[str]]] = tuple(
         ("propose", rf"{RAFTLOG}(proposals|stamps)|(propose|gather|_append|_encode) {RAFTLOG}host_shard"),
         ("peer send", rf"(_flush|_flush_soon|send|put|take) {RAFTLOG}(links|links_connection|framing|host)\."),
         ("peer send", rf"SSLProtocol__(process_outgoing|do_write|write_appdata)|replicate {RAFTLOG}"),
-        ("apply", rf"{RAFTLOG}(replica|rocks|store|keys|host_shards|raft/applying)|\(tallymq/txn/"),
+        ("apply", rf"{RAFTLOG}(replica|rocks|store|keys|host_shards)|_apply_entr(y|ies) {RAFTLOG}raft/|\(tallymq/txn/"),
         ("log", rf"{RAFTLOG}(log|segments|records|disk|raft/journal|locations|host_worker)"),
         ("log", rf"(_write|_synced|_seal) {RAFTLOG}host_rounds"),
         ("peer receive", rf"{RAFTLOG}framing|(buffer_updated|get_buffer|received|peer_frames) {RAFTLOG}(links|host)"),

@@ -1,4 +1,4 @@
-"""Bytes of what nodes say to each other (`messages.py`) and of what they replicate (`txn.commands.Entry`).
+"""Bytes of what nodes say to each other (`raft.messages`) and of what they replicate (`txn.commands.Entry`).
 
 Rule 1: bytes from a peer or a disk are parsed strictly; anything unexpected is a DecodeError, never a guess.
 Rule 2: an entry this version cannot understand is an UnknownEntry, which stops the shard; it is never skipped.
@@ -23,10 +23,10 @@ from tallymq.raftlog.membership import address, incarnation_of, member_and_memor
 from tallymq.raftlog.raft.messages import (
     AppendEntries,
     AppendReply,
-    Farewell,
     LogEntry,
     Message,
     Payload,
+    RemovalNotice,
     RequestVote,
     TimeoutNow,
     VoteReply,
@@ -88,7 +88,7 @@ def encode_message(shard: int, message: Message, from_member: str = "", to_membe
         append.sequence = message.sequence
         append.previous_index = message.previous_index
         append.previous_term = message.previous_term
-        append.majority_index = message.majority_index
+        append.majority_index = message.leader_commit
         if message.entries:
             payloads = [entry.payload for entry in message.entries]
             append.entry_terms.extend([entry.term for entry in message.entries])
@@ -98,19 +98,24 @@ def encode_message(shard: int, message: Message, from_member: str = "", to_membe
         reply = header.append_reply
         reply.term = message.term
         reply.sequence = message.sequence
-        reply.proven_index = message.proven_index
+        reply.proven_index = message.match_index
         reply.synced_index = message.synced_index
         reply.reset_index = message.reset_index
         reply.clock_ms = message.clock_ms
-        reply.lost_memory = message.lost_memory
+        reply.lost_memory = message.rejoin_storage_id
         reply.lacks_space = message.lacks_space
         reply.refuses_copies = message.refuses_copies
         reply.has_backlog = message.has_backlog
         reply.SetInParent()
     elif isinstance(message, RequestVote):
-        header.request_vote.CopyFrom(raft_pb2.RequestVote(**msgspec.structs.asdict(message)))
+        request = raft_pb2.RequestVote(
+            term=message.term, last_index=message.last_index, last_term=message.last_term, trial=message.pre_vote
+        )
+        header.request_vote.CopyFrom(request)
     elif isinstance(message, VoteReply):
-        header.vote_reply.CopyFrom(raft_pb2.VoteReply(**msgspec.structs.asdict(message)))
+        header.vote_reply.CopyFrom(
+            raft_pb2.VoteReply(term=message.term, granted=message.granted, trial=message.pre_vote)
+        )
     elif isinstance(message, TimeoutNow):
         header.timeout_now.CopyFrom(raft_pb2.TimeoutNow(**msgspec.structs.asdict(message)))
     else:
@@ -167,7 +172,7 @@ def _message(header: raft_pb2.Message, rest: memoryview) -> Message:
         _bounded(header.farewell.index)
         if header.farewell.index == 0:
             raise DecodeError("a farewell by no entry")
-        return Farewell(header.farewell.term, header.farewell.index)
+        return RemovalNotice(header.farewell.term, header.farewell.index)
     raise DecodeError("a message of no known kind")
 
 

@@ -254,7 +254,7 @@ class HostMembers:
         shard = self._shards.get(METADATA_SHARD)
         if shard is None or not shard.leader:
             return False
-        return not shard.applied_index < incarnation_of(greeting.member) <= shard.told_index
+        return not shard.applied_index < incarnation_of(greeting.member) <= shard.leader_commit
 
     def _is_later(self, greeting: Greeting) -> bool:
         """Return whether it was added by an entry of the metadata shard that is not applied here, as far as it says."""

@@ -156,7 +156,7 @@ class Rounds:
     def _gather(self) -> None:
         for number, shard in list(self._asking.items()):
             self._changed.add(number)
-            self._members[number].set_crowded(is_crowded=self._processor.is_crowded)
+            self._members[number].set_cpu_contended(is_contended=self._processor.is_crowded)
             if not shard.gather():
                 del self._asking[number]
         if self._log.open_bytes <= SENT_FIRST_BYTES_MAX:

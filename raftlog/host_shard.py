@@ -135,7 +135,7 @@ class ShardHandle:
     @property
     def majority_index(self) -> int:
         """Up to here the log is known to be durable on a majority."""
-        return self._consensus.majority_index
+        return self._consensus.commit_index
 
     @property
     def applied_index(self) -> int:

@@ -30,12 +30,12 @@ APPLY_MS_MAX = 50
 """How long one shard applies in one go."""
 APPLY_SHARE = 4
 """All shards together do so for this part of an election time-out: meanwhile the node hears nobody, and nobody it."""
-SPREAD_MS = 10
+COMMIT_UPDATE_MS = 10
 """Until followers know of topics and groups that nothing else told them of."""
-SPREAD_LATE_MS = 50
+COMMIT_UPDATE_LATE_MS = 50
 """The same for entries that they may wait for: little of those is read there, and the next mostly comes sooner."""
-SPARE_MS = 40
-"""Until an entry on no majority goes to spared followers, too: more than a round of a busy node takes."""
+DEFER_MS = 40
+"""Until an uncommitted entry is also sent to deferred followers. Longer than a busy node's group commit."""
 
 
 class ShardHost(Protocol):
@@ -137,7 +137,7 @@ def _make_shard(
         may_apply=replica.may_apply,
         # What is taken while the log is full stays in the open round, which needs room for all of it at once.
         may_append=lambda: not opened.log.is_full and opened.log.tail_bytes < tail_bytes_max,
-        may_found=may_found,
+        may_bootstrap=may_found,
         clock_ms=wall_ms,
         on_behind=partial(host.behind, number),
         on_damaged=partial(host.damaged, number),
@@ -191,9 +191,9 @@ class _Applier:
 def _consensus_settings(settings: HostSettings, shard: int) -> ConsensusSettings:
     return ConsensusSettings(
         heartbeat_ms=settings.heartbeat_ms,
-        spread_ms=min(SPREAD_MS, settings.heartbeat_ms),
-        spread_late_ms=min(SPREAD_LATE_MS, settings.heartbeat_ms),
-        spare_ms=min(SPARE_MS, settings.heartbeat_ms),
+        commit_update_ms=min(COMMIT_UPDATE_MS, settings.heartbeat_ms),
+        commit_update_late_ms=min(COMMIT_UPDATE_LATE_MS, settings.heartbeat_ms),
+        defer_ms=min(DEFER_MS, settings.heartbeat_ms),
         apply_ms_max=max(min(APPLY_MS_MAX, settings.election_ms_min // APPLY_SHARE // settings.shard_count), 1),
         election_ms_min=settings.election_ms_min,
         election_ms_max=settings.election_ms_max,
@@ -201,5 +201,5 @@ def _consensus_settings(settings: HostSettings, shard: int) -> ConsensusSettings
         in_flight_bytes_max=IN_FLIGHT_BYTES_MAX,
         # The queue of proposals is what bounds callers; entries take a little more than it counts.
         unapplied_bytes_max=2 * settings.queue_bytes_max,
-        awaits_room=shard != METADATA_SHARD,
+        awaits_space=shard != METADATA_SHARD,
     )

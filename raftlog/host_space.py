@@ -4,7 +4,7 @@ Rule 1. New messages are refused first, while there is room for all that goes on
 but what frees room; with none left, everything. Reads go on.
 Rule 2. The reserve is a file that is emptied when store or log found no room: what frees room can then be written.
 Until it is full again nothing new is taken, also after a restart, so it cannot be eaten up by what it was not kept for.
-Rule 3. Who takes no new messages should not lead: the members of its shards are told (`consensus_yielding`). So are
+Rule 3. Who takes no new messages should not lead: the members of its shards are told (`raft.transfer`). So are
 they where the disk hangs, which gives no error: a sync has then been under way for an election time-out.
 Rule 4. A node that has data starts on a full disk, for only then can it give room back (`make_way`).
 """

@@ -1,29 +1,29 @@
-"""The only door to pysyncobj. Everything that touches its private names is in this file.
+"""The adapter to pysyncobj: the only module that imports it or uses its private names.
 
-pysyncobj 0.3.17 is not safe as shipped, and we override its private methods. So exactly that version, with exactly that
-source, is accepted: in any other one an override may no longer be called, and nothing would say so.
+pysyncobj 0.3.17 is not safe as shipped, so we override its private methods. Only that exact version and source are
+accepted, because in any other an override might silently stop being called.
 
-How the stock class is entered, without changing anything in its module:
-- `__raftLog` is a data descriptor here, which drops the journal that `__init__` creates and gives ours, so that term
-  and vote are restored from it;
-- it has no poller to wait in, no pipe, no thread, no file and no socket: batches on (no pipe is made), autoTick off,
-  a transport that carries nothing;
-- every stock method that reads the clock, draws a random number, pickles or writes a file is overridden: time and
-  chance come from outside. `OVERRIDDEN` is compared with the stock class by a test.
+The adapter subclasses `SyncObj` and patches nothing in pysyncobj's modules:
 
-This is override O12, the version (decision 0003).
+- `__raftLog` is a data descriptor that substitutes our journal, so `SyncObj` restores term and vote from it.
+- `SyncObj` gets no poller to block in and no pipe, thread, file or socket: batching is on (which avoids the pipe),
+  `autoTick` is off and the transport sends nothing.
+- Every stock method that reads the clock, draws a random number, pickles or writes a file is replaced or disabled. The
+  caller supplies time and randomness.
+
+This is override O12 in decision 0003.
 """
 
 from __future__ import annotations
 
 import hashlib
-import random
 import socket
 from collections.abc import Callable, Collection
 from functools import lru_cache
 from importlib import metadata, util
 from operator import attrgetter
 from pathlib import Path
+from random import Random
 from typing import Any
 
 from tallymq.raftlog.errors import EngineRefused
@@ -54,14 +54,13 @@ SOURCE_SHA256 = {
     "version.py": "0b8426a8b52ecf874193897d26c4214acbd85335145ea9ff17e27a22b1132943",
     "win_inet_pton.py": "75315fdf68bfa4219c2952b21077387be45a02c4f01db45c7355cdc883c8e9cc",
 }
-"""SHA-256 of each module that `import pysyncobj` runs, with line feeds as line ends. A test compares the names with
-what is loaded."""
+"""SHA-256 of each module that `import pysyncobj` runs, with LF line endings. A test checks for omissions."""
 
 
 def check_engine(version: str, package: Path) -> None:
-    """Raise EngineRefused unless this is the release, and the source, that the overrides were written for.
+    """Raise EngineRefused unless pysyncobj has the version and source that the overrides were written for.
 
-    `package`: the folder that pysyncobj is imported from.
+    `package` is the directory that pysyncobj is imported from.
     """
     advice = (
         f'install the exact release ("python -m pip install --force-reinstall pysyncobj=={VERSION}"); for another one '
@@ -75,7 +74,7 @@ def check_engine(version: str, package: Path) -> None:
 
 
 def _digest(module: Path) -> str:
-    """Return the SHA-256 of a module's source, however its lines end; "" without one."""
+    """Return the SHA-256 of a module's source with normalized line endings, or "" if the file is missing."""
     try:
         return hashlib.sha256(module.read_bytes().replace(b"\r\n", b"\n")).hexdigest()
     except FileNotFoundError:
@@ -91,7 +90,7 @@ def _installed_package() -> Path:
     return Path(package.origin).parent
 
 
-# Looked at before it is imported: importing it would run it.
+# Checked before the import, which would run the unverified code.
 check_engine(metadata.version("pysyncobj"), _installed_package())
 _inet_ntop = socket.inet_ntop
 
@@ -102,13 +101,10 @@ from pysyncobj.transport import Transport  # noqa: E402
 # Importing pysyncobj replaces this function, for the whole process, with one that works on Windows only.
 socket.inet_ntop = _inet_ntop
 
-_member = lru_cache(1024)(Node)
-"""pysyncobj's word for a member: of one id, one value will do."""
+_node = lru_cache(1024)(Node)
+"""Returns pysyncobj's object for a member ID, cached."""
 
-FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
-"""pysyncobj's own numbers for the roles."""
-
-SHUT = (
+DISABLED = (
     "_SyncObj__applyLogEntries",
     "_SyncObj__changeCluster",
     "_SyncObj__deleteEntriesTo",
@@ -135,73 +131,73 @@ SHUT = (
     "setCodeVersion",
     "transferLeadership",
 )
-"""Stock methods that read the clock, draw, pickle, write files, or hold a fault: our cures are called instead of them.
+"""Stock methods that read the clock, draw random numbers, pickle, write files or are faulty. Calling one raises.
 
-`OPEN` and `REPLACED` are the others that would; a test reads the stock source and finds none outside these lists.
+`REPLACED` and `ALLOWED` list the other such methods. A test scans the stock source for any that these lists miss.
 """
 
 REPLACED = ("_SyncObj__generateRaftTimeout", "_SyncObj__onMessageReceived", "_onTick")
-OPEN = ("__init__",)
-"""Reads the clock for three values; the two of them that anyone looks at are set again by ours."""
+ALLOWED = ("__init__",)
+"""Reads the clock for three values. The two that are used are overwritten afterwards."""
 
 
 class StockMethodCalled(AssertionError):
-    """A stock method with a known fault was reached: a mistake of ours, caught before it could do harm."""
+    """A stock method with a known fault was called. This is a bug in TallyMQ, caught before it can do harm."""
 
 
-def _shut(name: str) -> Callable[..., None]:
-    def refuse(*_arguments: object, **_options: object) -> None:
-        raise StockMethodCalled(f"pysyncobj's {name} has a cure in this room and must not run")
+def _disabled(name: str) -> Callable[..., None]:
+    def fail(*_arguments: object, **_options: object) -> None:
+        raise StockMethodCalled(f"pysyncobj's {name} is disabled and must not be called")
 
-    return refuse
+    return fail
 
 
-class _Passage(Transport):  # type: ignore[misc]
-    """Where pysyncobj expects sockets. It sends nothing by itself: all of its methods that would are shut."""
+class _NullTransport(Transport):  # type: ignore[misc]
+    """Stands in for pysyncobj's sockets. It never sends, because every stock method that would is disabled."""
 
     def __init__(self) -> None:
         super().__init__(None, None, None)
 
     @property
     def ready(self) -> bool:
-        """Whoever carries messages drops what it cannot carry; there is nothing to wait for."""
+        """Always true: the real transport drops what it cannot send, so there is nothing to wait for."""
         return True
 
     def setOnUtilityMessageCallback(self, message: str, callback: object) -> None:  # noqa: N802 - pysyncobj's name
-        """Leave out the commands that stock accepts from anyone who connects: nobody can send them here."""
+        """Ignore the admin commands that stock pysyncobj accepts from any connection."""
 
 
 def _alias_of(name: str) -> property:
-    """Return a property by which the stock class reaches our plain attribute `name`, which we read far more often."""
-    return property(attrgetter(name), lambda engine, value: setattr(engine, name, value))
+    """Return a property through which SyncObj reaches the plain attribute `name`, which Raft reads far more often."""
+    return property(attrgetter(name), lambda adapter, value: setattr(adapter, name, value))
 
 
 class _OwnJournal:
-    """Data descriptor in the place of `__raftLog`: gives our journal and drops the one `__init__` makes."""
+    """Data descriptor for `__raftLog`. It returns our journal and discards the one that `SyncObj.__init__` creates."""
 
-    def __get__(self, engine: Engine, _owner: type[Engine]) -> Journal:
-        return engine.journal
+    def __get__(self, adapter: SyncObjAdapter, _owner: type[SyncObjAdapter]) -> Journal:
+        return adapter.journal
 
-    def __set__(self, engine: Engine, _value: object) -> None:
+    def __set__(self, adapter: SyncObjAdapter, _value: object) -> None:
         return
 
 
-class Engine(SyncObj):  # type: ignore[misc]
-    """The stock class, entered: its state under readable names, its private methods turned into ours.
+class SyncObjAdapter(SyncObj):  # type: ignore[misc]
+    """SyncObj with its private state under readable names and its private methods redirected to ours.
 
-    What the stock class still does: it restores and keeps role, term, vote, leader, majority index and applied index,
-    knows the members and who is connected, and reads and truncates the log through the journal.
+    SyncObj still restores and holds role, term, vote, leader, commit index and applied index. It also holds the members
+    and their connection state, and reads and truncates the log through the journal.
     """
 
     _SyncObj__raftLog = _OwnJournal()
     _SyncObj__raftState = _alias_of("role")
     _SyncObj__raftCurrentTerm = _alias_of("term")
     _SyncObj__votedForNodeId = _alias_of("voted_for")
-    _SyncObj__raftLeader = _alias_of("leader_node")
-    _SyncObj__raftCommitIndex = _alias_of("majority_index")
+    _SyncObj__raftLeader = _alias_of("_leader_node")
+    _SyncObj__raftCommitIndex = _alias_of("commit_index")
     _SyncObj__raftLastApplied = _alias_of("applied_index")
     _SyncObj__raftElectionDeadline = _alias_of("election_deadline_ms")
-    _SyncObj__noopIDx = _alias_of("first_own_index")
+    _SyncObj__noopIDx = _alias_of("noop_index")
     _SyncObj__otherNodes = _alias_of("_other_nodes")
     _SyncObj__connectedNodes = _alias_of("_connected_nodes")
     _SyncObj__selfNode = _alias_of("_self_node")
@@ -209,35 +205,25 @@ class Engine(SyncObj):  # type: ignore[misc]
     role: int
     term: int
     voted_for: str | None
-    leader_node: Any
-    majority_index: int
+    commit_index: int
     applied_index: int
     election_deadline_ms: int
-    first_own_index: int | None
+    noop_index: int | None
+    """On the leader: the index of the empty entry that starts its term."""
+    _leader_node: Any
     _other_nodes: Any
     _connected_nodes: Any
     _self_node: Any
 
     def __init__(
-        self,
-        *,
-        node: str,
-        journal: Journal,
-        send: Callable[[str, Message], None],
-        now_ms: Callable[[], int],
-        chance: random.Random,
-        election_ms_min: int,
-        election_ms_max: int,
+        self, node: str, journal: Journal, now_ms: Callable[[], int], chance: Random, election_ms: tuple[int, int]
     ) -> None:
         self.journal = journal
         self.now_ms = now_ms
-        self._carry = send
-        self._chance = chance
-        self._election_ms = (election_ms_min, election_ms_max)
-        self.name = node_of(node)
-        self.node = node
-        """This node's member id, "" while it is not known."""
-        self.peers: tuple[str, ...] = ()
+        self.chance = chance
+        self._election_ms = election_ms
+        self.member = node
+        """This node's member ID, or "" while it has none."""
         configuration = SyncObjConf(
             autoTick=False,
             appendEntriesUseBatch=True,
@@ -248,74 +234,69 @@ class Engine(SyncObj):  # type: ignore[misc]
             dynamicMembershipChange=False,
             commandsQueueSize=0,
         )
-        super().__init__(Node(node), [], configuration, nodeClass=Node, transport=_Passage())
-        # Stock counts its first entry, which every node invents, as applied; ours starts at the base.
+        super().__init__(Node(node), [], configuration, nodeClass=Node, transport=_NullTransport())
+        # SyncObj set the deadline from the system clock.
         self.restart_election_timer()
 
-    # What other files use
+    # Called by Raft
 
     def rename(self, member: str) -> None:
-        """Go under another member id from now on."""
-        self.node = member
+        """Use another member ID from now on."""
+        self.member = member
         self._self_node = Node(member)
 
     def set_peers(self, peers: Collection[str]) -> None:
-        """Note who the other members are; in the same order on every node."""
-        self.peers = tuple(sorted(peers))
-        self._other_nodes = {Node(peer) for peer in self.peers}
+        """Set the other members."""
+        self._other_nodes = {Node(peer) for peer in peers}
 
     @property
     def leader(self) -> str:
-        """The leader's name as far as known, else ""."""
-        return self.leader_node.id if self.leader_node is not None else ""
+        """The leader's member ID, or "" if unknown."""
+        return self._leader_node.id if self._leader_node is not None else ""
 
     def set_leader(self, peer: str) -> None:
-        """Note who leads; "" for nobody, or nobody known."""
-        self.leader_node = None if not peer else self.selfNode if peer == self.node else _member(peer)
+        """Set the leader; "" means none or unknown."""
+        self._leader_node = None if not peer else self.selfNode if peer == self.member else _node(peer)
 
     def set_role(self, role: int) -> None:
-        """Change the role."""
+        """Set the role."""
         self._SyncObj__setState(role)
 
     def set_term(self, term: int, voted_for: str | None) -> None:
-        """Note term and vote, in the journal too."""
+        """Set term and vote, and write them to the journal."""
         self._SyncObj__setCurrentTerm(term, voted_for)
 
     def truncate(self, from_index: int) -> None:
-        """Drop `from_index` and what follows."""
+        """Delete the entries from `from_index` on."""
         self._SyncObj__deleteEntriesFrom(from_index)
 
     def is_connected(self, peer: str) -> bool:
-        """Return whether messages to `peer` have a chance to arrive; that is a matter of the node it lives on."""
-        return _member(node_of(peer)) in self._connected_nodes
+        """Return whether the link to the node of `peer` is up."""
+        return _node(node_of(peer)) in self._connected_nodes
 
     def connected_nodes(self) -> list[str]:
-        """Return the names of the nodes that can be reached, sorted."""
+        """Return the sorted names of the nodes whose links are up."""
         return sorted(node.id for node in self._connected_nodes)
 
-    def note_connected(self, peer: str) -> None:
-        """Note that the node of `peer` can be reached."""
-        self._SyncObj__onNodeConnected(_member(node_of(peer)))
+    def set_connected(self, peer: str) -> None:
+        """Record that the link to the node of `peer` is up."""
+        self._SyncObj__onNodeConnected(_node(node_of(peer)))
 
-    def note_disconnected(self, peer: str) -> None:
-        """Note that the node of `peer` cannot be reached."""
-        self._SyncObj__onNodeDisconnected(_member(node_of(peer)))
+    def set_disconnected(self, peer: str) -> None:
+        """Record that the link to the node of `peer` is down."""
+        self._SyncObj__onNodeDisconnected(_node(node_of(peer)))
 
     def restart_election_timer(self) -> None:
-        """Give a leader another while to be heard from."""
+        """Start a new randomized election timeout."""
         self.election_deadline_ms = self.now_ms() + self._SyncObj__generateRaftTimeout()
 
-    def pass_on(self, peer: str, message: Message) -> None:
-        """Hand a message to whoever carries it, now."""
-        self._carry(peer, message)
-
-    # What the stock class calls, and ours does
+    # Called by SyncObj
 
     def tick(self) -> None:
-        """Do what is due; the last class of the chain says what that is."""
+        """Run the timers that are due. `Raft` overrides this."""
 
     def received(self, peer: str, message: Message) -> None:
-        """Take a message; the last class of the chain says how."""
+        """Handle a message. `Raft` overrides this."""
 
     def _onTick(self, timeToWait: float = 0.0) -> None:  # noqa: N802, N803 - pysyncobj's names
         self.tick()
@@ -324,9 +305,8 @@ class Engine(SyncObj):  # type: ignore[misc]
         self.received(node.id, message)
 
     def _SyncObj__generateRaftTimeout(self) -> int:  # noqa: N802
-        low, high = self._election_ms
-        return self._chance.randint(low, high)
+        return self.chance.randint(*self._election_ms)
 
 
-for _name in SHUT:
-    setattr(Engine, _name, _shut(_name))
+for _name in DISABLED:
+    setattr(SyncObjAdapter, _name, _disabled(_name))

@@ -1,98 +1,97 @@
-"""Followers that are sent entries later, several at a time. To the rest of consensus they have a slow link.
+"""Deferred followers: voters that the quorum does not need get their entries later, in batches.
 
-A round costs a follower much the same for one entry as for several, and where nodes share processors it is the callers
-who wait for that. So there, those that a majority does without are spared: they are sent several entries at a time.
+A group commit costs a follower about the same for one entry as for several, and on CPU-contended nodes callers pay for
+that time. To the rest of Raft a deferred follower looks like one on a slow link. See decision 0053.
 
-Rule 1: whoever proposes an entry says whether followers may wait for it. A follower that is yet to hear that a
-majority has an entry which it may not wait for is in a hurry, and is not spared.
-Rule 2: spared is a voter that was sent all, and had not answered when enough others had. So those who are left are a
-majority with the leader, which applies nothing before its own sync anyhow, and they were the quicker ones.
-Rule 3: where entries wait and a majority gains none for `spare_ms`, they go to all: so much costs a follower's stall.
-Rule 4: sparing ends when the entries are many or large, when none came for `spread_late_ms`, with each heartbeat and
-round of reads, and when leadership is handed over or the members change. Then who is quicker is found anew.
-
-Decision 0053.
+- The proposer says whether followers may wait for an entry. A follower that has not yet been told of the commit of an
+  entry that may not wait is urgent, and is never deferred.
+- A voter is deferred if it was sent everything and had not replied by the time a quorum had. The remaining voters are
+  the faster ones and form a quorum with the leader, which cannot apply before its own sync anyway.
+- If entries are waiting and the commit index does not advance for `defer_ms`, they are sent to all followers. This
+  bounds the cost of a stalled follower.
+- Deferral also ends when the held entries are many or large, when no entry arrives for `commit_update_late_ms`, on each
+  heartbeat and ReadIndex round, on a leadership transfer and on a configuration change. The leader then measures again
+  which followers are faster.
 """
 
 from __future__ import annotations
 
-from tallymq.raftlog.raft.configuration import Configured
-from tallymq.raftlog.raft.progress import Progress
-from tallymq.raftlog.raft.state import NEVER_MS
+from collections.abc import Callable
 
-KEPT_ENTRIES_MAX = 16
-"""A follower applies them in one go, and callers of the shards that it leads wait meanwhile."""
-KEPT_BYTES_MAX = 2 << 20
-"""Twice the default `append_bytes_max`: more would save no round."""
+from tallymq.raftlog.raft.journal import Journal
+from tallymq.raftlog.raft.progress import Progress, ProgressTracker
+from tallymq.raftlog.raft.state import NEVER_MS, ConsensusSettings
+
+HELD_ENTRIES_MAX = 16
+"""A follower applies the held entries in one batch, which delays the callers of the shards that it leads."""
+HELD_BYTES_MAX = 2 << 20
+"""Twice the default `append_bytes_max`. Holding more would not save a group commit."""
 
 
-class Sparing(Configured):
-    """On the leader: who is in a hurry, and who is sent no entries for the moment."""
+class Deferral:
+    """On the leader: which followers are urgent, and which are currently sent no entries."""
 
-    is_crowded = False
-    spared: frozenset[str] = frozenset()
-    spared_until_ms = NEVER_MS
-    _kept_entries = _kept_bytes = 0
-    # The latest run of entries that followers may wait for: _unhurried_after < index <= _unhurried_last.
-    _unhurried_after = _unhurried_last = 0
+    def __init__(
+        self, journal: Journal, tracker: ProgressTracker, settings: ConsensusSettings, now_ms: Callable[[], int]
+    ) -> None:
+        self._journal, self._tracker, self._settings, self._now_ms = journal, tracker, settings, now_ms
+        self.is_cpu_contended = False
+        self.reset()
 
-    def is_in_a_hurry(self, progress: Progress) -> bool:
-        """Return whether a follower is yet to hear that a majority has an entry which it must not wait for."""
-        return self._unhurried_last != self.journal.last_index or progress.told_index < self._unhurried_after
+    def reset(self) -> None:
+        """Forget this leadership's entries, which another leader may overwrite."""
+        self.end()
+        # The latest run of entries that may wait: _may_wait_after < index <= _may_wait_last.
+        self._may_wait_after = self._may_wait_last = 0
 
-    def note_proposed(self, size_bytes: int, *, may_wait: bool) -> None:
-        """Take note of the entry that was just appended, before it is sent."""
+    def end(self) -> None:
+        """Stop deferring. The next `replicate` sends the held entries."""
+        self.followers: frozenset[str] = frozenset()
+        self.until_ms = NEVER_MS
+        self._held_entries = self._held_bytes = 0
+
+    def is_urgent(self, progress: Progress) -> bool:
+        """Return whether a follower has yet to be told of the commit of an entry that may not wait."""
+        return self._may_wait_last != self._journal.last_index or progress.sent_commit < self._may_wait_after
+
+    def proposed(self, size_bytes: int, *, may_wait: bool) -> None:
+        """Account for the entry that was just appended. Call before it is sent."""
         if not may_wait:
-            self.spare_nobody()
+            self.end()
             return
-        index = self.journal.last_index
-        if self._unhurried_last != index - 1:
-            self._unhurried_after = index - 1
-        self._unhurried_last = index
-        if self.spared:
-            self._keep(size_bytes)
+        index = self._journal.last_index
+        if self._may_wait_last != index - 1:
+            self._may_wait_after = index - 1
+        self._may_wait_last = index
+        if self.followers:
+            self._hold(size_bytes)
 
-    def _keep(self, size_bytes: int) -> None:
-        self._kept_entries += 1
-        self._kept_bytes += size_bytes
-        if self._kept_entries >= KEPT_ENTRIES_MAX or self._kept_bytes >= KEPT_BYTES_MAX:
-            self.spare_nobody()
+    def _hold(self, size_bytes: int) -> None:
+        self._held_entries += 1
+        self._held_bytes += size_bytes
+        if self._held_entries >= HELD_ENTRIES_MAX or self._held_bytes >= HELD_BYTES_MAX:
+            self.end()
         else:
-            self.spared_until_ms = min(self.spared_until_ms, self.now_ms() + self.settings.spare_ms)
+            self.until_ms = min(self.until_ms, self._now_ms() + self._settings.defer_ms)
 
-    def maybe_spare_slower(self, index: int) -> None:
-        """A follower has just made the log durable up to `index`: if enough have, go on without the others."""
-        if self.spared or not self.is_crowded:
+    def maybe_defer_slower(self, index: int, commit_index: int) -> None:
+        """Call when a follower has synced up to `index`. If a quorum has, defer the voters that have not."""
+        if self.followers or not self.is_cpu_contended:
             return
-        slower = {peer for peer, progress in self.progress.items() if progress.synced_index < index}
-        if self.has_quorum(self.voters - slower):
-            self.spared = frozenset(filter(self._may_be_spared, slower & self.voters))
-            self.maybe_renew_sparing()
+        tracker = self._tracker
+        slower = {peer for peer, progress in tracker.progress.items() if progress.synced_index < index}
+        if tracker.has_quorum(tracker.voters - slower):
+            self.followers = frozenset(filter(self._may_defer, slower & tracker.voters))
+            self.extend(commit_index)
 
-    def _may_be_spared(self, peer: str) -> bool:
-        progress = self.progress[peer]
-        was_sent_all = progress.next_index > self.journal.last_index and not progress.probing
-        return was_sent_all and not self.is_in_a_hurry(progress)
+    def _may_defer(self, peer: str) -> bool:
+        progress = self._tracker.progress[peer]
+        was_sent_all = progress.next_index > self._journal.last_index and not progress.probing
+        return was_sent_all and not self.is_urgent(progress)
 
-    def maybe_renew_sparing(self) -> None:
-        """Call when a majority has more of the log than before: those who are left have kept up."""
-        if self.spared:
-            is_waiting = self.majority_index < self.journal.last_index
-            wait_ms = self.settings.spare_ms if is_waiting else self.settings.spread_late_ms
-            self.spared_until_ms = self.now_ms() + wait_ms
-
-    def spare_nobody(self) -> None:
-        """End sparing: what was kept leaves with the next `replicate`."""
-        self.spared, self.spared_until_ms = frozenset(), NEVER_MS
-        self._kept_entries = self._kept_bytes = 0
-
-    def _take_effect(self) -> None:
-        """Those who were left may be no majority of the members that count now."""
-        self.spare_nobody()
-        super()._take_effect()
-
-    def follow(self, leader: str) -> None:
-        """Be a follower; other entries may take the place of this leader's."""
-        self.spare_nobody()
-        self._unhurried_after = self._unhurried_last = 0
-        super().follow(leader)
+    def extend(self, commit_index: int) -> None:
+        """Call when the commit index advances: the remaining voters are keeping up, so deferral may continue."""
+        if self.followers:
+            is_waiting = commit_index < self._journal.last_index
+            wait_ms = self._settings.defer_ms if is_waiting else self._settings.commit_update_late_ms
+            self.until_ms = self._now_ms() + wait_ms

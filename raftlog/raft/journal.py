@@ -1,12 +1,12 @@
-"""One shard's view of the node's log, in the shape pysyncobj expects of a journal, and with what it lacks.
+"""One shard's view of the node's log. It implements pysyncobj's journal interface and adds durability tracking.
 
-Rule 1: the entry at the base (index 0, term 0 while no prefix was ever dropped) is the same on every node and written
-on none: it is what the first real entry, index 1, comes after. pysyncobj would otherwise invent a first entry itself.
-Rule 2: durable is what the log's rounds say, never an index once reached: a truncation takes it back.
-Rule 3: where the log begins moves only in `rebase`; between a snapshot's base and that call the journal stands still.
-Rule 4: nothing is kept here that the log does not hold; a majority index is not stored, so none can lie beyond the log.
+- The entry at the base (index 0, term 0 until a prefix is dropped) is the same on every node and stored on none. The
+  first real entry, index 1, follows it. Without it pysyncobj would create a first entry of its own.
+- Durability is tracked per group commit and never as a high-water index, which a truncation would invalidate.
+- The base moves only in `rebase`. Between appending a snapshot's base and that call, the journal is frozen.
+- The journal holds nothing that the log does not. The commit index is not stored, so it cannot lie beyond the log.
 
-This is override O1, the journal (decision 0003).
+This is override O1 in decision 0003.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from tallymq.raftlog.payloads import Base
 from tallymq.raftlog.raft.messages import Payload
 
 EntryHead = tuple[bytes, int, int]
-"""An entry as pysyncobj's stock methods look at it: command (never in it), index, term."""
+"""An entry as pysyncobj's stock methods expect it: command (always empty), index, term."""
 
 
 class Journal:
-    """The log of one shard. Appending hands bytes to the open round; `synced_index` tells what survives a power cut."""
+    """The log of one shard. Appends join the open group commit; `synced_index` tells what survives a power failure."""
 
     def __init__(self, log: NodeLog, shard: int) -> None:
         state = log.shard_state(shard)
         self._log = log
         self._shard = shard
         self.is_giving_up = False
-        """Whether the record that gives the copy up is appended and not yet switched to."""
+        """Whether the record that gives up the replica is appended but not yet switched to."""
         self._read_ends(state)
         self._term = state.term
         self._voted_for = state.voted_for
         self._hard_state_round = 0
-        # What was there when the log was opened is durable; the walk in `synced_index` starts behind it.
+        # Everything found when the log was opened is durable. The scan in `synced_index` starts after it.
         self._synced_index = state.last_index
-        # As long as no later one is synced, nothing more of what is appended can be durable.
-        self._walked_round = -1
+        # The group commit that the last scan saw. No further entry is durable until a later one is synced.
+        self._scanned_round = -1
 
     def _read_ends(self, state: ShardLogState) -> None:
         self.base_index = state.base_index
@@ -50,44 +50,44 @@ class Journal:
         self.last_term = state.last_term
         self.base_configuration = state.configuration
         self.generation = state.generation
-        self.memory = state.memory
+        self.storage_id = state.memory
 
-    # Where it begins
+    # The base
 
     @property
     def is_switching(self) -> bool:
-        """Whether the log begins elsewhere than this journal knows: a snapshot's base is appended, not yet switched to.
+        """Whether the log has a new base (a snapshot's, or a reset) that this journal has not switched to yet.
 
-        Until `rebase` nothing is appended, truncated or counted as newly durable.
+        Until `rebase`, nothing is appended, truncated or counted as newly durable.
         """
         return self.is_giving_up or self._log.base_index(self._shard) != self.base_index
 
     def rebase(self) -> None:
-        """Read again where the log begins and ends: its base has moved (a snapshot's is synced, or a prefix went)."""
+        """Reload the log's bounds after its base moved, because a snapshot was synced or a prefix was dropped."""
         self.is_giving_up = False
         self._read_ends(self._log.shard_state(self._shard))
-        # What lies behind the base was durable before, or is walked over again; what the base stands for is.
+        # Everything up to the base is durable. Later entries were already known to be, or are scanned again.
         self._synced_index = max(min(self._synced_index, self.last_index), self.base_index)
-        self._walked_round = -1
+        self._scanned_round = -1
 
-    def give_up(self, memory: int) -> None:
-        """Begin before the first entry again, with another state and memory; `rebase` once that is durable.
+    def give_up(self, storage_id: int) -> None:
+        """Reset the log to empty, with a new state generation and storage ID. Call `rebase` once that is durable.
 
-        The next generation of the state may hold what there is of a snapshot: it is the one behind that.
+        The next generation may hold part of a snapshot, so the reset skips it.
         """
-        self._log.append_loss(self._shard, Base(generation=self.generation + 2), memory)
+        self._log.append_loss(self._shard, Base(generation=self.generation + 2), storage_id)
         self.is_giving_up = True
 
-    # What is durable
+    # Durability
 
     def synced_index(self) -> int:
-        """Return the greatest index up to which every entry's round is known to be synced."""
+        """Return the highest index up to which all entries are known to be synced."""
         if self._synced_index == self.last_index:
             return self._synced_index
         synced_round = self._log.round_synced
-        if synced_round == self._walked_round or self.is_switching:
+        if synced_round == self._scanned_round or self.is_switching:
             return self._synced_index
-        self._walked_round = synced_round
+        self._scanned_round = synced_round
         while self._synced_index < self.last_index:
             if self._log.round_of(self._shard, self._synced_index + 1) > synced_round:
                 break
@@ -95,26 +95,26 @@ class Journal:
         return self._synced_index
 
     def hard_state_synced(self) -> bool:
-        """Return whether the present term and vote would survive a power cut."""
+        """Return whether the current term and vote would survive a power failure."""
         return self._hard_state_round <= self._log.round_synced
 
-    def let_go(self) -> None:
-        """Others are known to do without what this node said before it began anew: keep no files for it."""
+    def unpin_lost_state(self) -> None:
+        """Unpin the shard's pre-reset segments. Call once no quorum depends on this replica's lost state."""
         self._log.let_go(self._shard)
 
     # Entries
 
     def append(self, term: int, payload: Sequence[Payload]) -> int:
-        """Append an entry behind the last one; return its index."""
-        self._refuse_while_switching()
+        """Append an entry and return its index."""
+        self._check_not_switching()
         index = self.last_index + 1
         self._log.append_entry(self._shard, index, term, payload)
         self.last_index, self.last_term = index, term
         return index
 
     def truncate(self, from_index: int) -> None:
-        """Drop `from_index` and all that follows; what takes its place is not durable before its own round is."""
-        self._refuse_while_switching()
+        """Delete the entries from `from_index` on. Their replacements are durable only after their own sync."""
+        self._check_not_switching()
         if not self.base_index < from_index <= self.last_index:
             raise ValueError(f"cannot truncate at {from_index}: the log has ({self.base_index}, {self.last_index}]")
         self._log.append_truncate(self._shard, from_index)
@@ -122,12 +122,12 @@ class Journal:
         self.last_index = from_index - 1
         self._synced_index = min(self._synced_index, self.last_index)
 
-    def _refuse_while_switching(self) -> None:
+    def _check_not_switching(self) -> None:
         if self.is_switching:
-            raise RuntimeError(f"the log of shard {self._shard} begins anew and nobody has switched to it yet")
+            raise RuntimeError(f"the log of shard {self._shard} has a new base that the journal has not switched to")
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of the entry at `index`, None where there is none."""
+        """Return the term of the entry at `index`, or None if the log has no such entry."""
         if index == self.last_index:
             return self.last_term
         if index == self.base_index:
@@ -137,39 +137,39 @@ class Journal:
         return self._log.term_at(self._shard, index)
 
     def term_known(self, index: int) -> int:
-        """Return the term of an entry that must be there."""
+        """Return the term of an entry that must exist."""
         term = self.term_at(index)
         if term is None:
             raise LookupError(f"no entry {index} in ({self.base_index}, {self.last_index}]")
         return term
 
     def first_of_term(self, index: int, from_index: int) -> int:
-        """Return the first index at or above `from_index` of the run of equal terms that `index` belongs to."""
+        """Return the lowest index, not below `from_index`, that has the same term as `index`."""
         term = self.term_known(index)
-        # Terms never go down along a log, so the run's start can be halved for.
+        # Terms never decrease along a log, so a binary search finds the start of the term.
         return bisect_left(range(index), term, lo=min(from_index, index), key=self.term_known)
 
     def read(self, index: int) -> Payload:
         """Return the payload of the entry at `index`."""
         return self._log.read_entry(self._shard, index)
 
-    def begins_as_configuration(self, index: int) -> bool:
-        """Return whether the entry at `index` says who the members are; only its first bytes are read."""
+    def is_configuration_at(self, index: int) -> bool:
+        """Return whether the entry at `index` is a configuration. Only its first bytes are read."""
         try:
             return is_configuration(self._log.read_slice(self._shard, index, 0, len(MARK)))
         except BodyDamaged:
-            # Shorter than that, or damaged: reading all of it tells which.
+            # The entry is either shorter than the mark or damaged. A full read tells which.
             return is_configuration(self.read(index))
 
     # Term and vote
 
     def set_hard_state(self, term: int, voted_for: str) -> None:
-        """Note term and vote in the open round; `hard_state_synced` is False until that round is durable."""
+        """Write term and vote to the open group commit. `hard_state_synced` is False until that is durable."""
         self._hard_state_round = self._log.round_open
         self._log.append_hard_state(self._shard, term, voted_for)
         self._term, self._voted_for = term, voted_for
 
-    # The shape pysyncobj asks for
+    # pysyncobj's journal interface
 
     def __len__(self) -> int:
         return self.last_index - self.base_index + 1
@@ -181,21 +181,21 @@ class Journal:
         return b"", index, self.term_known(index)
 
     def getCurrentTerm(self) -> int:  # noqa: N802 - pysyncobj's name
-        """Return the term as restored or set."""
+        """Return the current term."""
         return self._term
 
     def getVotedForNodeId(self) -> str | None:  # noqa: N802 - pysyncobj's name
-        """Return whom this node voted for in that term."""
+        """Return the member that this node voted for in the current term."""
         return self._voted_for or None
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 - pysyncobj's name
-        """Return the base: a majority index is never stored, so it cannot lie beyond the log after a loss."""
+        """Return the base. The commit index is never stored, so it cannot lie beyond a log that lost its tail."""
         return self.base_index
 
     def setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802 - pysyncobj's name
-        """Note term and vote."""
+        """Write term and vote."""
         self.set_hard_state(term, voted_for or "")
 
     def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802 - pysyncobj's name
-        """Truncate at a position counted from the base."""
+        """Truncate at a position relative to the base."""
         self.truncate(self.base_index + position)

@@ -1,88 +1,94 @@
-"""What the nodes of a shard say to each other. Values; how they look on a wire is `codec.py`'s business."""
+"""The messages that the members of a shard exchange. `raftlog.codec` defines their wire format."""
 
 from __future__ import annotations
 
 import msgspec
 
 Payload = bytes | memoryview
-"""The bytes of an entry. Never changed by anyone who holds them."""
+"""The bytes of a log entry. Holders must not modify them."""
 
 
 class Struct(msgspec.Struct, frozen=True):
-    """Base of every message: immutable."""
+    """Immutable base class of all messages."""
 
 
 class LogEntry(Struct, frozen=True):
-    """One entry on its way to a follower; its index follows from its place in the message."""
+    """One entry in an AppendEntries. Its position in the message determines its index."""
 
     term: int
     payload: Payload
 
 
 class AppendEntries(Struct, frozen=True):
-    """Leader to follower: the entries after (previous_index, previous_term). Without entries: heartbeat or probe.
+    """Leader to follower: the entries after (previous_index, previous_term). An empty one is a heartbeat or probe.
 
-    `sequence` counts the leader's messages to this follower; the answer repeats it, so that an answer to what was sent
-    before the last reset is known for one. `majority_index`: durable on a majority as far as the leader knows.
+    Attributes:
+        sequence: Numbers the leader's messages to this follower. The reply echoes it, so the leader can recognize
+            replies to messages sent before the last reset.
+        leader_commit: The leader's commit index.
     """
 
     term: int
     sequence: int
     previous_index: int
     previous_term: int
-    majority_index: int
+    leader_commit: int
     entries: tuple[LogEntry, ...] = ()
 
 
 class AppendReply(Struct, frozen=True):
-    """Follower to leader: its log is the leader's up to `proven_index`, and durably so up to `synced_index`.
+    """Follower to leader: the logs match up to `match_index`, and that prefix is durable up to `synced_index`.
 
-    `reset_index` other than 0: the message did not fit, send from there. `clock_ms`: the follower's wall clock in Unix
-    milliseconds, 0 if it does not say. `lost_memory` other than 0: no answer, but a plea to be added anew for that
-    memory, in term 0, for its sender lost what it had said. `lacks_space`: whose disk is too full to lead;
-    `refuses_copies`: on which a copy of whatever shard waits for room. `has_backlog`: it has much still to apply.
+    Attributes:
+        reset_index: If not 0, the follower rejected the message and the leader should retry from this index.
+        clock_ms: The follower's wall clock in Unix milliseconds, or 0 if not reported.
+        rejoin_storage_id: If not 0, this is a rejoin request (in term 0) and not a reply: the sender lost durable
+            state and asks to be re-added under this storage ID.
+        lacks_space: The follower's disk is too full for it to lead.
+        refuses_copies: A new replica of some shard is waiting for free space on the follower's node.
+        has_backlog: The follower has many entries left to apply.
     """
 
     term: int
     sequence: int
-    proven_index: int
+    match_index: int
     synced_index: int
     reset_index: int = 0
     clock_ms: int = 0
-    lost_memory: int = 0
+    rejoin_storage_id: int = 0
     lacks_space: bool = False
     refuses_copies: bool = False
     has_backlog: bool = False
 
 
 class RequestVote(Struct, frozen=True):
-    """Asks for a vote in `term`; with `trial`, only whether one would be given (nobody's term changes)."""
+    """Request a vote in `term`. A pre-vote only asks whether the vote would be granted, and changes no term."""
 
     term: int
     last_index: int
     last_term: int
-    trial: bool = False
+    pre_vote: bool = False
 
 
 class VoteReply(Struct, frozen=True):
-    """Granted: `term` is the one asked for; otherwise it is the sender's own."""
+    """Reply to a RequestVote. `term` is the requested term if the vote is granted, otherwise the sender's term."""
 
     term: int
     granted: bool
-    trial: bool = False
+    pre_vote: bool = False
 
 
 class TimeoutNow(Struct, frozen=True):
-    """Leader to a voter that has all of its log: campaign at once, and without a trial."""
+    """Leader to a voter that has the leader's whole log: start an election now and skip the pre-vote."""
 
     term: int
 
 
-class Farewell(Struct, frozen=True):
-    """Leader to whoever is no member any more: the newest configuration, applied at `index`, does not name it."""
+class RemovalNotice(Struct, frozen=True):
+    """Leader to a former member: the latest configuration, applied at `index`, does not include the recipient."""
 
     term: int
     index: int
 
 
-Message = AppendEntries | AppendReply | RequestVote | VoteReply | TimeoutNow | Farewell
+Message = AppendEntries | AppendReply | RequestVote | VoteReply | TimeoutNow | RemovalNotice

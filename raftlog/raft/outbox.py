@@ -1,8 +1,8 @@
-"""Rule: no message of a term leaves before that term, and the vote given in it, are durable.
+"""Holds outgoing messages until the term and vote that they depend on are durable.
 
-Only what goes out is held. What comes in is used at once: held answers were how a first trial came to trust an index
-that a truncation had taken back. What is held leaves under the id that this node went by when it was said: whoever
-asked goes by that.
+Only outgoing messages are held. Incoming ones are handled at once, because a held reply could vouch for an index that a
+truncation has since removed. A held message is sent under the member ID that this node had when it was posted, because
+that is the ID that the requester expects.
 """
 
 from __future__ import annotations
@@ -14,42 +14,41 @@ from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message
 
 HELD_MAX = 1024
-"""Held messages of one shard; the oldest is dropped for a newer one, as a network might. Windows bound their bytes."""
+"""Held messages per shard. On overflow the oldest is dropped, as a network might. In-flight windows bound the bytes."""
 
 
-class Speaker(Protocol):
-    """Whose messages these are."""
+class Sender(Protocol):
+    """The member that the messages come from."""
 
-    node: str
-    """The member id that it goes by now."""
+    member: str
 
-    def pass_on(self, peer: str, message: Message) -> None:
-        """Hand a message to whoever carries it, under that id."""
+    def send_now(self, peer: str, message: Message) -> None:
+        """Pass a message to the transport under the current member ID."""
 
-    def pass_on_as(self, member: str, peer: str, message: Message) -> None:
-        """Hand it on under another one."""
+    def send_as(self, member: str, peer: str, message: Message) -> None:
+        """Pass a message to the transport under the given member ID."""
 
 
 class Outbox:
-    """Messages on their way out, held while the hard state they speak of is not synced."""
+    """The outgoing messages of one shard."""
 
-    def __init__(self, journal: Journal, speaker: Speaker) -> None:
+    def __init__(self, journal: Journal, sender: Sender) -> None:
         self._journal = journal
-        self._speaker = speaker
+        self._sender = sender
         self._held: deque[tuple[str, str, Message]] = deque(maxlen=HELD_MAX)
 
     def post(self, peer: str, message: Message) -> None:
-        """Send now, or once term and vote are synced."""
+        """Send a message now, or hold it until term and vote are synced."""
         if self._held or not self._journal.hard_state_synced():
-            self._held.append((self._speaker.node, peer, message))
+            self._held.append((self._sender.member, peer, message))
         else:
-            self._speaker.pass_on(peer, message)
+            self._sender.send_now(peer, message)
 
     def release(self) -> None:
-        """Send what was held, if what it waited for is synced."""
+        """Send the held messages if term and vote are synced."""
         while self._held and self._journal.hard_state_synced():
-            self._speaker.pass_on_as(*self._held.popleft())
+            self._sender.send_as(*self._held.popleft())
 
-    def forget(self) -> None:
-        """Drop what is held: it speaks for a term that is over."""
+    def clear(self) -> None:
+        """Drop the held messages, for example because their term has ended."""
         self._held.clear()

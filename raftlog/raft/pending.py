@@ -1,11 +1,14 @@
-"""Who waits for an entry of this leadership to be applied. Everyone is told exactly once, whatever happens."""
+"""Proposals that wait to be applied. Every caller is notified exactly once, whatever happens.
+
+This is override O7 in decision 0003.
+"""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
 from enum import Enum
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -15,17 +18,17 @@ class ProposalKind(Enum):
 
     APPLIED = "applied"
     UNKNOWN = "unknown"
-    """Leadership was lost, or the shard stopped, after the entry was appended: it may yet be applied, or not."""
+    """The entry was appended, then the leader stepped down or the shard stopped. It may or may not be applied."""
     NOT_LEADER = "not leader"
     """Nothing was appended."""
     REFUSED = "refused"
-    """Nothing was appended: a rule of the membership forbids it; `result` is that Refusal."""
+    """Nothing was appended: a membership rule forbids the change. `result` is the Refusal."""
     OVERLOADED = "overloaded"
-    """Nothing was appended: too many bytes are appended and not yet applied."""
+    """Nothing was appended: too many bytes are waiting to be applied."""
 
 
 class ProposalOutcome(msgspec.Struct, frozen=True):
-    """How a proposal ended; `result` is what `apply` returned for it, None unless APPLIED or REFUSED."""
+    """The outcome of a proposal. `result` is the return value of `apply` if APPLIED, a Refusal if REFUSED, or None."""
 
     kind: ProposalKind
     index: int = 0
@@ -37,6 +40,8 @@ NOT_LEADER = ProposalOutcome(ProposalKind.NOT_LEADER)
 OVERLOADED = ProposalOutcome(ProposalKind.OVERLOADED)
 
 Done = Callable[[ProposalOutcome], None]
+Notify = Callable[[Callable[[Any], None], Any], None]
+"""The type of `PendingProposals.notify`."""
 T = TypeVar("T")
 
 
@@ -46,8 +51,8 @@ class _Waiter(msgspec.Struct, frozen=True):
     done: Done
 
 
-class Waiting:
-    """Callers in the order of their entries, all of one leadership: whoever stops leading abandons them."""
+class PendingProposals:
+    """The callers of the current leadership, in log order. A leader that steps down abandons them."""
 
     def __init__(self) -> None:
         self._waiters: deque[_Waiter] = deque()
@@ -55,26 +60,26 @@ class Waiting:
         self.callback_failures = 0
 
     def add(self, index: int, size_bytes: int, done: Done) -> None:
-        """Note who waits for the entry at `index`."""
+        """Register the caller that waits for the entry at `index`."""
         self._waiters.append(_Waiter(index, size_bytes, done))
         self.size_bytes += size_bytes
 
     def applied(self, index: int, result: object) -> None:
-        """Tell whoever waits for this very entry."""
+        """Notify the caller that waits for the entry at `index`, if there is one."""
         if self._waiters and self._waiters[0].index == index:
             waiter = self._waiters.popleft()
             self.size_bytes -= waiter.size_bytes
-            self.tell(waiter.done, ProposalOutcome(ProposalKind.APPLIED, index, result))
+            self.notify(waiter.done, ProposalOutcome(ProposalKind.APPLIED, index, result))
 
     def abandon(self) -> None:
-        """Tell everyone that the outcome is not known here."""
+        """Notify all callers that their outcome is unknown."""
         waiters, self._waiters, self.size_bytes = self._waiters, deque(), 0
         for waiter in waiters:
-            self.tell(waiter.done, UNKNOWN)
+            self.notify(waiter.done, UNKNOWN)
 
-    def tell(self, done: Callable[[T], None], outcome: T) -> None:
-        """Call one caller back. What goes wrong there is the caller's, and must not reach the log."""
+    def notify(self, done: Callable[[T], None], outcome: T) -> None:
+        """Run a caller's callback. An exception from it is counted and never propagates into Raft."""
         try:
             done(outcome)
-        except Exception:  # noqa: BLE001 - a caller's mistake must not make an entry be applied twice
+        except Exception:  # noqa: BLE001 - a caller's bug must not cause an entry to be applied twice
             self.callback_failures += 1

@@ -1,33 +1,43 @@
-"""What a leader knows of one follower, and how much it may send.
+"""The leader's record of each follower, and the quorums computed from those records.
 
-Three states. *Probing*: it is not known where the logs agree; only empty messages are sent, one at each heartbeat, so
-a conflict costs a round trip and no bytes. *Streaming*: the logs agree up to `proven_index`; entries are sent ahead of
-the answers, within a window in bytes. *Waiting for a snapshot*: what it lacks lies at or below the base of the leader's
-log, or is an entry that is damaged on every node that can be asked; only heartbeats are sent, which refer to nothing
-but the beginning of all logs. A reset goes back to probing;
-answers to anything sent before it are stale, told by their sequence, so that the last of several resets cannot undo
-what the first one brought about.
+A follower is in one of three states:
 
-This is override O4, answers, and O5b, windows (decision 0003).
+- Probing: the leader does not know where the logs match. It sends only empty messages, one per heartbeat, so a conflict
+  costs a round trip and no payload.
+- Streaming: the logs match up to `match_index`. The leader pipelines entries within a window measured in bytes.
+- Awaiting a snapshot: the follower needs an entry that is at or below the base of the leader's log, or that is damaged
+  on every reachable node. The leader sends only heartbeats that refer to index 0.
+
+A rejection resets the follower to probing. Replies to messages sent before the reset are recognized by their sequence
+number and ignored, so a late rejection cannot undo the progress made since the first one.
+
+This is overrides O4 and O5b in decision 0003.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Collection
 from dataclasses import dataclass
 
+from tallymq.raftlog.raft.journal import Journal
+from tallymq.raftlog.raft.state import LONG_AGO_MS
+
 MESSAGES_IN_FLIGHT_MAX = 256
-LONG_AGO_MS = -(1 << 62)
 LAG_ENTRIES_MAX = 1024
-"""How much of the log a learner may lack when it is made a voter: a moment's worth under load."""
+"""A follower within this many entries of the leader counts as caught up. Under load that is a moment's traffic."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerCopy:
-    """What a leader knows of another member's copy: up to where it is durable, and how long nothing was heard, ms.
+    """The leader's status of another replica, as the admin API reports it.
 
-    `lacks_space`: the disk there is too full for it to lead, or hangs. `refuses_copies`: copies wait for room there.
-    `has_backlog`: much of the log is still to be applied there.
+    Attributes:
+        synced_index: The replica's log is durable up to this index.
+        silent_ms: Time since the replica's last reply.
+        lacks_space: Its disk is hung, or too full for it to lead.
+        refuses_copies: New replicas are waiting for free space on its node.
+        has_backlog: It has many entries left to apply.
     """
 
     member: str
@@ -40,146 +50,186 @@ class PeerCopy:
 
 
 class Progress:
-    """One follower within one leadership. Times in milliseconds of the node's own clock."""
+    """One follower during one leadership. Times are milliseconds on this node's monotonic clock."""
 
     def __init__(self, next_index: int, now_ms: int) -> None:
         self.next_index = next_index
-        self.proven_index = 0
+        self.match_index = 0
         self.synced_index = 0
         self.probing = True
         self.sequence = 0
-        self.told_index = 0
-        self.told_ms = LONG_AGO_MS
+        self.sent_commit = 0
+        self.sent_commit_ms = LONG_AGO_MS
         self.heard_ms = now_ms
-        # Until it has answered in this leadership, that time is a grace, and no sign of life.
-        self.has_answered = False
-        self.moved_ms = now_ms
+        # Until the follower replies in this leadership, `heard_ms` is a grace period and no sign of life.
+        self.has_replied = False
+        self.advanced_ms = now_ms
         self.clock_ahead_ms: int | None = None
-        self.waiting = False
-        self.answered_sequence = 0
+        self.awaits_snapshot = False
+        self.acked_sequence = 0
         self.lacks_space = self.refuses_copies = self.has_backlog = False
-        # An applied entry that this follower is to get next and that the leader cannot read; 0: there is none.
+        # An applied entry that the follower needs next and the leader cannot read, or 0.
         self.unreadable_index = 0
-        self._snapshot_wanted_ms: int | None = None
+        self._snapshot_due_ms: int | None = None
         self.in_flight_bytes = 0
         self._in_flight: deque[tuple[int, int]] = deque()
-        # One message at a time, for what was sent did not arrive, or was left out as on a full disk: who left a whole
-        # window out would refuse the next as soon as it came, and be sent it again.
+        # Set after entries were lost or dropped (on a full disk, say). A follower that dropped one full window would
+        # reject the next one too, so the leader keeps one message in flight until the follower accepts something.
         self._sends_singly = False
         self._valid_sequence = 1
 
     def may_send(self, window_bytes: int) -> bool:
-        """Return whether another message with entries may leave."""
+        """Return whether the leader may send another message with entries."""
         return (
             not self.probing
-            and not self.waiting
+            and not self.awaits_snapshot
             and not self.unreadable_index
             and self.in_flight_bytes < (1 if self._sends_singly else window_bytes)
             and len(self._in_flight) < MESSAGES_IN_FLIGHT_MAX
         )
 
-    def has_nearly(self, last_index: int) -> bool:
-        """Return whether a log up to there is durable but for what a moment brings, as far as was answered."""
-        is_told = not self.probing and not self.waiting and self.synced_index > 0
-        return is_told and self.synced_index + LAG_ENTRIES_MAX >= last_index
+    def is_caught_up(self, last_index: int) -> bool:
+        """Return whether the follower has reported a durable log within LAG_ENTRIES_MAX of `last_index`."""
+        is_known = not self.probing and not self.awaits_snapshot and self.synced_index > 0
+        return is_known and self.synced_index + LAG_ENTRIES_MAX >= last_index
 
     def next_sequence(self) -> int:
-        """Number a message."""
+        """Return the sequence number for the next message."""
         self.sequence += 1
         return self.sequence
 
-    def told(self, index: int, now_ms: int) -> None:
-        """Note that a message says that a majority has what lies up to `index`, of what it proves."""
-        if index > self.told_index:
-            self.told_index, self.told_ms = index, now_ms
+    def commit_sent(self, index: int, now_ms: int) -> None:
+        """Record that a message lets the follower commit up to `index`."""
+        if index > self.sent_commit:
+            self.sent_commit, self.sent_commit_ms = index, now_ms
 
     def sent(self, last_index: int, size_bytes: int, now_ms: int) -> None:
-        """Note entries up to `last_index` as on their way."""
+        """Record that the entries up to `last_index` are in flight."""
         if not self._in_flight:
-            self.moved_ms = now_ms
+            self.advanced_ms = now_ms
         self._in_flight.append((last_index, size_bytes))
         self.in_flight_bytes += size_bytes
         self.next_index = last_index + 1
 
     def lost(self, from_index: int) -> None:
-        """Probe below what the follower had called durable: it refused that."""
+        """Probe below the synced index, because the follower rejected entries that it had reported durable."""
         self.synced_index = min(self.synced_index, from_index - 1)
         self.probe(from_index)
 
-    def answered(self, sequence: int, proven_index: int, synced_index: int, now_ms: int) -> None:
-        """Take a follower's word for what of the leader's log it has, and has durably."""
+    def accepted(self, sequence: int, match_index: int, synced_index: int, now_ms: int) -> None:
+        """Record a successful reply."""
         self.synced_index = max(self.synced_index, synced_index)
         if self.probing:
             if sequence < self._valid_sequence:
                 return
             self.probing = False
-            self.next_index = proven_index + 1
-        if proven_index > self.proven_index:
-            self.proven_index = proven_index
-            self.next_index = max(self.next_index, proven_index + 1)
-            self.moved_ms = now_ms
+            self.next_index = match_index + 1
+        if match_index > self.match_index:
+            self.match_index = match_index
+            self.next_index = max(self.next_index, match_index + 1)
+            self.advanced_ms = now_ms
             self._sends_singly = False
-        while self._in_flight and self._in_flight[0][0] <= self.proven_index:
+        while self._in_flight and self._in_flight[0][0] <= self.match_index:
             self.in_flight_bytes -= self._in_flight.popleft()[1]
 
-    def refused(self, sequence: int, reset_index: int) -> bool:
-        """Go back to probing at `reset_index`; False if the refusal is of something sent before the last reset."""
+    def rejected(self, sequence: int, reset_index: int) -> bool:
+        """Probe at `reset_index`. Return False, and do nothing, if the rejected message predates the last reset."""
         if sequence < self._valid_sequence:
             return False
-        self.try_again(reset_index)
+        self.retry(reset_index)
         return True
 
     def probe(self, next_index: int) -> None:
-        """Forget what is on its way and find anew where the logs agree, from `next_index`.
+        """Forget the messages in flight and search again for the match index, starting at `next_index`.
 
-        Never below what the follower has durably: only a disk that did not keep its word loses that, see `lost`. What
-        it merely has, a power cut may take.
+        The search never starts below the synced index: only a faulty disk loses synced entries (see `lost`). Entries
+        that matched but were not synced can be lost in a power failure.
         """
         self.probing = True
-        self.waiting = False
+        self.awaits_snapshot = False
         self.unreadable_index = 0
         self.next_index = max(next_index, self.synced_index + 1)
-        self.proven_index = min(self.proven_index, self.next_index - 1)
-        self.told_index = 0
+        self.match_index = min(self.match_index, self.next_index - 1)
+        self.sent_commit = 0
         self._valid_sequence = self.sequence + 1
         self._in_flight.clear()
         self.in_flight_bytes = 0
 
-    def try_again(self, next_index: int) -> None:
-        """Probe after a refusal, or where no answer came: a single message follows until something is taken."""
+    def retry(self, next_index: int) -> None:
+        """Probe after a rejection or timeout, then send one message at a time until the follower accepts one."""
         self.probe(next_index)
         self._sends_singly = True
 
-    def certain_index(self, base_index: int) -> int:
-        """Return the entry to refer to: the leader's log has it and, unless it is a probe, the follower's too."""
-        if self.waiting:
+    def heartbeat_index(self, base_index: int) -> int:
+        """Return the previous index for an empty message. The leader has it; unless probing, so does the follower."""
+        if self.awaits_snapshot:
             return 0
         if self.probing:
-            # Below the base nothing can be probed: the base is the last chance before a snapshot.
+            # The leader cannot probe below its base, so the base is the last chance to avoid a snapshot.
             self.next_index = max(self.next_index, base_index + 1)
             return self.next_index - 1
-        return self.proven_index if self.proven_index >= base_index else 0
+        return self.match_index if self.match_index >= base_index else 0
 
     def wait_for_snapshot(self, now_ms: int, unreadable_index: int = 0) -> None:
-        """Send nothing but heartbeats from now on; a snapshot is wanted at once.
+        """Send only heartbeats from now on, and make a snapshot due at once.
 
-        `unreadable_index`: not for want of what lies before the leader's log, but of an entry in it.
+        `unreadable_index` is set if the cause is a damaged entry in the leader's log rather than a compacted prefix.
         """
         self.probe(self.next_index)
-        self.waiting, self.unreadable_index = True, unreadable_index
-        self._snapshot_wanted_ms = now_ms
+        self.awaits_snapshot, self.unreadable_index = True, unreadable_index
+        self._snapshot_due_ms = now_ms
 
-    def snapshot_failed(self, wanted_ms: int) -> None:
-        """Want another snapshot, not before that time."""
-        self._snapshot_wanted_ms = wanted_ms
+    def snapshot_failed(self, retry_ms: int) -> None:
+        """Make another snapshot due at time `retry_ms`."""
+        self._snapshot_due_ms = retry_ms
 
-    def takes_snapshot(self, now_ms: int) -> bool:
-        """Return, once, that a snapshot is wanted by now."""
-        if not self.waiting or self._snapshot_wanted_ms is None or now_ms < self._snapshot_wanted_ms:
+    def claim_snapshot(self, now_ms: int) -> bool:
+        """Return True once for each snapshot that has become due."""
+        if not self.awaits_snapshot or self._snapshot_due_ms is None or now_ms < self._snapshot_due_ms:
             return False
-        self._snapshot_wanted_ms = None
+        self._snapshot_due_ms = None
         return True
 
-    def is_stuck(self, now_ms: int, patience_ms: int) -> bool:
-        """Return whether what is on its way has gone unanswered for longer than messages take."""
-        return bool(self._in_flight) and now_ms - self.moved_ms > patience_ms
+    def is_stuck(self, now_ms: int, timeout_ms: int) -> bool:
+        """Return whether entries are in flight and none was acknowledged within `timeout_ms`."""
+        return bool(self._in_flight) and now_ms - self.advanced_ms > timeout_ms
+
+
+class ProgressTracker:
+    """The members of the latest configuration, their votes and, on the leader, their progress.
+
+    Learners have a Progress but count in no quorum. Votes are sets, so a repeated reply counts once.
+    """
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self.voters: frozenset[str] = frozenset()
+        self.peers: tuple[str, ...] = ()
+        """All other members, sorted so that the order is the same on every node."""
+        self.progress: dict[str, Progress] = {}
+        self.votes: set[str] = set()
+        self.pre_votes: set[str] = set()
+
+    def track_peers(self, now_ms: int) -> None:
+        """On the leader: start probing new peers, keep the progress of known ones, and drop the rest."""
+        next_index = self._journal.last_index + 1
+        self.progress = {peer: self.progress.get(peer) or Progress(next_index, now_ms) for peer in self.peers}
+
+    def has_quorum(self, members: Collection[str]) -> bool:
+        """Return whether `members` includes more than half of the voters."""
+        return 2 * len(self.voters & set(members)) > len(self.voters)
+
+    def quorum_index(self, leader: str) -> int:
+        """Return the highest index that is synced on a quorum. The leader too counts only what it has synced."""
+        journal, progress = self._journal, self.progress
+        synced = [journal.synced_index() if voter == leader else progress[voter].synced_index for voter in self.voters]
+        return sorted(synced)[(len(synced) - 1) // 2]
+
+    def active(self, leader: str, since_ms: int) -> set[str]:
+        """Return the leader and the members that it has heard from since time `since_ms`."""
+        return {leader, *[peer for peer, item in self.progress.items() if item.heard_ms >= since_ms]}
+
+    def has_caught_up(self, member: str) -> bool:
+        """On the leader: return whether `member` could vote without making the others wait for it."""
+        progress = self.progress.get(member)
+        return progress is not None and progress.is_caught_up(self._journal.last_index)

@@ -1,188 +1,859 @@
-"""The end of the chain that makes one shard's consensus: each event goes to the part that it is for."""
+"""The Raft state machine of one shard on one node.
+
+Terms
+- A later term is adopted before anything else is done with the message that carries it.
+- A leader that steps down tells its waiting callers at once that their outcome is unknown.
+- A condition that can only be a bug, here or in a peer, stops the shard on this node with a reason. Nothing is guessed.
+
+Elections (override O9 in decision 0003)
+- Pre-vote: before it increments its term, a node asks whether the voters would elect it. A voter that hears from a
+  leader says no, so a node that was partitioned returns without deposing the leader.
+- Check-quorum: a leader steps down if it has not heard from a quorum within an election timeout.
+- A sole voter needs no other vote, but still persists its term and vote.
+- Only voters campaign. Learners do answer vote requests, because an entry that they lack may have promoted them.
+- A node with a full disk sits out one election timeout so that another can win, and then campaigns. A leader without
+  space is better than none, because it serves reads.
+- A node with an empty log campaigns, and gets a vote, only while both sides may bootstrap the shard. It still sends
+  pre-votes, so that it can learn that it was removed.
+
+The follower's log (override O3)
+- Matching entries are kept. Only a different term at the same index is a conflict, and committed entries are never
+  truncated. Entries at or below the log's base are committed and count as matching.
+- The commit index never moves past the index up to which the message itself shows that the logs match.
+- A reply reports the match index and how much of that is synced, and counts only in its own term. Heartbeats are
+  answered at once, so that a slow disk does not look like a dead node. Entries are answered once they are synced.
+- A follower that cannot apply what it has stops appending. It does not acknowledge the rest, so it is resent.
+- A follower applies after it has synced the new entries and replied, because only the reply has a client waiting.
+
+Snapshots (override O5)
+- Only a follower installs a snapshot, and only one beyond its applied index.
+- From appending the snapshot's base until switching to it, the node appends nothing, applies nothing and does not
+  campaign. Its earlier replies remain true, because the base is committed.
+- Everything up to the base counts as matched, synced and committed. Later entries follow the usual rules.
+
+Commit and apply (override O7)
+- Every voter, including a leader that is the sole voter, counts only up to its synced index.
+- The leader commits only entries of its own term by counting replicas. Earlier entries follow (Raft paper, 5.4.2).
+- An entry is applied only after it is synced on this node, however many others have it.
+- An entry is marked applied before its caller is notified. An exception from the state machine stops the shard.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import random
+from collections.abc import Iterable, Sequence
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.membership import node_of
-from tallymq.raftlog.raft.adapter import LEADER
+from tallymq.raftlog.membership import (
+    Change,
+    Configuration,
+    ConfigurationDamaged,
+    Promote,
+    Refusal,
+    Renew,
+    encode_configuration,
+    incarnation_of,
+    is_configuration,
+    node_of,
+)
+from tallymq.raftlog.payloads import GIVEN_UP
+from tallymq.raftlog.raft.adapter import SyncObjAdapter
+from tallymq.raftlog.raft.admission import Admission
+from tallymq.raftlog.raft.configuration import ConfigurationHistory, check_change
+from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import (
     AppendEntries,
     AppendReply,
-    Farewell,
     Message,
     Payload,
+    RemovalNotice,
     RequestVote,
     TimeoutNow,
     VoteReply,
 )
-from tallymq.raftlog.raft.pending import NOT_LEADER, OVERLOADED, Done
-from tallymq.raftlog.raft.rejoin import Losing
-from tallymq.raftlog.raft.state import OK
+from tallymq.raftlog.raft.outbox import Outbox
+from tallymq.raftlog.raft.pending import NOT_LEADER, OVERLOADED, Done, PendingProposals, ProposalKind, ProposalOutcome
+from tallymq.raftlog.raft.progress import ProgressTracker
+from tallymq.raftlog.raft.read_index import ReadIndex
+from tallymq.raftlog.raft.rejoin import Rejoin
+from tallymq.raftlog.raft.removal import RemovalNotifier
+from tallymq.raftlog.raft.replication import Replicator
+from tallymq.raftlog.raft.state import (
+    CANDIDATE,
+    FOLLOWER,
+    LEADER,
+    LONG_AGO_MS,
+    NEVER_MS,
+    OK,
+    Callbacks,
+    ConsensusSettings,
+    Space,
+)
+from tallymq.raftlog.raft.transfer import LeadershipTransfer, TransferDone
 
+TERMS_AHEAD_MAX = 1 << 32
+"""More elections than a node can have missed. Terms are finite, so one bad message could otherwise exhaust them."""
 APPLY_RETRY_MS = 10
-"""How soon to look again when the store does not take more effects for now, or the disk has other work first."""
+"""Delay before applying resumes, when the store accepts no more writes or the log has a sync pending."""
+READDED = "; the cluster has added this node again since: restart it"
+"""Appended to a stopped replica's health. Where every node holds every shard, only a restart replaces that replica;
+elsewhere it is given up and recreated at once."""
 
 
-class ConsensusShard(Losing):
-    """What each message means, and what a tick does."""
+class Raft(SyncObjAdapter):
+    """Role, term, log and commit index of one replica. `Consensus` documents the methods that the node calls."""
 
-    def received(self, peer: str, message: Message, to_member: str = "") -> None:
-        """Take a message of a member; what is not for this one is dropped."""
-        if message.term > self.term and not self.is_possible(message.term):
-            return
-        if self.journal.is_giving_up or self._took_for_a_node(peer, message, to_member):
-            return
-        # A trial speaks of a term that nobody has entered yet.
-        is_trial = (type(message) is RequestVote or type(message) is VoteReply) and message.trial
-        is_refused = type(message) is VoteReply and not message.granted
-        is_later_term = message.term > self.term and (not is_trial or is_refused)
-        is_answer = type(message) is AppendReply or type(message) is VoteReply
-        is_of_leader = type(message) is AppendEntries and message.term >= self.term
-        known_as = self.node
-        if not self.hears(peer, to_member, is_later_term=is_later_term, is_answer=is_answer, is_of_leader=is_of_leader):
-            if isinstance(message, RequestVote):
-                self.answer_outsider(peer, message)
-            elif isinstance(message, AppendEntries):
-                self.answer_other_memory(peer, to_member)
-            return
-        if is_later_term:
-            self.adopt(message.term)
-        try:
-            self._take(peer, message)
-        except BodyDamaged as error:
-            # Found while looking for where the logs agree: it is this shard's log, the node's other shards go on.
-            self.stop(str(error))
-        if self.node != known_as and not is_of_leader:
-            # Answered under the id that it was asked by, which may be that of an entry that is withdrawn.
-            self.rename(known_as)
-        self._go_on(message)
+    def __init__(
+        self,
+        node: str,
+        journal: Journal,
+        history: ConfigurationHistory,
+        applied_index: int,
+        settings: ConsensusSettings,
+        callbacks: Callbacks,
+        chance: random.Random,
+    ) -> None:
+        if not journal.base_index <= applied_index <= journal.last_index:
+            raise ValueError(f"applied index {applied_index} is outside [{journal.base_index}, {journal.last_index}]")
+        self.name = name = node_of(node)
+        self.settings, self.callbacks, self.history = settings, callbacks, history
+        self.health = OK
+        self.is_removed = False
+        self.space, self.refuses_copies = Space.ENOUGH, False
+        # A follower's knowledge of the current term: how far its log matches the leader's, how much of that it has
+        # reported as synced, and the leader's commit index, which may be far ahead of this log.
+        self._match_index = self._reported_index = self.leader_commit = 0
+        self.heard_leader_ms, self._heard_leader_term = LONG_AGO_MS, 0
+        self._has_sat_out = self._announced_leading = self._is_advancing = False
+        self._apply_ms_used = 0
+        # Since when committed entries have been waiting for the log or the store. None if none are.
+        self._apply_delayed_ms: int | None = None
 
-    def _took_for_a_node(self, peer: str, message: Message, to_member: str) -> bool:
-        """Take what is said by or to a node that may be no member; a shard that has stopped takes nothing else."""
-        if type(message) is Farewell:
-            # Also where the shard stopped: only so its copy may go, and what it holds of the log with it.
-            try:
-                self.take_farewell(peer, message, to_member)
-            except BodyDamaged as error:
-                self.stop(str(error))
-            return True
-        if type(message) is AppendReply and message.lost_memory:
-            self.take_plea(peer, message.lost_memory)
-            return True
-        if self.health != OK and type(message) is AppendEntries:
-            self.take_word_to_successor(peer, message, to_member)
-        return self.health != OK
+        self.outbox = Outbox(journal, self)
+        self.pending = PendingProposals()
+        self.tracker = ProgressTracker(journal)
+        self.replicator = Replicator(self, journal, self.tracker, self.outbox, settings, callbacks)
+        self.deferral = self.replicator.deferral
+        self.reads = ReadIndex(self, self.tracker, self.pending.notify)
+        self.transfer = LeadershipTransfer(self, journal, self.tracker, settings, self.pending.notify)
+        self.admission = Admission(self, name, journal, self.tracker, history)
+        self.removals = RemovalNotifier(self, name, history, self.outbox, self.reads)
+        self.rejoin = Rejoin(self, name, journal, history, settings, self.send_now)
+        # SyncObj's constructor evaluates every property, so it must run after the state above exists.
+        super().__init__(node, journal, callbacks.now_ms, chance, (settings.election_ms_min, settings.election_ms_max))
+        self.applied_index = self.commit_index = applied_index
 
-    def _go_on(self, message: Message) -> None:
-        is_to_be_stored = type(message) is AppendEntries and message.entries and self._is_storing()
-        if not is_to_be_stored:
-            self.advance()
-        elif self.put_off_ms is None and self.applied_index < self.majority_index:
-            # Not told anew after each message: these may come faster than what was put off is due.
-            self.put_off_ms = self.now_ms()
+    @property
+    def is_voter(self) -> bool:
+        """Whether this node counts toward quorums and may lead."""
+        return self.member in self.tracker.voters and not self.is_removed
 
-    def _is_storing(self) -> bool:
-        """Whether a leader waits for entries to become durable here; for what is applied nobody does."""
-        return self.role != LEADER and self.journal.synced_index() < self.journal.last_index
+    @property
+    def is_ready(self) -> bool:
+        """Whether this node leads and has applied an entry of its own term."""
+        return self.role == LEADER and self.noop_index is not None and self.applied_index >= self.noop_index
 
-    def _take(self, peer: str, message: Message) -> None:
-        if type(message) is AppendEntries:
-            self.take_append_entries(peer, message)
-        elif type(message) is AppendReply:
-            self.take_append_reply(peer, message)
-            self.note_round(peer, message)
-        elif type(message) is RequestVote:
-            self.take_request_vote(peer, message)
-            if self.role == LEADER and peer not in self.peers:
-                self.answer_outsider(peer, message)
-        elif type(message) is VoteReply:
-            self.take_vote_reply(peer, message)
-        elif type(message) is TimeoutNow:
-            self.take_timeout_now(peer, message)
+    @property
+    def has_backlog(self) -> bool:
+        """Whether many entries are unapplied. A new leader cannot serve until it has applied them all."""
+        return self.journal.last_index - self.applied_index > self.settings.backlog_entries_max
+
+    # Events
 
     def tick(self) -> None:
-        """Do what is due."""
+        """Run the timers that are due."""
         now_ms = self.now_ms()
         if self.health != OK:
-            self.plead(now_ms)
+            self._maybe_inquire(now_ms)
             return
-        self.renew_send_time()
-        self.renew_apply_time()
-        if self.role == LEADER:
-            self.check_quorum(now_ms)
-        else:
-            self.maybe_campaign(now_ms)
-        if self.role == LEADER and now_ms >= self.heartbeat_due_ms:
-            self.heartbeat()
-            self.see_to_returning()
-            self.maybe_yield(now_ms)
-        if now_ms >= self.spared_until_ms:
-            self.spare_nobody()
-        self.plead(now_ms)
+        self.replicator.renew_time_slice()
+        self._apply_ms_used = 0
+        if self.role != LEADER:
+            self._maybe_campaign(now_ms)
+        elif not self.tracker.has_quorum(self.tracker.active(self.member, now_ms - self.settings.election_ms_max)):
+            self.become_follower("")
+        if self.role == LEADER and now_ms >= self.replicator.heartbeat_due_ms:
+            self.replicator.heartbeat()
+            self._promote_rejoined()
+            self._transfer_if_unfit(now_ms)
+        if now_ms >= self.deferral.until_ms:
+            self.deferral.end()
+        self._maybe_inquire(now_ms)
         self.advance()
-
-    def synced(self) -> None:
-        """Say what has become durable."""
-        self.outbox.release()
-        if self.health == OK:
-            self.announce_synced()
-
-    def connected(self, peer: str) -> None:
-        """A link came up: what was on its way may be lost."""
-        self.note_connected(peer)
-        self._probe_again(peer)
-
-    def disconnected(self, peer: str) -> None:
-        """A link went down."""
-        self.note_disconnected(peer)
-        self._probe_again(peer)
-
-    def _probe_again(self, node: str) -> None:
-        for peer, progress in self.progress.items():
-            if node_of(peer) == node_of(node):
-                if not progress.waiting:
-                    progress.probe(progress.proven_index + 1)
-                self.send_empty(peer, progress)
-
-    def restored(self, applied_index: int) -> None:
-        """Go on from a snapshot that is switched to."""
-        super().restored(applied_index)
-        self.announce_synced()
-        self.advance()
-
-    def propose(self, payload: Sequence[Payload], done: Done, *, may_wait: bool) -> None:
-        """Append an entry, or say at once why not."""
-        size_bytes = sum(map(len, payload))
-        if self.health != OK or self.role != LEADER or self.successor:
-            self.waiting.tell(done, NOT_LEADER)
-        elif self.waiting.size_bytes and self.waiting.size_bytes + size_bytes > self.settings.unapplied_bytes_max:
-            self.waiting.tell(done, OVERLOADED)
-        else:
-            index = self.journal.append(self.term, payload)
-            self.waiting.add(index, size_bytes, done)
-            self.note_proposed(size_bytes, may_wait=may_wait)
-            self.advance()
 
     def next_deadline_ms(self) -> int:
-        """Return when `tick` has something to do at the latest."""
+        """Return the latest time at which `tick` must next be called."""
         if self.health != OK:
-            return self.plea_due_ms()
+            return self.rejoin.due_ms(self.heard_leader_ms)
         if self.role == LEADER:
-            due = self.now_ms() if self.sends_on else min(self.heartbeat_due_ms, self.spread_due_ms)
-            due = min(due, self.spared_until_ms)
+            sends = self.replicator
+            due = self.now_ms() if sends.is_out_of_time else min(sends.heartbeat_due_ms, sends.commit_update_due_ms)
+            due = min(due, self.deferral.until_ms)
         elif self.is_voter:
-            due = 0 if len(self.voters) == 1 else self.election_deadline_ms
+            due = 0 if len(self.tracker.voters) == 1 else self.election_deadline_ms
         else:
-            due = self.plea_due_ms()
-        if self.journal.memory:
-            due = min(due, self.plea_due_ms())
-        if self.applied_index < self.majority_index and self.applied_index < self.may_be_applied():
+            due = self.rejoin.due_ms(self.heard_leader_ms)
+        if self.journal.storage_id:
+            due = min(due, self.rejoin.due_ms(self.heard_leader_ms))
+        if self.applied_index < self.commit_index and self.applied_index < self._applicable_index():
             due = min(due, self._apply_due_ms())
         return due
 
+    def received(self, peer: str, message: Message, to_member: str = "") -> None:
+        """Handle a message from `peer`, or drop it if it is not meant for this replica."""
+        if message.term > self.term and not self._is_plausible(message.term):
+            return
+        if self.journal.is_giving_up or self._handle_before_admission(peer, message, to_member):
+            return
+        # A pre-vote carries a term that no node has entered yet.
+        is_pre_vote = (type(message) is RequestVote or type(message) is VoteReply) and message.pre_vote
+        is_denied = type(message) is VoteReply and not message.granted
+        is_later_term = message.term > self.term and (not is_pre_vote or is_denied)
+        is_reply = type(message) is AppendReply or type(message) is VoteReply
+        is_from_leader = type(message) is AppendEntries and message.term >= self.term
+        known_as = self.member
+        member = self.admission.recipient(
+            peer, to_member, is_later_term=is_later_term, is_reply=is_reply, is_from_leader=is_from_leader
+        )
+        if not member:
+            if isinstance(message, RequestVote):
+                self.removals.answer_non_member(peer, message)
+            elif isinstance(message, AppendEntries):
+                self.rejoin.answer_wrong_storage_id(peer, to_member, self.now_ms())
+            return
+        if member != known_as:
+            self.rename(member)
+            # A temporary ID must not clear the flag: nothing would make the node ask about its removal again.
+            self.is_removed = self.is_removed and not is_from_leader
+        if is_later_term:
+            self.adopt_term(message.term)
+        try:
+            self._dispatch(peer, message)
+        except BodyDamaged as error:
+            # Found while searching for the match index. Only this shard stops.
+            self.stop(str(error))
+        if self.member != known_as and not is_from_leader:
+            # The reply used the ID in the request, which may come from a truncated entry.
+            self.rename(known_as)
+        self._advance_after(message)
+
+    def _handle_before_admission(self, peer: str, message: Message, to_member: str) -> bool:
+        """Handle the messages to or from possible non-members. Return True if nothing more is to be done."""
+        if type(message) is RemovalNotice:
+            # A stopped replica handles it too. Otherwise it could never be deleted and would pin log segments.
+            try:
+                self._handle_removal_notice(peer, message, to_member)
+            except BodyDamaged as error:
+                self.stop(str(error))
+            return True
+        if type(message) is AppendReply and message.rejoin_storage_id:
+            self._handle_rejoin_request(peer, message.rejoin_storage_id)
+            return True
+        if self.health != OK and type(message) is AppendEntries and (index := self.admission.readded_at(to_member)):
+            self._handle_removal_notice(peer, RemovalNotice(message.term, index), self.member)
+            if self.is_removed and not self.health.endswith(READDED):
+                self.health += READDED
+        return self.health != OK
+
+    def _dispatch(self, peer: str, message: Message) -> None:
+        if type(message) is AppendEntries:
+            self._handle_append_entries(peer, message)
+        elif type(message) is AppendReply:
+            self._handle_append_reply(peer, message)
+        elif type(message) is RequestVote:
+            self._handle_request_vote(peer, message)
+            if peer not in self.tracker.peers:
+                self.removals.answer_non_member(peer, message)
+        elif type(message) is VoteReply:
+            self._handle_vote_reply(peer, message)
+        elif type(message) is TimeoutNow:
+            self._handle_timeout_now(peer, message)
+
+    def synced(self) -> None:
+        """Send the messages and the reply that were waiting for a sync."""
+        self.outbox.release()
+        if self.health == OK:
+            self._report_synced()
+
+    def propose(self, payload: Sequence[Payload], done: Done, *, may_wait: bool) -> None:
+        """Append an entry, or tell the caller at once why not."""
+        size_bytes = sum(map(len, payload))
+        if self.health != OK or self.role != LEADER or self.transfer.target:
+            self.pending.notify(done, NOT_LEADER)
+        elif self.pending.size_bytes and self.pending.size_bytes + size_bytes > self.settings.unapplied_bytes_max:
+            self.pending.notify(done, OVERLOADED)
+        else:
+            self.pending.add(self.journal.append(self.term, payload), size_bytes, done)
+            self.deferral.proposed(size_bytes, may_wait=may_wait)
+            self.advance()
+
+    def send_now(self, peer: str, message: Message) -> None:
+        """Pass a message to the transport, addressed with the recipient's storage ID."""
+        self.callbacks.send(self.history.address_of(peer), message)
+
+    def send_as(self, member: str, peer: str, message: Message) -> None:
+        """Send under the given member ID. The transport reads the sender's ID from this object during the call."""
+        own, self.member = self.member, member
+        try:
+            self.send_now(peer, message)
+        finally:
+            self.member = own
+
+    # Terms and roles
+
+    def _is_plausible(self, term: int) -> bool:
+        """Return whether elections can have reached `term`. A node still in term 0 accepts any term."""
+        return term <= self.term + TERMS_AHEAD_MAX or not self.term
+
+    def adopt_term(self, term: int) -> None:
+        """Enter a later term as a follower with no known leader."""
+        self._set_hard_state(term, None)
+        self.become_follower("")
+
+    def _set_hard_state(self, term: int, voted_for: str | None) -> None:
+        if term > self.term:
+            self.outbox.clear()
+            self._match_index = self._reported_index = self.leader_commit = 0
+        self.set_term(term, voted_for)
+
+    def become_follower(self, leader: str) -> None:
+        """Follow `leader` ("" if unknown), and end everything that depended on leading."""
+        was_leader = self.role == LEADER
+        self.deferral.reset()
+        self.set_role(FOLLOWER)
+        self.set_leader(leader)
+        self.tracker.votes.clear()
+        self.tracker.pre_votes.clear()
+        if was_leader:
+            self.tracker.progress.clear()
+            self.replicator.heartbeat_due_ms = self.replicator.commit_update_due_ms = NEVER_MS
+            self.noop_index = None
+            self.restart_election_timer()
+            self._announce_role(leading=False)
+            self.pending.abandon()
+        self.transfer.finish(None)
+        self.reads.abandon()
+        if leader:
+            self._heard_leader_term = self.term
+
+    def _become_leader(self) -> None:
+        self.set_role(LEADER)
+        self.set_leader(self.member)
+        self.tracker.votes.clear()
+        self.tracker.track_peers(self.now_ms())
+        # Committing this no-op entry also commits all entries of earlier terms.
+        self.noop_index = self._append(self.term, b"")
+        self.replicator.heartbeat()
+
+    def _announce_role(self, *, leading: bool) -> None:
+        if leading != self._announced_leading:
+            self._announced_leading = leading
+            self.callbacks.on_role(leading)
+
+    def stop(self, reason: str) -> None:
+        """Stop serving the shard on this node. Stored data is left as it is."""
+        if self.health != OK:
+            return
+        self.health = reason
+        self.become_follower("")
+        self.outbox.clear()
+
+    # Elections
+
+    def _maybe_campaign(self, now_ms: int) -> None:
+        if self.journal.is_switching:
+            # A leader must append, and the log cannot be appended to yet.
+            self.restart_election_timer()
+        elif not self.is_voter:
+            if now_ms >= self.election_deadline_ms:
+                # A non-voter does not campaign, but like a voter it forgets a silent leader.
+                if self.leader:
+                    self.become_follower("")
+                self.restart_election_timer()
+        elif self.tracker.voters == {self.member}:
+            self._campaign()
+        elif now_ms >= self.election_deadline_ms:
+            if self.space is Space.ENOUGH or self._has_sat_out:
+                self._start_pre_vote()
+            else:
+                self._has_sat_out = True
+                self.restart_election_timer()
+
+    def _start_pre_vote(self) -> None:
+        self.become_follower("")
+        self.restart_election_timer()
+        self.tracker.pre_votes = {self.member}
+        self._request_votes(sorted(self.tracker.voters - {self.member}), pre_vote=True)
+
+    def _campaign(self) -> None:
+        self.become_follower("")
+        self._set_hard_state(self.term + 1, self.member)
+        self.set_role(CANDIDATE)
+        self.restart_election_timer()
+        self.tracker.votes = {self.member}
+        if self.tracker.has_quorum(self.tracker.votes):
+            self._become_leader()
+        else:
+            self._request_votes(sorted(self.tracker.voters - {self.member}), pre_vote=False)
+
+    def _request_votes(self, peers: Iterable[str], *, pre_vote: bool) -> None:
+        term = self.term + 1 if pre_vote else self.term
+        for peer in peers:
+            self.outbox.post(peer, RequestVote(term, self.journal.last_index, self.journal.last_term, pre_vote))
+
+    def _handle_request_vote(self, peer: str, request: RequestVote) -> None:
+        if request.pre_vote:
+            granted = request.term > self.term and self._may_lead(request) and not self._has_active_leader()
+            self.outbox.post(peer, VoteReply(request.term if granted else self.term, granted, True))
+            return
+        if request.term > self.term:
+            self.adopt_term(request.term)
+        can_vote = request.term == self.term and self.role != LEADER and self.voted_for in (None, peer)
+        granted = can_vote and self._may_lead(request)
+        if granted:
+            self.restart_election_timer()
+            if self.voted_for is None:
+                self._set_hard_state(self.term, peer)
+        self.outbox.post(peer, VoteReply(self.term, granted))
+
+    def _may_lead(self, request: RequestVote) -> bool:
+        is_up_to_date = (request.last_term, request.last_index) >= (self.journal.last_term, self.journal.last_index)
+        return is_up_to_date and (request.last_index > 0 or self.callbacks.may_bootstrap())
+
+    def _has_active_leader(self) -> bool:
+        return self.role == LEADER or self.now_ms() - self.heard_leader_ms < self.settings.election_ms_min
+
+    def _handle_vote_reply(self, peer: str, reply: VoteReply) -> None:
+        tracker = self.tracker
+        if self.journal.is_switching or not reply.granted:
+            return
+        if reply.pre_vote:
+            if reply.term == self.term + 1 and tracker.pre_votes:
+                tracker.pre_votes.add(peer)
+                if tracker.has_quorum(tracker.pre_votes) and (
+                    self.journal.last_index or self.callbacks.may_bootstrap()
+                ):
+                    self._campaign()
+        elif reply.term == self.term and self.role == CANDIDATE:
+            tracker.votes.add(peer)
+            if tracker.has_quorum(tracker.votes):
+                self._become_leader()
+
+    # Log replication
+
+    def _handle_append_reply(self, peer: str, reply: AppendReply) -> None:
+        if self.role != LEADER or reply.term != self.term:
+            return
+        if reply.match_index > self.journal.last_index:
+            self.stop(f"{peer} says it has entry {reply.match_index} of a log that ends at {self.journal.last_index}")
+        elif (progress := self.tracker.progress.get(peer)) is not None:
+            self.replicator.handle_reply(peer, progress, reply)
+            if self.reads.in_round:
+                self.reads.acknowledge(peer, reply.sequence)
+
+    def _handle_append_entries(self, peer: str, message: AppendEntries) -> None:
+        if message.term < self.term:
+            self._reply(peer, message.sequence)
+            return
+        if not self._accept_leader(peer, message.term):
+            return
+        self.leader_commit = max(self.leader_commit, message.leader_commit)
+        if self.journal.is_switching:
+            self._reply(peer, message.sequence)
+            return
+        reset_index = self._find_conflict(peer, message)
+        if self.health != OK:
+            return
+        if not reset_index:
+            matched = self._append_new(peer, message)
+            self._match_index = max(self._match_index, matched)
+            self.commit_index = max(self.commit_index, min(message.leader_commit, matched))
+            if message.entries and matched > self.journal.synced_index():
+                # `_report_synced` replies. If that reply is lost or the disk is slow, the next heartbeat gets one.
+                return
+        self._reply(peer, message.sequence, reset_index)
+
+    def _accept_leader(self, peer: str, term: int) -> bool:
+        """Follow the leader of the current or a later term. Stop and return False if the term has another leader."""
+        if term > self.term:
+            self.adopt_term(term)
+        if self.role == LEADER or self.leader not in ("", peer):
+            self.stop(f"two leaders in term {term}: {self.leader} and {peer}")
+            return False
+        if self.leader != peer:
+            self.become_follower(peer)
+        self.tracker.pre_votes.clear()
+        self._has_sat_out = False
+        self.heard_leader_ms = self.now_ms()
+        self.restart_election_timer()
+        return True
+
+    def _find_conflict(self, peer: str, message: AppendEntries) -> int:
+        """Return 0 if the message's previous entry matches, otherwise the index from which the leader should retry."""
+        if message.previous_index < self.journal.base_index:
+            return 0
+        term = self.journal.term_at(message.previous_index)
+        if term == message.previous_term:
+            return 0
+        if term is None:
+            return self.journal.last_index + 1
+        if message.previous_index <= self.commit_index:
+            self._stop_on_committed_conflict(peer, message.previous_index)
+            return 0
+        # Skip the whole conflicting term in one step, but not below the commit index.
+        return self.journal.first_of_term(message.previous_index, self.commit_index + 1)
+
+    def _append_new(self, peer: str, message: AppendEntries) -> int:
+        """Append the entries that the log lacks, and return the index up to which it now matches the leader's."""
+        index = message.previous_index
+        for entry in message.entries:
+            term = self.journal.term_at(index + 1)
+            # The terms of entries below the base are no longer known, but those entries are committed.
+            if term != entry.term and index + 1 >= self.journal.base_index:
+                if term is not None:
+                    if index + 1 <= self.commit_index:
+                        self._stop_on_committed_conflict(peer, index + 1)
+                        return index
+                    self.truncate(index + 1)
+                    if self.history.truncate(index + 1):
+                        self._switch_configuration()
+                if not self.callbacks.may_append():
+                    return index
+                try:
+                    self._append(entry.term, entry.payload)
+                except ConfigurationDamaged as error:
+                    self.stop(f"entry {index + 1} of {peer} does not say who the members are: {error}")
+                    return index
+            index += 1
+        return max(index, self.journal.base_index)
+
+    def _append(self, term: int, payload: Payload) -> int:
+        """Append an entry; a configuration takes effect at once. On ConfigurationDamaged nothing is appended."""
+        if not is_configuration(payload):
+            return self.journal.append(term, (payload,))
+        self.history.add(self.journal.last_index + 1, payload)
+        index = self.journal.append(term, (payload,))
+        self._switch_configuration()
+        return index
+
+    def _stop_on_committed_conflict(self, peer: str, index: int) -> None:
+        self.stop(f"{peer} leads term {self.term} with another entry {index} than the one a majority has")
+
+    def _reply(self, peer: str, sequence: int, reset_index: int = 0) -> None:
+        synced = min(self._match_index, self.journal.synced_index())
+        self._reported_index = max(self._reported_index, synced)
+        reply = AppendReply(
+            self.term,
+            sequence,
+            self._match_index,
+            synced,
+            reset_index,
+            self.callbacks.clock_ms(),
+            lacks_space=self.space is not Space.ENOUGH,
+            refuses_copies=self.refuses_copies,
+            has_backlog=self.has_backlog,
+        )
+        self.outbox.post(peer, reply)
+
+    def _report_synced(self) -> None:
+        """Send the leader an unsolicited reply if more of the matching log has become durable."""
+        if self.leader in ("", self.member):
+            return
+        has_synced_more = min(self._match_index, self.journal.synced_index()) > self._reported_index
+        # Nothing becomes durable while switching to a snapshot. `restored` reports it all at once.
+        if has_synced_more and not self.journal.is_switching:
+            self._reply(self.leader, 0)
+
+    # Commit and apply
+
+    def advance(self) -> None:
+        """Commit, apply and send whatever is possible now. This call also sends what its callbacks propose."""
+        if self._is_advancing:
+            return
+        self._is_advancing = True
+        try:
+            if self.role == LEADER:
+                self._maybe_commit()
+            self._apply_entries()
+            if self.role == LEADER:
+                if self.reads.queued and not self.reads.in_round and self.is_ready:
+                    self.reads.start_round()
+                    self.replicator.ping_voters()
+                self.reads.release()
+                if (damage := self.replicator.replicate()) is not None:
+                    self.stop(str(damage))
+                self.replicator.send_commit_updates()
+                if self.transfer.target:
+                    self._advance_transfer()
+        finally:
+            self._is_advancing = False
+
+    def _advance_after(self, message: Message) -> None:
+        must_sync_first = type(message) is AppendEntries and message.entries and self._is_sync_pending()
+        if not must_sync_first:
+            self.advance()
+        elif self._apply_delayed_ms is None and self.applied_index < self.commit_index:
+            # Set only once. If every message reset it, a steady stream could postpone applying forever.
+            self._apply_delayed_ms = self.now_ms()
+
+    def _is_sync_pending(self) -> bool:
+        """Return whether the leader is waiting for this follower to sync. That takes priority over applying."""
+        return self.role != LEADER and self.journal.synced_index() < self.journal.last_index
+
+    def _maybe_commit(self) -> None:
+        if self.commit_index == self.journal.last_index:
+            return
+        index = self.tracker.quorum_index(self.member)
+        if index > self.commit_index and self.journal.term_at(index) == self.term:
+            self.commit_index = index
+            self.deferral.extend(index)
+
+    def _applicable_index(self) -> int:
+        """Return the highest index that may be applied now."""
+        index = min(self.commit_index, self.journal.synced_index())
+        # `is_switching` costs calls, so it is checked only when there is something to apply.
+        return self.applied_index if index > self.applied_index and self.journal.is_switching else index
+
     def _apply_due_ms(self) -> int:
-        if self.put_off_ms is None or (not self._is_storing() and self._may_apply()):
+        if self._apply_delayed_ms is None or (not self._is_sync_pending() and self.callbacks.may_apply()):
             return self.now_ms()
-        return self.put_off_ms + APPLY_RETRY_MS
+        return self._apply_delayed_ms + APPLY_RETRY_MS
+
+    def _apply_entries(self) -> None:
+        if self._apply_ms_used >= self.settings.apply_ms_max:
+            # All messages between two ticks share one time slice. `next_deadline_ms` makes the rest due at once.
+            return
+        self._apply_delayed_ms = None
+        if self.applied_index >= self.commit_index:
+            return
+        end = min(self._applicable_index(), self.applied_index + self.settings.apply_entries_max)
+        if self.applied_index >= end:
+            return
+        began_ms = now_ms = self.now_ms()
+        until_ms = began_ms + self.settings.apply_ms_max - self._apply_ms_used
+        while self.health == OK and self.callbacks.may_apply():
+            self._apply_entry(self.applied_index + 1)
+            now_ms = self.now_ms()
+            if self.applied_index >= end or now_ms >= until_ms:
+                break
+        self._apply_ms_used += now_ms - began_ms
+        if self.applied_index < self.commit_index:
+            self._apply_delayed_ms = now_ms
+
+    def _apply_entry(self, index: int) -> None:
+        term = self.journal.term_known(index)
+        try:
+            payload = self.journal.read(index)
+            result = self.callbacks.apply(index, term, payload)
+        except Exception as error:  # noqa: BLE001 - any failure stops this shard only; the node's others continue
+            self.stop(f"entry {index} could not be applied: {type(error).__name__}: {error}")
+            return
+        self.applied_index = index
+        self.pending.applied(index, result)
+        if index == self.noop_index:
+            self._announce_role(leading=True)
+        if is_configuration(payload):
+            self._configuration_applied(index)
+
+    # Snapshots and log compaction
+
+    def heard_leader(self, peer: str, term: int) -> bool:
+        """Treat a snapshot frame as a heartbeat. Return False if the sender is unknown or its term is stale."""
+        if self.health != OK or not self.admission.recipient(peer, ""):
+            return False
+        return term >= self.term and self._is_plausible(term) and self._accept_leader(peer, term)
+
+    def restored(self, applied_index: int) -> None:
+        """Continue from a durable snapshot that the log and the state were switched to."""
+        if self.role != FOLLOWER:
+            raise ValueError("only a follower can be restored from a snapshot")
+        self.rebase()
+        if not max(self.applied_index, self.journal.base_index) <= applied_index <= self.journal.last_index:
+            raise ValueError(f"restored up to {applied_index}, but the applied index was {self.applied_index}")
+        self.applied_index = applied_index
+        self.commit_index = max(self.commit_index, applied_index)
+        self._match_index = min(max(self._match_index, self.journal.base_index), self.journal.last_index)
+        self.rejoin.release_lost_state()
+        self._report_synced()
+        self.advance()
+
+    def rebase(self) -> None:
+        """Load the log's new base and the configuration stored with it."""
+        generation = self.journal.generation
+        self.journal.rebase()
+        is_reset = self.journal.generation != generation
+        # The log may have dropped entries after its new base, including configurations.
+        self.history.truncate(self.journal.last_index + 1)
+        try:
+            self.history.rebase(self.journal.base_index, self.journal.base_configuration, is_reset=is_reset)
+        except ConfigurationDamaged as error:
+            self.stop(f"who the members are cannot be told: {error}")
+        self._switch_configuration()
+
+    # Leadership transfer
+
+    def transfer_leadership(self, target: str, done: TransferDone) -> None:
+        """Start a transfer. `done` gets None once this node has stepped down, or the reason for failure."""
+        if self.transfer.start(target, done, self.now_ms()):
+            self.deferral.end()
+            self._advance_transfer()
+
+    def _advance_transfer(self) -> None:
+        now_ms = self.now_ms()
+        is_drained = self.applied_index == self.journal.last_index or self._is_far_from_ready()
+        if self.transfer.has_failed(now_ms):
+            self.transfer.finish(Refusal.NOT_IN_TIME)
+            # Wake the configuration changes that were waiting for the transfer.
+            self.callbacks.on_configuration(self.history.latest)
+        elif self.transfer.claim_timeout_now(now_ms, is_drained=is_drained, is_disk_full=self.space is Space.SCARCE):
+            self.outbox.post(self.transfer.target, TimeoutNow(self.term))
+
+    def _is_far_from_ready(self) -> bool:
+        """Return whether this leader must apply a backlog before it can serve its first caller."""
+        return self.has_backlog and self.applied_index < (self.noop_index or 0)
+
+    def _transfer_if_unfit(self, now_ms: int) -> None:
+        is_unfit = self.space is Space.SCARCE or self._is_far_from_ready()
+        if is_unfit and (target := self.transfer.pick_fit_target(now_ms, self.chance)):
+            self.transfer_leadership(target, lambda refusal: None)
+
+    def _handle_timeout_now(self, peer: str, message: TimeoutNow) -> None:
+        is_from_leader = message.term == self.term and self.leader in ("", peer)
+        if is_from_leader and self.role == FOLLOWER and self.is_voter and not self.journal.is_switching:
+            self._campaign()
+
+    # Configuration changes
+
+    def load_configuration(self, applied: Iterable[tuple[int, bytes]]) -> None:
+        """At startup: rebuild the history from the `applied` configuration entries and the unapplied log."""
+        try:
+            for index, payload in applied:
+                self.history.add(index, payload)
+            self.history.rebase(self.journal.base_index, self.journal.base_configuration)
+            for index in range(self.applied_index + 1, self.journal.last_index + 1):
+                if self.journal.is_configuration_at(index):
+                    self.history.add(index, self.journal.read(index))
+        except (BodyDamaged, ConfigurationDamaged) as error:
+            self.stop(f"who the members are cannot be told: {error}")
+        self.rename(self.history.own_member(self.name, self.journal.storage_id))
+        self._switch_configuration()
+        self.is_removed = self.rejoin.has_no_replica()
+        self.rejoin.release_lost_state()
+
+    def propose_configuration(self, change: Change, done: Done) -> None:
+        """Append the configuration that `change` produces, or tell the caller at once why not."""
+        result = self._check_change(change)
+        if isinstance(result, Refusal):
+            self.pending.notify(done, ProposalOutcome(ProposalKind.REFUSED, 0, result))
+            return
+        payload = encode_configuration(result)
+        self.pending.add(self._append(self.term, payload), len(payload), done)
+        self.advance()
+
+    def _check_change(self, change: Change) -> Configuration | Refusal:
+        if self.health != OK or self.role != LEADER:
+            return Refusal.NOT_LEADER
+        if self.transfer.target:
+            return Refusal.TRANSFER_IN_PROGRESS
+        # One change at a time. Until it has applied its no-op, a leader cannot rule out a change by another leader.
+        if not self.is_ready:
+            return Refusal.NOT_READY
+        if self.history.latest_index > self.applied_index:
+            return Refusal.CHANGE_IN_PROGRESS
+        active = self.tracker.active(self.member, self.now_ms() - self.settings.election_ms_max)
+        # A new leader presumes for a while that all peers are active. That is enough for check-quorum but not here.
+        responsive = [peer for peer in active if peer == self.member or self.tracker.progress[peer].has_replied]
+        return check_change(self.history.latest, change, self.journal.last_index + 1, self.tracker, responsive)
+
+    def _switch_configuration(self) -> None:
+        """Make the latest configuration in the history take effect."""
+        # The voters that are not deferred may be no quorum of the new configuration.
+        self.deferral.end()
+        latest = self.history.latest
+        self.tracker.voters = latest.voter_names
+        own = self.history.own_member(self.name, self.journal.storage_id)
+        is_later = own != self.member and incarnation_of(own) >= incarnation_of(self.member)
+        # A removed node may still hold an uncommitted entry that gives it an ID.
+        if own and is_later and not self.is_removed:
+            self.rename(own)
+        self.tracker.peers = tuple(sorted(latest.names - {self.member}))
+        self.set_peers(self.tracker.peers)
+        if self.role == LEADER:
+            now_ms = self.now_ms()
+            self.tracker.track_peers(now_ms)
+            self.replicator.heartbeat_due_ms = min(self.replicator.heartbeat_due_ms, now_ms)
+        self.callbacks.on_configuration(latest)
+        if self.reads.in_round and self.role == LEADER:
+            # The acknowledgements so far may be a quorum now, and removed members may never reply.
+            self.reads.check_round()
+
+    def _configuration_applied(self, index: int) -> None:
+        if self.role == LEADER:
+            self.removals.configuration_applied(index)
+            if not self.is_voter:
+                # The leader removed or demoted itself. It announces the commit, picks a successor and steps down.
+                self.replicator.heartbeat()
+                if successor := self.transfer.best_target():
+                    self.outbox.post(successor, TimeoutNow(self.term))
+                self.become_follower("")
+        self.rejoin.release_lost_state()
+
+    # Removal and rejoin
+
+    def _maybe_inquire(self, now_ms: int) -> None:
+        """When due, ask all reachable nodes to re-add this node, or whether it was removed."""
+        if now_ms < self.rejoin.due_ms(self.heard_leader_ms):
+            return
+        peers = self.rejoin.start_inquiry(self.connected_nodes(), now_ms)
+        if self.rejoin.is_needed():
+            for peer in peers:
+                self.rejoin.send_request(peer)
+        else:
+            # A pre-vote promises nothing, and a leader answers a non-member's with a removal notice. A running voter
+            # already sends pre-votes to the other voters.
+            asked = self.tracker.voters if self.health == OK and self.is_voter else ()
+            self._request_votes([peer for peer in peers if peer not in asked], pre_vote=True)
+
+    def _handle_rejoin_request(self, peer: str, storage_id: int) -> None:
+        if self.role != LEADER:
+            return
+        place = self.history.latest.place_on(node_of(peer))
+        if place is None:
+            self.removals.confirm_and_notify(node_of(peer), storage_id)
+        elif place.member != self.member and place.memory != storage_id:
+            # If the change is rejected now, the peer's next request retries it.
+            self.propose_configuration(Renew(place.member, storage_id), lambda outcome: None)
+
+    def _promote_rejoined(self) -> None:
+        """Give a rejoined learner that has caught up its vote back. If that is rejected, the next heartbeat retries."""
+        for place in self.history.latest.learners:
+            if place.returning and self.tracker.has_caught_up(place.member):
+                self.propose_configuration(Promote(place.member), lambda outcome: None)
+                return
+
+    def _handle_removal_notice(self, peer: str, notice: RemovalNotice, to_member: str) -> None:
+        is_newer = self._has_active_leader() or notice.term < max(self._heard_leader_term, self.journal.last_term)
+        to_member = to_member or self.member
+        if not self.is_removed and self.admission.accepts_notice(peer, notice, to_member, knows_newer_leader=is_newer):
+            if notice.term > self.term:
+                self.adopt_term(notice.term)
+            self.is_removed = True
+            if incarnation_of(self.member) > notice.index:
+                # The ID comes from an uncommitted entry. Another entry at that index may assign the same ID again.
+                self.rename("")
+            self.become_follower("")
+            self.callbacks.on_configuration(self.history.latest)
+        self.rejoin.release_lost_state()
+
+    def give_up(self) -> None:
+        """Discard the replica of a removed node, on which no quorum depends. Call `given_up` once that is durable."""
+        self.outbox.clear()
+        self.journal.give_up(self.chance.getrandbits(63) | GIVEN_UP)
+
+    def given_up(self) -> None:
+        """Continue with an empty log and state, like a node that never had a replica, even if the old one stopped."""
+        self.health = OK
+        self.applied_index = self.commit_index = 0
+        self._match_index = self._reported_index = self.leader_commit = 0
+        self.rename("")
+        self.rebase()

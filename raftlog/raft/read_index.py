@@ -1,13 +1,13 @@
-"""Reads that see everything acknowledged before they were asked for, without an entry of their own (ReadIndex).
+"""ReadIndex: linearizable reads that append no entry (Ongaro's dissertation, 6.4).
 
-Rule 1: a leader may have been deposed without knowing: what it has applied counts only if, after the read was asked
-for, a majority of the voters answered it in its own term.
-Rule 2: not before an entry of the leader's own term is applied: until then it does not know what a majority has.
-Rule 3: a round of heartbeats serves all reads that were asked for before it began; one round is under way at a time.
-An answer repeats the sequence of the message it answers, so the rounds need no number of their own.
-Rule 4: a round has no time-out, so it must not wait for anyone who went: whoever counts now may end it.
+- A leader may have been deposed without knowing it. It serves a read only after a quorum has replied, in the leader's
+  term, to messages sent after the read arrived.
+- A round starts only after an entry of the leader's own term is applied. Until then its commit index may be stale.
+- One round of heartbeats is in flight at a time and serves all reads that arrived before it started. Replies echo the
+  sequence number of their request, so rounds need no ID.
+- A round has no timeout, so it must not wait for a removed member. A quorum of the current voters completes it.
 
-This is override O10, reads (decision 0003).
+This is override O10 in decision 0003.
 """
 
 from __future__ import annotations
@@ -15,20 +15,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum
 
-from tallymq.raftlog.raft.adapter import LEADER
-from tallymq.raftlog.raft.messages import AppendReply
-from tallymq.raftlog.raft.state import OK
-from tallymq.raftlog.raft.yielding import Yielding
+from tallymq.raftlog.raft.pending import Notify
+from tallymq.raftlog.raft.progress import ProgressTracker
+from tallymq.raftlog.raft.state import LEADER, OK, RaftView
 
 READS_MAX = 65_536
-"""Waiting at the same time, in one shard."""
+"""Pending reads per shard."""
 
 
 class ReadKind(Enum):
-    """How asking for a read ended."""
+    """How a read request ended."""
 
     READY = "ready"
-    """The applied state holds everything that was acknowledged before the read was asked for."""
+    """The applied state includes everything that was acknowledged before the request."""
     NOT_LEADER = "not leader"
     OVERLOADED = "overloaded"
 
@@ -36,79 +35,68 @@ class ReadKind(Enum):
 ReadDone = Callable[[ReadKind], None]
 
 
-class Reading(Yielding):
-    """Answers reads."""
+class ReadIndex:
+    """The leader's pending reads. Each is queued, then in a round, then confirmed and waiting for the applied index."""
 
-    def begin_reading(self) -> None:
-        """Have no reads."""
-        self._asked: list[ReadDone] = []
-        self._in_round: list[ReadDone] = []
+    def __init__(self, raft: RaftView, tracker: ProgressTracker, notify: Notify) -> None:
+        self._raft, self._tracker, self._notify = raft, tracker, notify
+        self.queued: list[ReadDone] = []
+        self.in_round: list[ReadDone] = []
         self._round_sequences: dict[str, int] = {}
         self._round_index = 0
         self._confirmed: list[tuple[int, list[ReadDone]]] = []
-        self.reads = 0
+        self.count = 0
 
-    def read_index(self, done: ReadDone) -> None:
-        """Call `done` once the applied state is good to read."""
-        if self.health != OK or self.role != LEADER:
-            self.waiting.tell(done, ReadKind.NOT_LEADER)
-        elif self.reads >= READS_MAX:
-            self.waiting.tell(done, ReadKind.OVERLOADED)
+    def add(self, done: ReadDone) -> None:
+        """Queue a read for the next round, or reject it at once."""
+        if self._raft.health != OK or self._raft.role != LEADER:
+            self._notify(done, ReadKind.NOT_LEADER)
+        elif self.count >= READS_MAX:
+            self._notify(done, ReadKind.OVERLOADED)
         else:
-            self.reads += 1
-            self._asked.append(done)
+            self.count += 1
+            self.queued.append(done)
 
-    def see_to_reads(self) -> None:
-        """Begin a round if one is wanted and may begin; answer the reads whose index is applied."""
-        first = self.first_own_index
-        if self._asked and not self._in_round and first is not None and self.applied_index >= first:
-            self._begin_round()
-        while self._confirmed and self._confirmed[0][0] <= self.applied_index and self.role == LEADER:
-            self._answer_reads(self._confirmed.pop(0)[1], ReadKind.READY)
+    def start_round(self) -> None:
+        """Start a round for the queued reads. The caller must then send every voter a message."""
+        self.in_round, self.queued = self.queued, []
+        self._round_index = self._raft.commit_index
+        # A reply to any message sent from now on shows that the voter knew of no later term.
+        self._round_sequences = {peer: progress.sequence + 1 for peer, progress in self._tracker.progress.items()}
+        self._confirm_if_quorum({self._raft.member})
 
-    def _begin_round(self) -> None:
-        self._in_round, self._asked = self._asked, []
-        self._round_index = self.majority_index
-        # Who asks may be a spared follower, which then waits until its own copy has this index.
-        self.spare_nobody()
-        # Any answer to a message sent from now on tells that its sender knew of no later term.
-        self._round_sequences = {peer: progress.sequence + 1 for peer, progress in self.progress.items()}
-        for peer, progress in self.progress.items():
-            if peer in self.voters:
-                self.send_empty(peer, progress)
-        self._maybe_confirm({self.node})
+    def acknowledge(self, peer: str, sequence: int) -> None:
+        """Count a reply in the current term toward the round in flight."""
+        progress = self._tracker.progress.get(peer)
+        if progress is not None:
+            progress.acked_sequence = max(progress.acked_sequence, sequence)
+            self.check_round()
 
-    def note_round(self, peer: str, reply: AppendReply) -> None:
-        """Count a voter's answer to a message of the round."""
-        if self._in_round and self.role == LEADER and reply.term == self.term:
-            progress = self.progress.get(peer)
-            if progress is not None:
-                progress.answered_sequence = max(progress.answered_sequence, reply.sequence)
-                self._maybe_confirm({self.node, *filter(self._has_answered, self.progress)})
+    def check_round(self) -> None:
+        """Complete the round in flight if a quorum of the current voters has acknowledged it."""
+        self._confirm_if_quorum({self._raft.member, *filter(self._has_acknowledged, self._tracker.progress)})
 
-    def _has_answered(self, peer: str) -> bool:
-        # Who was added since the round began can have answered nothing but what was sent since.
-        return self.progress[peer].answered_sequence >= self._round_sequences.get(peer, 1)
+    def _has_acknowledged(self, peer: str) -> bool:
+        # A member added during the round can only have replied to messages sent during the round.
+        return self._tracker.progress[peer].acked_sequence >= self._round_sequences.get(peer, 1)
 
-    def _take_effect(self) -> None:
-        """See whether those that answered are enough now: of those that went nobody may be left to answer."""
-        super()._take_effect()
-        if self._in_round and self.role == LEADER:
-            self._maybe_confirm({self.node, *filter(self._has_answered, self.progress)})
+    def _confirm_if_quorum(self, members: set[str]) -> None:
+        if self._tracker.has_quorum(members):
+            self._confirmed.append((self._round_index, self.in_round))
+            self.in_round = []
 
-    def _maybe_confirm(self, members: set[str]) -> None:
-        if self.has_quorum(members):
-            self._confirmed.append((self._round_index, self._in_round))
-            self._in_round = []
+    def release(self) -> None:
+        """Complete the confirmed reads whose index has been applied."""
+        while self._confirmed and self._confirmed[0][0] <= self._raft.applied_index and self._raft.role == LEADER:
+            self._complete(self._confirmed.pop(0)[1], ReadKind.READY)
 
-    def _answer_reads(self, reads: list[ReadDone], kind: ReadKind) -> None:
-        self.reads -= len(reads)
+    def abandon(self) -> None:
+        """Fail all pending reads, so that their callers retry at the next leader."""
+        reads = [*self.queued, *self.in_round, *[read for _, confirmed in self._confirmed for read in confirmed]]
+        self.queued, self.in_round, self._confirmed = [], [], []
+        self._complete(reads, ReadKind.NOT_LEADER)
+
+    def _complete(self, reads: list[ReadDone], kind: ReadKind) -> None:
+        self.count -= len(reads)
         for done in reads:
-            self.waiting.tell(done, kind)
-
-    def follow(self, leader: str) -> None:
-        """Be a follower; who waits to read asks the next leader."""
-        super().follow(leader)
-        waiting = [*self._asked, *self._in_round, *[read for _, reads in self._confirmed for read in reads]]
-        self._asked, self._in_round, self._confirmed = [], [], []
-        self._answer_reads(waiting, ReadKind.NOT_LEADER)
+            self._notify(done, kind)

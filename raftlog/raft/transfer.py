@@ -1,130 +1,124 @@
-"""Handing leadership over, so that nobody has to wait for an election time-out.
+"""Leadership transfer, which changes the leader without waiting for an election timeout (Ongaro's dissertation, 3.10).
 
-Rule 1: while it hands over, a leader appends nothing new; so the one meant catches up, and every caller hears how its
-entry ended before the leadership does.
-Rule 2: who has all of the log, durably, is told to campaign at once and without a trial: the others need not have lost
-sight of their leader first. It is an election like any other, so nothing here can make two leaders of a term.
-Rule 3: what does not come about within an election time-out is given up, and the leader goes on.
-Rule 4: a leader that a configuration leaves out goes once that entry is applied, and names the one to follow it.
-Rule 5: a leader whose own disk has no room, or hangs, may never store, and so never apply, what the others have: it
-waits for that no longer than half the time, and the callers hear that it is not known how their entries end.
-Rule 6: a successor that has much still to apply is waited for: it would lead, and serve nobody until it has. A new
-leader that has as much does not wait for itself: it has had no callers.
+- During a transfer the leader appends nothing. The target therefore catches up, and every caller learns the outcome of
+  its entry before the leadership ends.
+- Once the target has synced the whole log, the leader sends TimeoutNow. The target skips the pre-vote, so the other
+  voters need not have lost contact with the leader. It is an ordinary election and cannot give a term two leaders.
+- A transfer that does not finish within an election timeout is aborted, and the leader resumes.
+- A leader whose disk is full or hung may never sync, and so never apply, entries that the others have. It waits for
+  itself for half the timeout at most. Its callers then get an unknown outcome.
+- The leader waits for a target with an apply backlog, which could not serve as leader until it had applied it. A new
+  leader with a backlog does not wait for itself, because it has had no callers.
+
+A leader also starts a transfer by itself when it is unfit to serve:
+
+- Its disk is full or hung, and another voter's is not, so writes can continue there. A hung disk returns no error, so
+  the node times its syncs (`host_space`). If no voter has space, the leader stays and serves reads.
+- It won the election with a large apply backlog, and another voter has none. Elections compare logs, not applied state.
+
+Followers report a full disk in their replies, and are not chosen while another target exists. They keep reporting it
+for a while after space returns, so that usage hovering at the limit does not move leaderships back and forth. Meanwhile
+they keep the shards that they lead, because they accept messages again. A failed attempt is retried only after a pause,
+because each attempt blocks writes.
 """
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable
 
 from tallymq.raftlog.membership import Refusal
-from tallymq.raftlog.raft.adapter import FOLLOWER, LEADER
-from tallymq.raftlog.raft.election import Electing
-from tallymq.raftlog.raft.messages import TimeoutNow
-from tallymq.raftlog.raft.state import OK, Space
+from tallymq.raftlog.raft.journal import Journal
+from tallymq.raftlog.raft.pending import Notify
+from tallymq.raftlog.raft.progress import ProgressTracker
+from tallymq.raftlog.raft.state import LEADER, OK, ConsensusSettings, RaftView
+
+RETRY_ELECTIONS = 5
+"""Election timeouts between two attempts of an unfit leader to transfer its leadership."""
 
 TransferDone = Callable[[Refusal | None], None]
 
 
-class Transferring(Electing):
-    """Gives leadership to whom it is asked to, or takes it when told."""
+class LeadershipTransfer:
+    """The transfer in progress, if any, and the choice of a target."""
 
-    successor = ""
-    _transfer_due_ms = 0
-    _told_successor_ms = 0
-    _transfer_done: TransferDone = staticmethod(lambda refusal: None)
+    def __init__(
+        self, raft: RaftView, journal: Journal, tracker: ProgressTracker, settings: ConsensusSettings, notify: Notify
+    ) -> None:
+        self._raft, self._journal, self._tracker = raft, journal, tracker
+        self._settings, self._notify = settings, notify
+        self.target = ""
+        self._done: TransferDone = lambda refusal: None
+        self._deadline_ms = self._timeout_now_sent_ms = self._retry_ms = 0
 
-    def transfer(self, to_member: str, done: TransferDone) -> None:
-        """Begin to hand over; `done(None)` once this node leads no more, else `done` why not."""
-        refusal = self._refused_transfer(to_member)
-        if refusal is not None:
-            self.waiting.tell(done, refusal)
-            return
-        self.successor = to_member
-        self._transfer_done = done
-        self._transfer_due_ms = self.now_ms() + self.settings.election_ms_max
-        self._told_successor_ms = 0
-        self.spare_nobody()
-        self.maybe_hand_over()
-
-    def _refused_transfer(self, to_member: str) -> Refusal | None:
-        if self.health != OK or self.role != LEADER:
-            return Refusal.NOT_LEADER
-        if self.successor:
-            return Refusal.TRANSFER_IN_PROGRESS
-        if to_member == self.node or to_member not in self.voters:
-            return Refusal.NOT_A_VOTER
-        return None
-
-    def best_successor(self) -> str:
-        """Return the voter that has most of the log durably among those that can be reached, "" if there is none.
-
-        Of those that have nearly all of it, one without a backlog goes first, then one with room on its disk.
-        """
-        found = [peer for peer in self.peers if peer in self.voters and self.is_connected(peer)]
-        return max(found, key=self._worth, default="")
-
-    def _worth(self, peer: str) -> tuple[bool, bool, int]:
-        progress = self.progress[peer]
-        has_nearly = progress.has_nearly(self.journal.last_index)
-        return has_nearly and not progress.has_backlog, has_nearly and not progress.lacks_space, progress.synced_index
-
-    def maybe_hand_over(self) -> None:
-        """Tell the successor, if it has everything; say so again at each heartbeat, for messages get lost."""
-        if not self.successor:
-            return
-        progress = self.progress.get(self.successor)
-        now_ms = self.now_ms()
-        if progress is None or now_ms >= self._transfer_due_ms:
-            self._give_up_transfer()
-        elif (
-            progress.synced_index == self.journal.last_index
-            and not progress.has_backlog
-            and self._has_waited_for_itself(now_ms)
-            and now_ms >= self._told_successor_ms + self.settings.heartbeat_ms
-        ):
-            self._told_successor_ms = now_ms
-            self.outbox.post(self.successor, TimeoutNow(self.term))
-
-    @property
-    def is_far_from_ready(self) -> bool:
-        """On the leader: whether it has a backlog to apply before it can serve anybody."""
-        return self.has_backlog and self.applied_index < (self.first_own_index or 0)
-
-    def _has_waited_for_itself(self, now_ms: int) -> bool:
-        if self.applied_index == self.journal.last_index or self.is_far_from_ready:
+    def start(self, target: str, done: TransferDone, now_ms: int) -> bool:
+        """Start a transfer, or call `done` with the reason for rejecting it and return False."""
+        if self._raft.health != OK or self._raft.role != LEADER:
+            self._notify(done, Refusal.NOT_LEADER)
+        elif self.target:
+            self._notify(done, Refusal.TRANSFER_IN_PROGRESS)
+        elif target == self._raft.member or target not in self._tracker.voters:
+            self._notify(done, Refusal.NOT_A_VOTER)
+        else:
+            self.target, self._done = target, done
+            self._deadline_ms, self._timeout_now_sent_ms = now_ms + self._settings.election_ms_max, 0
             return True
-        return self.space is Space.SCARCE and now_ms >= self._transfer_due_ms - self.settings.election_ms_max // 2
+        return False
 
-    def _give_up_transfer(self) -> None:
-        self._end_transfer(Refusal.NOT_IN_TIME)
-        # Changes of the members waited for this.
-        self._on_configuration(self.configurations.newest)
+    def finish(self, refusal: Refusal | None) -> None:
+        """End the transfer in progress, if any. None means success."""
+        if self.target:
+            self.target = ""
+            self._notify(self._done, refusal)
 
-    def _end_transfer(self, refusal: Refusal | None) -> None:
-        if self.successor:
-            self.successor, done = "", self._transfer_done
-            self.waiting.tell(done, refusal)
+    def has_failed(self, now_ms: int) -> bool:
+        """Return whether the target was removed or the transfer timed out."""
+        return self.target not in self._tracker.progress or now_ms >= self._deadline_ms
 
-    def follow(self, leader: str) -> None:
-        """Be a follower; a transfer under way has come about, as far as this node is concerned."""
-        super().follow(leader)
-        self._end_transfer(None)
+    def claim_timeout_now(self, now_ms: int, *, is_drained: bool, is_disk_full: bool) -> bool:
+        """Return whether to send TimeoutNow. It is repeated once per heartbeat interval, because messages get lost.
 
-    def take_timeout_now(self, peer: str, message: TimeoutNow) -> None:
-        """Campaign at once, if it is this term's leader that says so."""
-        is_of_leader = message.term == self.term and self.leader in ("", peer)
-        if is_of_leader and self.role == FOLLOWER and self.is_voter and not self.journal.is_switching:
-            self.campaign()
+        Args:
+            now_ms: The current time.
+            is_drained: No caller is waiting for the leader to apply an entry.
+            is_disk_full: The leader's own disk is full or hung.
+        """
+        progress = self._tracker.progress[self.target]
+        is_target_ready = progress.synced_index == self._journal.last_index and not progress.has_backlog
+        has_waited = is_drained or (is_disk_full and now_ms >= self._deadline_ms - self._settings.election_ms_max // 2)
+        is_due = is_target_ready and has_waited and now_ms >= self._timeout_now_sent_ms + self._settings.heartbeat_ms
+        if is_due:
+            self._timeout_now_sent_ms = now_ms
+        return is_due
 
-    def configuration_applied(self, index: int) -> None:
-        """On the leader: tell those that are members no more; if this node is no voter any more, step down."""
-        if self.role != LEADER:
-            return
-        self.tell_removed(index)
-        if not self.is_voter:
-            # With it the others learn that a majority has the entry.
-            self.heartbeat()
-            next_leader = self.best_successor()
-            if next_leader:
-                self.outbox.post(next_leader, TimeoutNow(self.term))
-            self.follow("")
+    def best_target(self) -> str:
+        """Return the reachable voter with the highest synced index, or "" if there is none.
+
+        Among caught-up voters, one without a backlog is preferred, then one with free disk space.
+        """
+        return max(self._reachable_voters(), key=self._rank, default="")
+
+    def _reachable_voters(self) -> list[str]:
+        return [peer for peer in self._tracker.peers if peer in self._tracker.voters and self._raft.is_connected(peer)]
+
+    def _rank(self, peer: str) -> tuple[bool, bool, int]:
+        progress = self._tracker.progress[peer]
+        caught_up = progress.is_caught_up(self._journal.last_index)
+        return caught_up and not progress.has_backlog, caught_up and not progress.lacks_space, progress.synced_index
+
+    def pick_fit_target(self, now_ms: int, chance: random.Random) -> str:
+        """For an unfit leader: return a voter that is fit to lead, or "" if there is none or no attempt is due."""
+        if self.target or now_ms < self._retry_ms:
+            return ""
+        fit = [peer for peer in self._reachable_voters() if self._is_fit(peer, now_ms)]
+        if not fit:
+            return ""
+        self._retry_ms = now_ms + RETRY_ELECTIONS * self._settings.election_ms_max
+        # Chosen at random, because the node's other shards are transferred at the same moment.
+        return chance.choice(fit)
+
+    def _is_fit(self, peer: str, now_ms: int) -> bool:
+        progress = self._tracker.progress[peer]
+        is_active = now_ms - progress.heard_ms <= self._settings.election_ms_min
+        is_able = not progress.lacks_space and not progress.has_backlog
+        return is_active and is_able and progress.is_caught_up(self._journal.last_index)

@@ -105,8 +105,8 @@ def message_seeds() -> list[bytes]:
         AppendEntries(4, 9, 17, 3, 16, entries),
         AppendEntries(4, 10, 20, 4, 19),
         AppendReply(4, 9, 20, 18, 0, 1_700_000_000_000, lacks_space=True, refuses_copies=True, has_backlog=True),
-        RequestVote(5, 20, 4, trial=True),
-        VoteReply(5, granted=True, trial=True),
+        RequestVote(5, 20, 4, pre_vote=True),
+        VoteReply(5, granted=True, pre_vote=True),
     ]
     return [b"".join(bytes(piece) for piece in codec.encode_message(2, one)) for one in messages]
 

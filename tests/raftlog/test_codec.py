@@ -19,8 +19,8 @@ from tallymq.raftlog.codec import (
 from tallymq.raftlog.raft.messages import (
     AppendEntries,
     AppendReply,
-    Farewell,
     LogEntry,
+    RemovalNotice,
     RequestVote,
     TimeoutNow,
     VoteReply,
@@ -39,11 +39,11 @@ MESSAGES = [
     AppendReply(3, 4, 0, 0, 7),
     AppendReply(3, 4, 9, 8, lacks_space=True, refuses_copies=True),
     AppendReply(3, 4, 9, 8, has_backlog=True),
-    RequestVote(4, 5, 3, trial=True),
+    RequestVote(4, 5, 3, pre_vote=True),
     RequestVote((1 << 63) - 1, (1 << 63) - 1, 3),
-    VoteReply(3, granted=True, trial=True),
+    VoteReply(3, granted=True, pre_vote=True),
     TimeoutNow(3),
-    Farewell(3, 9),
+    RemovalNotice(3, 9),
 ]
 IDENTITY = Identity((1 << 64) - 1, (1 << 32) - 1, 77)
 RANGES = (c.LeasedRange("t", 1, 2, 3, 4), c.LeasedRange("u", 5, 6, 7, 8))

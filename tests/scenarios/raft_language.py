@@ -25,8 +25,8 @@ def begin(words: Words) -> World:
     """Make the nodes: `nodes a b c lead=a late=d,e window=300 message=100 spread=10`."""
     settings = ConsensusSettings(
         heartbeat_ms=HEARTBEAT_MS,
-        spread_ms=int(words.named.get("spread", 0)),
-        spread_late_ms=int(words.named.get("spread_late", words.named.get("spread", 0))),
+        commit_update_ms=int(words.named.get("spread", 0)),
+        commit_update_late_ms=int(words.named.get("spread_late", words.named.get("spread", 0))),
         election_ms_min=ELECTION_MS[0],
         election_ms_max=ELECTION_MS[1],
         append_bytes_max=int(words.named.get("message", 1 << 20)),
@@ -184,7 +184,7 @@ def _space(world: World, words: Words) -> None:
 
 def _crowd(world: World, words: Words) -> None:
     for name in words.alone:
-        world.nodes[name].consensus.set_crowded(is_crowded=True)
+        world.nodes[name].consensus.set_cpu_contended(is_contended=True)
         world.lines.append(f"{name} has to wait for its processor")
 
 

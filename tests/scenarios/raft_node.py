@@ -18,10 +18,10 @@ from tallymq.raftlog.log import LogSettings, NodeLog
 from tallymq.raftlog.log_mark import BEGINNING, decode_mark
 from tallymq.raftlog.log_reader import LogReader
 from tallymq.raftlog.membership import Refusal
-from tallymq.raftlog.raft.adapter import CANDIDATE, LEADER
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import AppendReply, Message, Payload, RequestVote, VoteReply
+from tallymq.raftlog.raft.state import CANDIDATE, LEADER
 from tallymq.raftlog.records import HEADER_BYTES, Kind
 from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.segments import Segments, segment_name
@@ -257,7 +257,7 @@ class Node:
         return index <= found.shard_state(SHARD).base_index or found.term_at(SHARD, index) == term
 
     def _hold_to(self, peer: str, message: Message) -> None:
-        if isinstance(message, RequestVote | VoteReply) and message.trial:
+        if isinstance(message, RequestVote | VoteReply) and message.pre_vote:
             return
         kept = self.after_power_cut().shard_state(SHARD)
         if message.term > kept.term:
@@ -273,7 +273,7 @@ class Node:
 
     def picture(self) -> Picture:
         """What it is now."""
-        consensus, shard, state = self.consensus, self.consensus._shard, self.log.shard_state(SHARD)
+        consensus, shard, state = self.consensus, self.consensus._raft, self.log.shard_state(SHARD)
         terms = [self.log.term_at(SHARD, index) or 0 for index in range(state.base_index + 1, state.last_index + 1)]
         unsynced = "" if shard.journal.hard_state_synced() else " unsynced"
         return Picture(
@@ -283,21 +283,21 @@ class Node:
             base_index=state.base_index,
             terms=tuple(terms),
             synced=f"synced {shard.journal.synced_index()}",
-            majority=f"majority {consensus.majority_index}",
+            majority=f"majority {consensus.commit_index}",
             applied=f"applied {consensus.applied_index}",
             members=members_text(consensus.configuration),
             health="" if consensus.health == "ok" else f"STOPPED: {consensus.health}",
         )
 
     def _role(self) -> str:
-        shard = self.consensus._shard
+        shard = self.consensus._raft
         if shard.role == LEADER:
             return "leads" if self.consensus.is_ready else "leads (not ready)"
         if shard.role == CANDIDATE:
             return "campaigns"
         if self.consensus.is_removed:
             return "is out"
-        if shard.trial_votes:
+        if shard.tracker.pre_votes:
             return "asks around"
         return f"follows {shard.leader}" if shard.leader else "follows nobody"
 
@@ -312,11 +312,11 @@ class Node:
     def progress(self) -> list[str]:
         """On the leader: what it knows of each follower."""
         found = []
-        for peer, item in sorted(self.consensus._shard.progress.items()):
-            way = "waits for a snapshot" if item.waiting else "probed" if item.probing else "streaming"
+        for peer, item in sorted(self.consensus._raft.tracker.progress.items()):
+            way = "waits for a snapshot" if item.awaits_snapshot else "probed" if item.probing else "streaming"
             flight = f", {len(item._in_flight)} unanswered" if item._in_flight else ""
             way += f", entry {item.unreadable_index} cannot be read" if item.unreadable_index else ""
-            known = f"next {item.next_index} proven {item.proven_index} synced {item.synced_index}"
+            known = f"next {item.next_index} proven {item.match_index} synced {item.synced_index}"
             found.append(f"{peer} {way}: {known}{flight}")
         return found
 

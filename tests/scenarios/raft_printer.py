@@ -10,9 +10,9 @@ from tallymq.raftlog.membership import Configuration, decode_configuration, is_c
 from tallymq.raftlog.raft.messages import (
     AppendEntries,
     AppendReply,
-    Farewell,
     Message,
     Payload,
+    RemovalNotice,
     RequestVote,
     TimeoutNow,
     VoteReply,
@@ -112,8 +112,8 @@ def kinds(message: Message | Envelope) -> tuple[str, ...]:
     if isinstance(message, AppendEntries):
         return "append", "entries" if message.entries else "empty"
     if isinstance(message, RequestVote):
-        return ("trial",) if message.trial else ("vote",)
-    names = {AppendReply: "reply", VoteReply: "answer", TimeoutNow: "timeout-now", Farewell: "farewell"}
+        return ("trial",) if message.pre_vote else ("vote",)
+    names = {AppendReply: "reply", VoteReply: "answer", TimeoutNow: "timeout-now", RemovalNotice: "farewell"}
     return (names.get(type(message), "snapshot"),)
 
 
@@ -123,21 +123,21 @@ def message_text(message: Message | Envelope) -> str:
         return f"snapshot {_snapshot_text(message.message)}"
     if isinstance(message, AppendEntries):
         return _append_text(message)
-    if isinstance(message, AppendReply) and message.lost_memory:
-        return f"reply: add me anew, for memory {message.lost_memory:x}"
+    if isinstance(message, AppendReply) and message.rejoin_storage_id:
+        return f"reply: add me anew, for memory {message.rejoin_storage_id:x}"
     if isinstance(message, AppendReply):
-        known = f"proven {message.proven_index} synced {message.synced_index}"
+        known = f"proven {message.match_index} synced {message.synced_index}"
         reset = f" reset {message.reset_index}" if message.reset_index else ""
         space = ", no room" if message.lacks_space else ""
         backlog = ", much to apply" if message.has_backlog else ""
         return f"reply #{message.sequence} term {message.term} {known}{reset}{space}{backlog}"
     if isinstance(message, RequestVote):
-        asked = "trial" if message.trial else "vote"
+        asked = "trial" if message.pre_vote else "vote"
         return f"{asked} term {message.term} log {message.last_index}@{message.last_term}"
     if isinstance(message, VoteReply):
-        kind = "trial" if message.trial else "vote"
+        kind = "trial" if message.pre_vote else "vote"
         return f"answer {kind} term {message.term} {'yes' if message.granted else 'no'}"
-    if isinstance(message, Farewell):
+    if isinstance(message, RemovalNotice):
         return f"farewell term {message.term} at {message.index}"
     return f"timeout-now term {message.term}"
 
@@ -147,7 +147,7 @@ def _append_text(message: AppendEntries) -> str:
     entries = [entry_text(index, entry.term, entry.payload) for index, entry in enumerate(message.entries, first)]
     what = f": {_joined(entries)}" if entries else ""
     place = f"after {message.previous_index}@{message.previous_term}"
-    return f"append #{message.sequence} term {message.term} {place} majority {message.majority_index}{what}"
+    return f"append #{message.sequence} term {message.term} {place} majority {message.leader_commit}{what}"
 
 
 def _joined(entries: Sequence[str]) -> str:

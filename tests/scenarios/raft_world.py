@@ -106,7 +106,7 @@ class World:
         if first != (term, payload):
             raise Violation(f"{node.name} applies another entry at {index} than a node before it")
         holders = {one.name for one in self.nodes.values() if one.has_durably(index, term)}
-        known = [noted.configuration for noted in node.consensus._shard.configurations._noted]
+        known = [noted.configuration for noted in node.consensus._raft.history._entries]
         counted = [{place.node for place in configuration.voters} for configuration in known]
         if node.name not in holders or not any(2 * len(voters & holders) > len(voters) for voters in counted):
             raise Violation(f"{node.name} applies {index}@{term}, which only {sorted(holders)} would have after a cut")
@@ -204,7 +204,7 @@ class World:
     def campaign(self, node: Node) -> None:
         """Let a node's election timer run out now."""
         with self.event(node, f"{node.name} hears no leader"):
-            node.consensus._shard.election_deadline_ms = self.now_ms
+            node.consensus._raft.election_deadline_ms = self.now_ms
             node.tick()
 
     # Links

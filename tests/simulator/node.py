@@ -189,7 +189,7 @@ class Node(Machine):
             configurations=replica.configurations(),
             directory=self.directory,
         )
-        consensus.set_crowded(is_crowded=self.world.shape.is_crowded)
+        consensus.set_cpu_contended(is_contended=self.world.shape.is_crowded)
         handle = Handle(self, consensus, replica, self.log, stamps, Proposals(ENTRY_BYTES_MAX, QUEUE_BYTES_MAX))
         self.members[shard], self.replicas[shard], self.handles[shard] = consensus, replica, handle
 
@@ -266,7 +266,7 @@ class Node(Machine):
         self.point("before send")
         world.network.send(self.name, node_of(peer), shard, message, member, peer)
         self.point("after send")
-        if self.crash_after_vote and type(message) is VoteReply and message.granted and not message.trial:
+        if self.crash_after_vote and type(message) is VoteReply and message.granted and not message.pre_vote:
             self.crash_after_vote = False
             world.voted(self, peer)
 

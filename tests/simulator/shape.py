@@ -164,7 +164,9 @@ def _draw_crowded(seed: int, shape: Shape) -> Shape:
     if chance.random() >= 1 / 3:
         return shape
     heartbeat_ms = shape.consensus.heartbeat_ms
-    settings = replace(shape.consensus, spread_late_ms=heartbeat_ms, spare_ms=chance.choice((2, 10, heartbeat_ms)))
+    settings = replace(
+        shape.consensus, commit_update_late_ms=heartbeat_ms, defer_ms=chance.choice((2, 10, heartbeat_ms))
+    )
     return replace(shape, consensus=settings, is_crowded=True)
 
 

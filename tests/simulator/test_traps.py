@@ -5,11 +5,12 @@ from collections.abc import Callable
 import pytest
 
 from tallymq.raftlog.membership import VOTERS_MAX, AddLearner, Promote, Remove
-from tallymq.raftlog.raft.applying import Applying
-from tallymq.raftlog.raft.configuration import Configurations, Configured
+from tallymq.raftlog.raft.admission import Admission
+from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.consensus import ConsensusSettings
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import AppendEntries, Message, RequestVote
+from tallymq.raftlog.raft.raft import Raft
 from tallymq.txn.commands import Barrier
 from tallymq.txn.outcomes import Done
 from tests.simulator.handle import Caller
@@ -220,16 +221,16 @@ def check_that_it_holds(scenario: Callable[[], None]) -> None:
 
 
 def count_what_is_not_synced(patch: pytest.MonkeyPatch) -> None:
-    def _count(self: Applying) -> None:
-        synced = sorted([self.journal.last_index, *[item.synced_index for item in self.progress.values()]])
-        self.majority_index = max(self.majority_index, synced[(len(synced) - 1) // 2])
+    def _maybe_commit(self: Raft) -> None:
+        synced = sorted([self.journal.last_index, *[item.synced_index for item in self.tracker.progress.values()]])
+        self.commit_index = max(self.commit_index, synced[(len(synced) - 1) // 2])
 
-    patch.setattr(Applying, "_count", _count)
+    patch.setattr(Raft, "_maybe_commit", _maybe_commit)
     apply_what_is_not_synced(patch)
 
 
 def apply_what_is_not_synced(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Applying, "may_be_applied", lambda self: self.majority_index)
+    patch.setattr(Raft, "_applicable_index", lambda self: self.commit_index)
 
 
 def trust_an_index_once_synced(patch: pytest.MonkeyPatch) -> None:
@@ -242,11 +243,11 @@ def trust_an_index_once_synced(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_older_terms(patch: pytest.MonkeyPatch) -> None:
-    def _count(self: Applying) -> None:
-        synced = sorted([self.journal.synced_index(), *[item.synced_index for item in self.progress.values()]])
-        self.majority_index = max(self.majority_index, synced[(len(synced) - 1) // 2])
+    def _maybe_commit(self: Raft) -> None:
+        synced = sorted([self.journal.synced_index(), *[item.synced_index for item in self.tracker.progress.values()]])
+        self.commit_index = max(self.commit_index, synced[(len(synced) - 1) // 2])
 
-    patch.setattr(Applying, "_count", _count)
+    patch.setattr(Raft, "_maybe_commit", _maybe_commit)
 
 
 def keep_term_and_vote_in_memory(patch: pytest.MonkeyPatch) -> None:
@@ -257,24 +258,24 @@ def keep_term_and_vote_in_memory(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_learners(patch: pytest.MonkeyPatch) -> None:
-    def _count(self: Applying) -> None:
-        synced = sorted([self.journal.synced_index(), *[item.synced_index for item in self.progress.values()]])
-        self.majority_index = max(self.majority_index, synced[-1 - len(self.voters) // 2])
+    def _maybe_commit(self: Raft) -> None:
+        synced = sorted([self.journal.synced_index(), *[item.synced_index for item in self.tracker.progress.values()]])
+        self.commit_index = max(self.commit_index, synced[-1 - len(self.tracker.voters) // 2])
 
-    patch.setattr(Applying, "_count", _count)
+    patch.setattr(Raft, "_maybe_commit", _maybe_commit)
 
 
 def hear_nobody_that_is_left_out(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Configurations, "may_count", lambda self, member, applied_index: False)
+    patch.setattr(ConfigurationHistory, "may_include", lambda self, member, applied_index: False)
 
 
 def let_those_vote_who_are_nobody(patch: pytest.MonkeyPatch) -> None:
-    hears = Configured.hears
+    recipient = Admission.recipient
 
-    def hear(self: Configured, peer: str, to_member: str, **what: bool) -> bool:
-        return hears(self, peer, to_member, **what) or not self.node
+    def accept_without_an_id(self: Admission, peer: str, to_member: str, **what: bool) -> str:
+        return recipient(self, peer, to_member, **what) or ("" if self._raft.member else to_member)
 
-    patch.setattr(Configured, "hears", hear)
+    patch.setattr(Admission, "recipient", accept_without_an_id)
 
 
 TRAPS: dict[str, tuple[Callable[[], None], Break]] = {

@@ -232,7 +232,7 @@ class Watch:
         if kind is AppendEntries:
             self._leads(node, shard, message.term)
         elif kind is RequestVote or kind is VoteReply:
-            if message.trial:  # type: ignore[union-attr]
+            if message.pre_vote:  # type: ignore[union-attr]
                 return
             if kind is VoteReply and message.granted:  # type: ignore[union-attr]
                 self._voted(node, shard, message.term, member_and_memory(peer)[0])

@@ -192,7 +192,7 @@ async def test_one_that_was_added_in_the_place_of_an_entry_that_is_not_applied_i
     assert members.is_newcomer(Greeting("n8", member="n8+5"))
     assert not members.is_newcomer(Greeting("n9", member="n9+4"))
     # It hears a leader, and may wait for its snapshot for long: who was added meanwhile may lead other shards.
-    shard.leader, shard.told_index = "n2", 20
+    shard.leader, shard.leader_commit = "n2", 20
     heard = [index for index in (6, 7, 20, 21) if members.is_newcomer(Greeting("n7", member=f"n7+{index}"))]
     assert heard == [7, 20]
     members.stop()

@@ -131,7 +131,7 @@ async def test_a_shard_that_waits_for_a_majority_keeps_no_room_but_its_own(tmp_p
         waiting, shard = host.shards[1], host.shards[2]
         await ensure_queue(waiting)
         await ensure_queue(shard)
-        waiting._consensus._shard._may_apply = lambda: False
+        waiting._consensus._raft.callbacks.may_apply = lambda: False
         published = publish(waiting, 1)
         await until(lambda: waiting.last_index > waiting.applied_index, "an entry to wait")
         await fill(shard, 60)

@@ -112,7 +112,7 @@ async def test_a_copy_that_was_taken_away_while_its_node_was_away_goes_and_comes
         if cluster.name_of(await cluster.led(1)) == "n2":
             assert await (await cluster.led(1)).transfer("n3") is None
         shard = cluster.hosts["n2"].shards[1]
-        shard._consensus._shard._may_apply = lambda: False
+        shard._consensus._raft.callbacks.may_apply = lambda: False
         await cluster.publish(1, 2)
         await until(lambda: shard.last_index > shard.applied_index, "n2 to have what it has not applied")
         await cluster.abort("n2")

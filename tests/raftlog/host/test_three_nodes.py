@@ -226,7 +226,7 @@ async def test_who_came_before_a_leader_was_ready_is_told_when_it_never_is(tmp_p
         replica, log, stamps = handle._replica, handle._log, handle._stamps
         early = ShardHandle(cluster.hosts[cluster.name_of(handle)], member, replica, log, stamps, waiting)
         caller = early.propose(Barrier())
-        member._shard.follow("")
+        member._raft.become_follower("")
         early.gather()
         with pytest.raises(NotLeader):
             await caller

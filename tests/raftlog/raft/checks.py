@@ -42,7 +42,7 @@ class Checks:
         """By the configuration that counted at the entry, or by a later one that some leader had appended by then."""
         holders = set(self._durable_on(index, term))
         for other in [node, *[one for one in self.nodes.values() if one.alive]]:
-            known = other.consensus._shard.configurations._noted
+            known = other.consensus._raft.history._entries
             first = max(at for at, noted in enumerate(known) if noted.index <= index or at == 0)
             for noted in known[first:]:
                 names = {place.node for place in noted.configuration.voters}
@@ -62,7 +62,7 @@ class Checks:
 
     def check_sent(self, node: Node, peer: str, message: Message) -> None:
         durable = node.log.durable(SHARD)
-        is_trial = isinstance(message, RequestVote | VoteReply) and message.trial
+        is_trial = isinstance(message, RequestVote | VoteReply) and message.pre_vote
         if message.term > durable.term and not is_trial:
             raise Violation(f"{node.name} speaks in term {message.term}, durable is {durable.term}")
         if isinstance(message, VoteReply) and message.granted and not is_trial:

@@ -14,14 +14,14 @@ import pysyncobj.syncobj
 import pytest
 
 from tallymq.raftlog.raft.adapter import (
-    OPEN,
+    ALLOWED,
+    DISABLED,
     REPLACED,
-    SHUT,
     SOURCE_SHA256,
     VERSION,
-    Engine,
     EngineRefused,
     StockMethodCalled,
+    SyncObjAdapter,
     check_engine,
 )
 from tallymq.raftlog.raft.journal import Journal
@@ -46,16 +46,8 @@ FORBIDDEN = {
 }
 
 
-def engine() -> Engine:
-    return Engine(
-        node="a",
-        journal=Journal(MemoryLog(), 0),
-        send=lambda peer, message: None,
-        now_ms=lambda: 0,
-        chance=random.Random(1),
-        election_ms_min=10,
-        election_ms_max=20,
-    )
+def adapter() -> SyncObjAdapter:
+    return SyncObjAdapter("a", Journal(MemoryLog(), 0), lambda: 0, random.Random(1), (10, 20))
 
 
 @pytest.fixture
@@ -129,24 +121,24 @@ def test_every_stock_method_that_reaches_outside_has_a_cure() -> None:
             name = method.name
             reaching.add("_SyncObj" + name if name.startswith("__") and not name.endswith("__") else name)
     assert reaching
-    assert reaching - {*SHUT, *REPLACED, *OPEN} == set()
+    assert reaching - {*DISABLED, *REPLACED, *ALLOWED} == set()
 
 
 def test_every_cure_stands_in_the_place_of_a_stock_method() -> None:
-    for name in (*SHUT, *REPLACED):
+    for name in (*DISABLED, *REPLACED):
         assert callable(getattr(pysyncobj.syncobj.SyncObj, name)), name
-        assert getattr(Engine, name) is not getattr(pysyncobj.syncobj.SyncObj, name), name
+        assert getattr(SyncObjAdapter, name) is not getattr(pysyncobj.syncobj.SyncObj, name), name
 
 
-@pytest.mark.parametrize("name", SHUT)
+@pytest.mark.parametrize("name", DISABLED)
 def test_a_stock_method_with_a_fault_does_not_run(name: str) -> None:
     with pytest.raises(StockMethodCalled):
-        getattr(engine(), name)()
+        getattr(adapter(), name)()
 
 
 def test_the_stock_tick_and_the_stock_transport_lead_to_ours() -> None:
     world = World("a", manual=True)
-    shard = world.nodes["a"].consensus._shard
+    shard = world.nodes["a"].consensus._raft
     shard.doTick(0)
     assert world.nodes["a"].consensus.is_leader
 
@@ -167,7 +159,7 @@ def test_time_and_chance_come_from_outside(monkeypatch) -> None:
 
 def test_no_thread_is_started() -> None:
     before = threading.active_count()
-    engine()
+    adapter()
     assert threading.active_count() == before
 
 

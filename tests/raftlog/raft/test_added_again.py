@@ -11,7 +11,7 @@ from tallymq.raftlog.membership import (
     encode_configuration,
     founding,
 )
-from tallymq.raftlog.raft.configuration import Configurations
+from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RequestVote, VoteReply
 from tests.raftlog.raft.test_membership import beat, change, settle, with_learner
 from tests.raftlog.raft.world import Node, World
@@ -176,15 +176,15 @@ def test_what_a_node_was_with_another_data_directory_it_is_no_more() -> None:
     """Also where an earlier entry names that member, and does not know its directory yet."""
     unbound, bound = Place("d+3", "d", "host", 1), Place("d+3", "d", "host", 1, directory=b"former directory")
     for directory, own in ((b"former directory", "d+3"), (b"", "d+3"), (b"present directo.", "")):
-        noted = Configurations(founding(()), directory)
-        noted.note(3, encode_configuration(Configuration((unbound,))))
-        noted.note(5, encode_configuration(Configuration((bound,))))
-        assert noted.own("d", 0) == own
+        history = ConfigurationHistory(founding(()), directory)
+        history.add(3, encode_configuration(Configuration((unbound,))))
+        history.add(5, encode_configuration(Configuration((bound,))))
+        assert history.own_member("d", 0) == own
 
 
 def test_a_founder_goes_by_its_name_whatever_its_directory() -> None:
     """The only node of a cluster whose directory got another id has nobody who would add it anew."""
     bound = Place("a", "a", "host", 1, directory=b"former directory")
-    noted = Configurations(founding((Place("a", "a", "host", 1),)), b"present directo.")
-    noted.rebase(7, encode_configuration(Configuration((bound,))))
-    assert noted.own("a", 0) == "a"
+    history = ConfigurationHistory(founding((Place("a", "a", "host", 1),)), b"present directo.")
+    history.rebase(7, encode_configuration(Configuration((bound,))))
+    assert history.own_member("a", 0) == "a"

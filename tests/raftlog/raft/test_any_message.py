@@ -27,7 +27,7 @@ def led_world() -> World:
     world.now += world.settings.election_ms_max + 1
     leader.consensus.tick()
     for is_trial in (True, False):
-        leader.consensus.received("b", VoteReply(1, granted=True, trial=is_trial))
+        leader.consensus.received("b", VoteReply(1, granted=True, pre_vote=is_trial))
         leader.sync()
     leader.consensus.propose([b"first"], lambda outcome: None)
     leader.sync()

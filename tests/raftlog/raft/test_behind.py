@@ -134,8 +134,7 @@ def test_a_conflict_that_goes_back_below_the_base_is_first_looked_for_at_the_bas
     follower.crash()
     follower.start()
     leader.drop_prefix(15)
-    shard = leader.consensus._shard
-    progress = shard.progress["c"]
+    progress = leader.consensus._raft.tracker.progress["c"]
     progress.probe(21)
     refusal = AppendReply(leader.consensus.term, progress.next_sequence(), 0, 0, reset_index=2)
     progress.synced_index = 0
@@ -182,7 +181,7 @@ def test_of_a_message_that_begins_below_the_base_only_the_rest_is_taken() -> Non
     follower.crash()
     follower.start()
     follower.consensus.received("a", AppendEntries(term, 1_002, 3, entries[2].term, 0, tuple(entries[3:8])))
-    assert world.in_flight[-1][2].proven_index == 15
+    assert world.in_flight[-1][2].match_index == 15
     assert follower.consensus.health == "ok"
     others = [LogEntry(term + 1, entry.payload) for entry in entries[3:]]
     follower.consensus.received("b", AppendEntries(term + 1, 1, 3, entries[2].term, 0, tuple(others)))
@@ -203,9 +202,9 @@ def test_from_base_to_switch_a_node_takes_nothing_applies_nothing_and_wants_no_v
     world.now += 10 * world.settings.election_ms_max
     follower.consensus.tick()
     assert not [m for s, t, m in world.in_flight if isinstance(m, RequestVote)]
-    follower.consensus._shard.trial_votes = {"c"}
+    follower.consensus._raft.tracker.pre_votes = {"c"}
     for peer in "ab":
-        follower.consensus.received(peer, VoteReply(term + 1, granted=True, trial=True))
+        follower.consensus.received(peer, VoteReply(term + 1, granted=True, pre_vote=True))
         follower.consensus.received(peer, VoteReply(term, granted=True))
     assert follower.state == []
     assert follower.consensus.next_deadline_ms > world.now
@@ -214,7 +213,7 @@ def test_from_base_to_switch_a_node_takes_nothing_applies_nothing_and_wants_no_v
     follower.sync()
     assert follower.consensus.applied_index == len(leader.state)
     assert follower.state == leader.state
-    assert follower.consensus.majority_index == len(leader.state)
+    assert follower.consensus.commit_index == len(leader.state)
     assert follower.consensus.base_index == follower.consensus.last_index == len(leader.state)
     for _ in range(3):
         world.now += world.settings.election_ms_max + 1
@@ -228,12 +227,12 @@ def test_nothing_of_the_old_log_is_applied_once_a_new_one_was_begun() -> None:
     node = world.nodes["c"]
     held = tuple(LogEntry(1, b"%d" % number) for number in range(6))
     node.consensus.received("a", AppendEntries(2, 1, 0, 0, 5, held))
-    node.consensus._shard._may_apply = lambda: False
+    node.consensus._raft.callbacks.may_apply = lambda: False
     node.sync()
-    assert (node.consensus.majority_index, node.consensus.applied_index) == (5, 0)
+    assert (node.consensus.commit_index, node.consensus.applied_index) == (5, 0)
     assert node.install("a", 2, [(1, b"%d" % number) for number in range(4)], (1, b""))
     node.log.sync_all()
-    node.consensus._shard._may_apply = lambda: True
+    node.consensus._raft.callbacks.may_apply = lambda: True
     node.consensus.synced()
     node.consensus.advance()
     assert (node.state, node.consensus.health) == ([], "ok")
@@ -255,8 +254,8 @@ def test_a_prefix_may_go_before_all_of_it_was_sent() -> None:
     world.deliver(rounds=1)
     world.nodes["c"].sync()
     world.deliver(lambda s, t, m: t == "a", rounds=1)
-    progress = leader.consensus._shard.progress["c"]
-    assert 0 < progress.proven_index < progress.next_index <= 10
+    progress = leader.consensus._raft.tracker.progress["c"]
+    assert 0 < progress.match_index < progress.next_index <= 10
     leader.flushed = len(leader.state)
     leader.drop_prefix(15)
     before = len(world.in_flight)
@@ -274,7 +273,7 @@ def test_the_majority_index_does_not_pass_what_a_full_follower_left_out() -> Non
     node = world.nodes["c"]
     node.may_append = False
     node.consensus.received("a", AppendEntries(1, 1, 0, 0, 2, (LogEntry(1, b"x"), LogEntry(1, b"y"))))
-    assert (node.consensus.last_index, node.consensus.majority_index) == (0, 0)
+    assert (node.consensus.last_index, node.consensus.commit_index) == (0, 0)
 
 
 @pytest.mark.parametrize("synced", [True, False])

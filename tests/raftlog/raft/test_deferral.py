@@ -8,11 +8,11 @@ import pytest
 
 from tallymq.raftlog.membership import Demote
 from tallymq.raftlog.raft.consensus import ProposalKind, ProposalOutcome
-from tallymq.raftlog.raft.deferral import KEPT_BYTES_MAX, KEPT_ENTRIES_MAX
+from tallymq.raftlog.raft.deferral import HELD_BYTES_MAX, HELD_ENTRIES_MAX
 from tallymq.raftlog.raft.messages import AppendEntries
 from tests.raftlog.raft.world import SETTINGS, Node, World
 
-SPARING = replace(SETTINGS, heartbeat_ms=400, election_ms_min=1_000, election_ms_max=2_000, spread_late_ms=50)
+SPARING = replace(SETTINGS, heartbeat_ms=400, election_ms_min=1_000, election_ms_max=2_000, commit_update_late_ms=50)
 SYNC_MS = 2
 ROUND_MS = SYNC_MS + 2
 """With a millisecond each way."""
@@ -28,7 +28,7 @@ def crowded(names: str = "abc", *, is_crowded: bool = True) -> tuple[World, Node
     assert leader is not None
     world.run(100)
     world.run(leader.consensus.next_deadline_ms - world.now + 10)
-    leader.consensus.set_crowded(is_crowded=is_crowded)
+    leader.consensus.set_cpu_contended(is_contended=is_crowded)
     store(world, leader)
     world.run(1)
     del world.sent[:]
@@ -60,7 +60,7 @@ def with_entries(world: World) -> list[int]:
 @pytest.mark.parametrize(("names", "spared"), [("ab", 0), ("abc", 1), ("abcd", 1), ("abcde", 2)])
 def test_a_majority_is_sent_each_entry_and_the_rest_several_at_a_time(names: str, spared: int) -> None:
     world, leader = crowded(names)
-    count = 3 * KEPT_ENTRIES_MAX
+    count = 3 * HELD_ENTRIES_MAX
     assert {store(world, leader) for _ in range(count)} == {ROUND_MS}, "and nobody waits for that"
     assert with_entries(world) == [3] * spared + [count] * (len(names) - 1 - spared)
 
@@ -68,7 +68,7 @@ def test_a_majority_is_sent_each_entry_and_the_rest_several_at_a_time(names: str
 def test_entries_that_overlap_are_kept_from_one_follower_and_wait_for_nothing() -> None:
     world, leader = crowded()
     outcomes: list[ProposalOutcome] = []
-    count = 3 * KEPT_ENTRIES_MAX
+    count = 3 * HELD_ENTRIES_MAX
     for _ in range(count):
         leader.consensus.propose([b"x"], outcomes.append, may_wait=True)
         leader.turn()
@@ -97,7 +97,7 @@ def test_entries_that_are_worth_a_round_go_to_all() -> None:
     store(world, leader)
     assert behind(world, leader)
     for _ in range(10):
-        store(world, leader, KEPT_BYTES_MAX)
+        store(world, leader, HELD_BYTES_MAX)
         assert not behind(world, leader)
 
 
@@ -106,14 +106,14 @@ def test_a_follower_that_stalls_costs_callers_a_moment_once() -> None:
     store(world, leader)
     (needed,) = set(world.nodes) - {leader.name, *behind(world, leader)}
     world.block(needed)
-    assert [store(world, leader) for _ in range(4)] == [SPARING.spare_ms + ROUND_MS] + [ROUND_MS] * 3
+    assert [store(world, leader) for _ in range(4)] == [SPARING.defer_ms + ROUND_MS] + [ROUND_MS] * 3
 
 
 def test_who_is_spared_is_never_more_than_a_heartbeat_behind() -> None:
     world, leader = crowded()
-    apart_ms = SPARING.spread_late_ms - ROUND_MS - 1
+    apart_ms = SPARING.commit_update_late_ms - ROUND_MS - 1
     lags = []
-    for _ in range(3 * KEPT_ENTRIES_MAX):
+    for _ in range(3 * HELD_ENTRIES_MAX):
         store(world, leader)
         world.run(apart_ms)
         lags.append(leader.consensus.last_index - min(node.consensus.last_index for node in world.nodes.values()))
@@ -125,13 +125,13 @@ def test_when_nothing_more_comes_all_have_applied_a_round_after_they_would_have_
     for _ in range(3):
         store(world, leader)
     assert behind(world, leader)
-    world.run(SPARING.spread_late_ms + ROUND_MS)
+    world.run(SPARING.commit_update_late_ms + ROUND_MS)
     assert all(node.state == leader.state for node in world.nodes.values())
 
 
 def test_of_a_lone_entry_all_hear_at_once() -> None:
     world, leader = crowded()
-    world.run(2 * SPARING.spread_late_ms + 2 * ROUND_MS)
+    world.run(2 * SPARING.commit_update_late_ms + 2 * ROUND_MS)
     store(world, leader)
     world.run(ROUND_MS)
     assert all(node.state == leader.state for node in world.nodes.values())

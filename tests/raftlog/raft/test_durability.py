@@ -74,7 +74,7 @@ def test_what_a_majority_has_is_not_applied_here_before_it_is_synced_here() -> N
     world.now += world.settings.heartbeat_ms
     leader.consensus.tick()
     world.deliver()
-    assert follower.consensus.majority_index > applied
+    assert follower.consensus.commit_index > applied
     assert follower.consensus.applied_index == applied
     follower.sync()
     assert follower.state[-1][1] == b"x"
@@ -103,9 +103,9 @@ def test_no_message_of_a_term_leaves_before_the_term_is_synced() -> None:
     node = world.nodes["a"]
     world.now += 1_000
     node.consensus.tick()
-    assert [m.trial for s, t, m in world.in_flight] == [True, True]
+    assert [m.pre_vote for s, t, m in world.in_flight] == [True, True]
     world.in_flight.clear()
-    node.consensus.received("b", VoteReply(1, granted=True, trial=True))
+    node.consensus.received("b", VoteReply(1, granted=True, pre_vote=True))
     assert node.consensus.term == 1
     assert world.in_flight == []
     # What comes in is used all the same: only what goes out is held.

@@ -1,7 +1,7 @@
 """Who leads: trials, stale terms, silent followers, and senders that are nobody's business."""
 
 from tallymq.raftlog.raft.consensus import ProposalKind
-from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Farewell, LogEntry, RequestVote, VoteReply
+from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RemovalNotice, RequestVote, VoteReply
 from tests.raftlog.raft.world import SHARD, World
 
 
@@ -31,9 +31,9 @@ def test_who_hears_a_leader_promises_no_vote() -> None:
     follower.consensus.received("a", AppendEntries(1, 1, 0, 0, 0))
     follower.sync()
     world.in_flight.clear()
-    follower.consensus.received("c", RequestVote(2, 9, 9, trial=True))
+    follower.consensus.received("c", RequestVote(2, 9, 9, pre_vote=True))
     world.now += world.settings.election_ms_min
-    follower.consensus.received("c", RequestVote(2, 9, 9, trial=True))
+    follower.consensus.received("c", RequestVote(2, 9, 9, pre_vote=True))
     assert [(m.granted, m.term) for s, t, m in world.in_flight] == [(False, 1), (True, 2)]
     assert follower.consensus.term == 1, "a trial changes nobody's term"
 
@@ -92,10 +92,10 @@ def test_no_message_uses_up_the_terms_there_are() -> None:
     node, last = world.nodes["b"], (1 << 63) - 1
     for message in (
         RequestVote(last, 99, 9),
-        VoteReply(last, granted=False, trial=True),
+        VoteReply(last, granted=False, pre_vote=True),
         AppendEntries(last, 1, 0, 0, 0),
         AppendReply(last, 1, 0, 0),
-        Farewell(last, 9),
+        RemovalNotice(last, 9),
     ):
         node.consensus.received("c", message)
     assert not node.consensus.heard_leader("c", last)
@@ -113,7 +113,7 @@ def test_a_second_leader_in_one_term_stops_the_shard() -> None:
         world.now += world.settings.election_ms_max
         node.consensus.tick()
         node.sync()
-    assert {message.trial for _, _, message in world.sent if isinstance(message, RequestVote)} == {True}
+    assert {message.pre_vote for _, _, message in world.sent if isinstance(message, RequestVote)} == {True}
     assert len(world.sent) <= 10, "it only asks whether it is a member still"
 
 
@@ -144,17 +144,17 @@ def test_entries_of_an_earlier_term_are_not_counted_by_themselves() -> None:
     node.sync()
     world.now += 5_000
     node.consensus.tick()
-    node.consensus.received("c", VoteReply(2, granted=True, trial=True))
+    node.consensus.received("c", VoteReply(2, granted=True, pre_vote=True))
     node.sync()
     node.consensus.received("c", VoteReply(2, granted=True))
     assert node.consensus.is_leader
     node.sync()
     node.consensus.received("c", AppendReply(2, 1, 1, 1))
-    assert node.consensus.majority_index == 0
+    assert node.consensus.commit_index == 0
     assert not node.consensus.is_ready
     world.majority_checked = False
     node.consensus.received("c", AppendReply(2, 2, 2, 2))
-    assert node.consensus.majority_index == 2
+    assert node.consensus.commit_index == 2
     assert node.consensus.is_ready
     assert [payload for _, payload in node.state] == [b"old", b""]
 
@@ -181,15 +181,15 @@ def test_a_healthy_leader_stays_and_an_idle_shard_says_little() -> None:
 
 
 def test_a_shard_gets_its_first_leader_only_while_it_may_be_founded_and_later_ones_at_any_time() -> None:
-    world, may_found = World("abc"), False
+    world, may_bootstrap = World("abc"), False
     for node in world.nodes.values():
-        node.consensus._shard._may_found = lambda: may_found
+        node.consensus._raft.callbacks.may_bootstrap = lambda: may_bootstrap
     world.run(10_000)
     assert {node.consensus.term for node in world.nodes.values()} == {0}
-    may_found = True
+    may_bootstrap = True
     assert world.run(5_000, lambda: world.leader() is not None)
     world.run(500)
-    may_found = False
+    may_bootstrap = False
     leader = world.leader()
     leader.crash()
     assert world.run(5_000, lambda: world.leader() is not None)
@@ -198,7 +198,7 @@ def test_a_shard_gets_its_first_leader_only_while_it_may_be_founded_and_later_on
 def test_an_empty_log_gets_no_vote_of_who_may_not_found_the_shard_and_one_with_entries_does() -> None:
     world = World("abc", manual=True)
     voter = world.nodes["b"]
-    voter.consensus._shard._may_found = lambda: False
+    voter.consensus._raft.callbacks.may_bootstrap = lambda: False
     for last in ((0, 0), (1, 1)):
         for trial in (True, False):
             voter.consensus.received("c", RequestVote(2, *last, trial))

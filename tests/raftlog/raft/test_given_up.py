@@ -8,7 +8,7 @@ from tallymq.raftlog.errors import BodyDamaged
 from tallymq.raftlog.membership import AddLearner, Demote, Promote, Remove, node_of
 from tallymq.raftlog.payloads import GIVEN_UP
 from tallymq.raftlog.placement import Wished, is_as_wished, next_change
-from tallymq.raftlog.raft.messages import AppendEntries, Farewell, RequestVote
+from tallymq.raftlog.raft.messages import AppendEntries, RemovalNotice, RequestVote
 from tallymq.raftlog.settings import Member
 from tests.raftlog.raft.test_added_again import redone
 from tests.raftlog.raft.test_membership import beat, change, settle
@@ -211,7 +211,7 @@ def test_a_configuration_that_is_withdrawn_does_not_keep_a_node_from_hearing_tha
     settle(world, without="a")
     removed_at, term = leader.consensus.configuration_index, leader.consensus.term
     assert 0 < removed_at < former.consensus.configuration_index
-    former.consensus.received("b", Farewell(term, removed_at), "a")
+    former.consensus.received("b", RemovalNotice(term, removed_at), "a")
     assert former.consensus.is_removed
 
 
@@ -271,7 +271,7 @@ def test_a_farewell_counts_only_from_who_could_lead() -> None:
     node = world.nodes["c"]
     world.now += 2 * world.settings.election_ms_max
     for said_to in ("c+7", "c"):
-        node.consensus.received("x", Farewell(1 << 20, 7), said_to)
+        node.consensus.received("x", RemovalNotice(1 << 20, 7), said_to)
     assert not node.consensus.is_removed
 
 
@@ -294,7 +294,7 @@ def test_a_farewell_does_not_end_the_node_where_the_store_has_lost_an_entrys_pla
         raise BodyDamaged(f"the store does not know where entry {index} of shard {shard} is")
 
     monkeypatch.setattr(node.log, "term_at", lost)
-    node.consensus.received("a", Farewell(leader.consensus.term, newest - is_earlier), "c")
+    node.consensus.received("a", RemovalNotice(leader.consensus.term, newest - is_earlier), "c")
     assert (node.consensus.is_removed, node.consensus.health == "ok") == (not is_earlier, not is_earlier)
 
 
@@ -307,7 +307,7 @@ def test_a_late_farewell_does_not_put_out_who_waits_and_knows_a_later_leaders_me
     node.flushed = len(node.state)
     lose(node, 9)
     assert node.consensus.configuration_index == node.consensus.last_index
-    node.consensus.received("a", Farewell(leader.consensus.term - 1, 3), "c+2@9")
+    node.consensus.received("a", RemovalNotice(leader.consensus.term - 1, 3), "c+2@9")
     assert not node.consensus.is_removed
 
 
@@ -324,7 +324,7 @@ def test_who_is_a_member_again_is_not_told_out_under_its_former_id() -> None:
     settle(world, without="c")
     world.in_flight.clear()
     world.now += 2 * world.settings.election_ms_max
-    leader.consensus._shard.progress["b"].heard_ms = world.now
+    leader.consensus._raft.tracker.progress["b"].heard_ms = world.now
     node.consensus.tick()
     node.sync()
     assert [m for s, t, m in world.in_flight if s == former and isinstance(m, RequestVote)]
@@ -346,7 +346,7 @@ def test_a_farewell_that_comes_late_does_not_put_out_who_was_added_again() -> No
     assert index
 
     def says(said_in: int) -> bool:
-        node.consensus.received("a", Farewell(said_in, index), f"c+{index}")
+        node.consensus.received("a", RemovalNotice(said_in, index), f"c+{index}")
         return node.consensus.is_removed
 
     assert not says(term), "it hears a leader"

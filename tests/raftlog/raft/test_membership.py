@@ -14,9 +14,9 @@ from tallymq.raftlog.membership import (
     encode_configuration,
     founding,
 )
-from tallymq.raftlog.raft.configuration import Configurations
+from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.consensus import ProposalKind, ProposalOutcome
-from tallymq.raftlog.raft.messages import AppendEntries, Farewell, LogEntry, RequestVote, TimeoutNow, VoteReply
+from tallymq.raftlog.raft.messages import AppendEntries, LogEntry, RemovalNotice, RequestVote, TimeoutNow, VoteReply
 from tests.raftlog.raft.world import SHARD, Node, World
 
 
@@ -72,7 +72,7 @@ def test_a_learner_is_sent_everything_and_counts_for_nothing() -> None:
     world.now += 10 * world.settings.election_ms_max
     node.consensus.tick()
     node.sync()
-    asked = {m.trial for s, t, m in world.in_flight if s == member and isinstance(m, RequestVote)}
+    asked = {m.pre_vote for s, t, m in world.in_flight if s == member and isinstance(m, RequestVote)}
     assert asked == {True}, "only whether it is a member still"
     assert node.consensus.next_deadline_ms == world.now + world.settings.election_ms_min, "it asks again"
     leader.consensus.tick()
@@ -152,7 +152,7 @@ def test_a_truncation_brings_back_who_counted_before() -> None:
     leader.consensus.received("b", AppendEntries(term + 1, 1, last, term, 0, (LogEntry(term + 1, b""),)))
     assert leader.consensus.configuration.voter_names == {"a", "b", "c"}
     assert leader.consensus.configuration_index == 0
-    assert leader.consensus._shard.peers == ("b", "c")
+    assert leader.consensus._raft.tracker.peers == ("b", "c")
 
 
 def test_who_is_left_out_by_an_entry_that_was_never_applied_may_lead_and_withdraw_it() -> None:
@@ -213,7 +213,7 @@ def test_a_removed_member_that_missed_it_is_told_when_it_asks_for_votes() -> Non
     gone.alive = True
     assert not gone.consensus.is_removed
     world.now += 2 * world.settings.election_ms_max
-    leader.consensus._shard.progress["b"].heard_ms = world.now
+    leader.consensus._raft.tracker.progress["b"].heard_ms = world.now
     gone.consensus.tick()
     settle(world)
     assert gone.consensus.is_removed
@@ -225,10 +225,10 @@ def test_a_farewell_comes_only_by_an_entry_that_is_applied_and_only_to_who_is_ou
     leader = world.elect("a")
     change(world, leader, Remove("c"))
     world.in_flight.clear()
-    leader.consensus.received("c", RequestVote(9, 9, 9, trial=True))
-    assert not [m for s, t, m in world.in_flight if isinstance(m, Farewell)]
+    leader.consensus.received("c", RequestVote(9, 9, 9, pre_vote=True))
+    assert not [m for s, t, m in world.in_flight if isinstance(m, RemovalNotice)]
     follower = world.nodes["b"]
-    follower.consensus.received("a", Farewell(leader.consensus.term - 1, 99))
+    follower.consensus.received("a", RemovalNotice(leader.consensus.term - 1, 99))
     assert not follower.consensus.is_removed
 
 
@@ -313,13 +313,13 @@ def test_an_entry_that_says_nothing_sound_of_the_members_stops_the_shard() -> No
 def test_the_base_of_a_snapshot_says_who_counts_whatever_was_in_the_log() -> None:
     founders = founding((Place("a", "a", "", 0),))
     other = encode_configuration(founding((Place("b", "b", "", 0),)))
-    noted = Configurations(founders)
-    noted.note(5, other)
-    noted.rebase(7, b"", is_anew=True)
-    assert (noted.newest, noted.newest_index) == (founders, 0)
-    noted.note(9, other)
-    noted.rebase(9, b"")
-    assert (noted.payload_at(9), noted.newest_index) == (other, 9)
+    history = ConfigurationHistory(founders)
+    history.add(5, other)
+    history.rebase(7, b"", is_reset=True)
+    assert (history.latest, history.latest_index) == (founders, 0)
+    history.add(9, other)
+    history.rebase(9, b"")
+    assert (history.at(9).payload, history.latest_index) == (other, 9)
 
 
 def ask(world: World, leader: Node, number: int) -> bool:
@@ -390,9 +390,9 @@ def test_a_learners_vote_elects_nobody() -> None:
     other = world.nodes["b"]
     world.now += 2 * world.settings.election_ms_max
     other.consensus.tick()
-    other.consensus.received(member, VoteReply(other.consensus.term + 1, granted=True, trial=True))
-    assert other.consensus._shard.voted_for != "b"
-    other.consensus.received("c", VoteReply(other.consensus.term + 1, granted=True, trial=True))
+    other.consensus.received(member, VoteReply(other.consensus.term + 1, granted=True, pre_vote=True))
+    assert other.consensus._raft.voted_for != "b"
+    other.consensus.received("c", VoteReply(other.consensus.term + 1, granted=True, pre_vote=True))
     other.sync()
     other.consensus.received(member, VoteReply(other.consensus.term, granted=True))
     assert not other.consensus.is_leader

@@ -126,21 +126,21 @@ def test_reads_that_wait_are_bounded_and_told_when_the_leader_steps_down(monkeyp
     assert told == [ReadKind.OVERLOADED] * 2
     leader.consensus.received("b", AppendEntries(leader.consensus.term + 1, 1, 0, 0, 0))
     assert told[2:] == [ReadKind.NOT_LEADER] * 3
-    assert leader.consensus._shard.reads == 0
+    assert leader.consensus._raft.reads.count == 0
     assert world.names
 
 
 def test_a_read_waits_until_what_a_majority_had_is_applied() -> None:
     world, leader, _ = led()
     told: list[ReadKind] = []
-    leader.consensus._shard._may_apply = lambda: False
+    leader.consensus._raft.callbacks.may_apply = lambda: False
     world.propose(leader, b"x")
     settle(world)
-    assert leader.consensus.majority_index > leader.consensus.applied_index
+    assert leader.consensus.commit_index > leader.consensus.applied_index
     leader.consensus.read_index(told.append)
     settle(world)
     assert told == []
-    leader.consensus._shard._may_apply = lambda: True
+    leader.consensus._raft.callbacks.may_apply = lambda: True
     leader.consensus.tick()
     assert told == [ReadKind.READY]
 

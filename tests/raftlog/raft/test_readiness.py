@@ -14,7 +14,7 @@ def test_a_leader_is_ready_only_once_it_has_applied_an_entry_of_its_own_term() -
     world.now += 10_000
     node.consensus.tick()
     [term] = {m.term for _, _, m in world.in_flight if isinstance(m, RequestVote)}
-    node.consensus.received("c", VoteReply(term, True, trial=True))
+    node.consensus.received("c", VoteReply(term, True, pre_vote=True))
     node.sync()
     node.consensus.received("c", VoteReply(term, True))
     node.sync()

@@ -16,7 +16,7 @@ from tallymq.raftlog.membership import (
     encode_configuration,
     incarnation_of,
 )
-from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Farewell, Message, RequestVote, VoteReply
+from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Message, RemovalNotice, RequestVote, VoteReply
 from tallymq.raftlog.raft.rejoin import LOST
 from tests.raftlog.raft.test_membership import beat, change, settle
 from tests.raftlog.raft.world import SHARD, Node, World
@@ -68,11 +68,11 @@ def test_what_forgot_its_promises_makes_none_and_asks_to_be_added_anew() -> None
         message = AppendEntries(leader.consensus.term, 1, 0, 0, 0, ())
         node.consensus.received("a", message, "c")
         node.consensus.received("b", RequestVote(99, 99, 98), "c")
-        node.consensus.received("b", RequestVote(99, 99, 98, trial=True), "c")
+        node.consensus.received("b", RequestVote(99, 99, 98, pre_vote=True), "c")
         node.sync()
     assert promises(world, "c") == []
     assert node.consensus.term < 99
-    pleas = [(t, m.lost_memory) for s, t, m in world.sent if s == "c" and isinstance(m, AppendReply)]
+    pleas = [(t, m.rejoin_storage_id) for s, t, m in world.sent if s == "c" and isinstance(m, AppendReply)]
     assert set(pleas) == {("a", 0xFEED), ("b", 0xFEED)}
 
 
@@ -121,17 +121,17 @@ def test_words_to_what_it_was_before_do_not_bring_its_name_back() -> None:
 
 def test_a_plea_that_is_answered_changes_nothing_more_and_strangers_get_nothing() -> None:
     world, leader = started()
-    leader.consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=7))
+    leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=7))
     settle(world)
     beat(world, leader, without="c")
     index = leader.consensus.configuration_index
     for peer, memory in (("c", 7), ("z", 7), ("a", 7)):
-        leader.consensus.received(peer, AppendReply(0, 0, 0, 0, lost_memory=memory))
+        leader.consensus.received(peer, AppendReply(0, 0, 0, 0, rejoin_storage_id=memory))
         settle(world, without="cz")
         assert leader.consensus.configuration_index == index
-    world.nodes["b"].consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=8))
+    world.nodes["b"].consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=8))
     assert world.nodes["b"].consensus.last_index == leader.consensus.last_index
-    leader.consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=8))
+    leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=8))
     settle(world, without="cz")
     assert leader.consensus.configuration_index > index, "it lost its memory once more"
 
@@ -142,7 +142,7 @@ def test_who_was_removed_is_not_added_by_asking() -> None:
     settle(world)
     beat(world, leader)
     index = leader.consensus.last_index
-    leader.consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=7))
+    leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=7))
     assert leader.consensus.last_index == index
 
 
@@ -152,7 +152,7 @@ def test_without_a_majority_that_remembers_nobody_is_added() -> None:
     lose(world.nodes["c"], 2)
     index = leader.consensus.last_index
     world.now += world.settings.election_ms_max + 1
-    leader.consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=2))
+    leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=2))
     assert leader.consensus.last_index == index
     leader.consensus.tick()
     assert not leader.consensus.is_leader
@@ -168,7 +168,7 @@ def test_a_new_leader_goes_on_where_the_old_one_was() -> None:
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 9)
-    leader.consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=9))
+    leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=9))
     settle(world, without="c")
     leader.alive = False
     leader.crash()
@@ -226,7 +226,7 @@ def test_renewed_by_a_leader_that_was_then_deposed_it_is_renewed_by_the_next() -
     # Cut off with the leader: what it appends is on no majority.
     for number in range(20):
         world.propose(leader, b"on its own %d" % number)
-    leader.consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=9))
+    leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=9))
     withdrawn = leader.consensus.configuration.member_on("c")
     settle(world, without="bde")
     beat(world, leader, without="bde")
@@ -279,7 +279,7 @@ def test_a_leader_says_no_farewell_to_an_id_that_it_went_by_itself() -> None:
     world.sent.clear()
     world.elect("c")
     assert node.consensus.applied_index > node.consensus.configuration_index
-    assert [(target, message) for _, target, message in world.sent if isinstance(message, Farewell)] == []
+    assert [(target, message) for _, target, message in world.sent if isinstance(message, RemovalNotice)] == []
 
 
 def test_a_farewell_to_a_former_id_is_none_to_who_waits_to_be_added() -> None:
@@ -288,7 +288,7 @@ def test_a_farewell_to_a_former_id_is_none_to_who_waits_to_be_added() -> None:
     node = world.nodes["c"]
     lose(node, 9)
     for addressed in ("c", "c+4", "c+4@8"):
-        node.consensus.received("a", Farewell(node.consensus.term, 99), addressed)
+        node.consensus.received("a", RemovalNotice(node.consensus.term, 99), addressed)
     assert not node.consensus.is_removed
     assert node.consensus.health == LOST
 
@@ -299,7 +299,7 @@ def test_what_is_left_of_it_stays_until_a_majority_does_without() -> None:
     node = world.nodes["c"]
     lose(node, 9)
     assert node.log.let_gone == []
-    leader.consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=9))
+    leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=9))
     beat(world, leader, without="b")
     assert node.consensus.member.startswith("c+")
     node.crash()

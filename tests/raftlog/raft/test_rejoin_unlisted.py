@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq.raftlog.membership import AddLearner, Demote, Promote, Remove, incarnation_of
-from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Farewell, LogEntry
+from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RemovalNotice
 from tallymq.raftlog.raft.rejoin import LOST
 from tests.raftlog.raft.test_membership import beat, change, settle, with_learner
 from tests.raftlog.raft.test_rejoin import lose, regained, started
@@ -147,12 +147,12 @@ def test_a_deposed_leader_tells_nobody_that_it_is_out() -> None:
     assert f"d+{outcomes[0].index}" in leader.consensus.configuration.voter_names
     node.flushed = flushed
     lose(node, 9)
-    former.consensus.received("d", AppendReply(0, 0, 0, 0, lost_memory=9))
+    former.consensus.received("d", AppendReply(0, 0, 0, 0, rejoin_storage_id=9))
     # Without a tick, at which it would see that it has not heard from a majority.
     former.sync()
     world.deliver(lambda s, t, m: {s[:1], t[:1]} == {"a", "d"})
     assert former.consensus.is_leader
-    assert [m for s, t, m in world.sent if s[:1] == "a" and t[:1] == "d" and isinstance(m, Farewell)] == []
+    assert [m for s, t, m in world.sent if s[:1] == "a" and t[:1] == "d" and isinstance(m, RemovalNotice)] == []
     assert (node.consensus.is_removed, node.consensus.health, node.log.let_gone) == (False, LOST, [])
     # Once it knows, and asks again, it is added for its memory by whoever leads.
     world.in_flight.clear()
@@ -178,14 +178,14 @@ def test_a_farewell_that_comes_after_the_node_was_added_again_does_not_put_it_ou
     world.in_flight.clear()
     node.alive = True
     # Added for its memory, and spoken to; what it was told while it was out comes only now.
-    leader.consensus.received("c", AppendReply(0, 0, 0, 0, lost_memory=9))
+    leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=9))
     settle(world, without="c")
     place = leader.consensus.configuration.place_on("c")
     assert place is not None
     world.in_flight.clear()
     node.consensus.received("a", AppendEntries(leader.consensus.term, 1, 0, 0, 0), f"{place.member}@9")
     said_to = former if is_to_its_former_id else f"c+{removed[0].index}"
-    farewell = Farewell(leader.consensus.term, leader.consensus.configuration_index)
+    farewell = RemovalNotice(leader.consensus.term, leader.consensus.configuration_index)
     node.consensus.received("a", farewell, f"{said_to}@9")
     assert (node.consensus.member, node.consensus.is_removed) == (place.member, False)
     beat(world, leader, 6)

@@ -102,29 +102,29 @@ def test_the_majority_index_goes_no_further_than_what_the_message_proves() -> No
     world.majority_checked = False
     follower.consensus.received("c", AppendEntries(2, 1, 1, 1, 2))
     follower.sync()
-    assert follower.consensus.majority_index == 1
+    assert follower.consensus.commit_index == 1
     assert [payload for _, payload in follower.state] == [b"1"]
 
 
 def test_the_last_of_several_resets_does_not_undo_the_first() -> None:
     progress = Progress(next_index=100, now_ms=0)
     first, second = progress.next_sequence(), progress.next_sequence()
-    assert progress.refused(first, 50)
-    assert not progress.refused(second, 100)
+    assert progress.rejected(first, 50)
+    assert not progress.rejected(second, 100)
     assert progress.next_index == 50
     probe = progress.next_sequence()
-    progress.answered(probe, 49, 49, 1)
+    progress.accepted(probe, 49, 49, 1)
     assert (progress.probing, progress.next_index) == (False, 50)
 
 
 @pytest.mark.parametrize("claimed", [0, 1, 10])
 def test_what_a_follower_has_durably_is_not_asked_about_again(claimed: int) -> None:
     progress = Progress(next_index=21, now_ms=0)
-    progress.answered(progress.next_sequence(), 20, 10, 1)
-    assert progress.refused(progress.next_sequence(), claimed)
+    progress.accepted(progress.next_sequence(), 20, 10, 1)
+    assert progress.rejected(progress.next_sequence(), claimed)
     assert progress.next_index == 11
     assert progress.synced_index == 10
-    assert progress.proven_index == 10, "the rest a power cut may have taken"
+    assert progress.match_index == 10, "the rest a power cut may have taken"
 
 
 def test_a_follower_that_lost_what_was_not_synced_gets_it_again() -> None:
@@ -269,7 +269,7 @@ def test_when_nothing_else_goes_followers_apply_soon_after_their_leader() -> Non
         outcomes = world.propose(leader, b"%d" % number)
         assert world.run(1_000, lambda: bool(outcomes))  # noqa: B023 - run at once
         # The slower follower may have to sync yet, and to say so.
-        limit_ms = SYNC_MS_MAX + SPREAD.spread_ms + 2 * LINK_MS + 1
+        limit_ms = SYNC_MS_MAX + SPREAD.commit_update_ms + 2 * LINK_MS + 1
         assert world.run(limit_ms, lambda: all(node.state == leader.state for node in world.nodes.values())), number
         world.run(number)
 

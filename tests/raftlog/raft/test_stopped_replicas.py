@@ -13,15 +13,15 @@ def test_a_copy_that_has_stopped_is_given_up_too_and_comes_back_sound(is_told_at
     """It would hold all files of the node's log, until a restart."""
     world, leader = started()
     node = world.nodes["c"]
-    node.consensus._shard.adopt(leader.consensus.term)
-    node.consensus._shard.stop("entry 7 could not be applied")
+    node.consensus._raft.adopt_term(leader.consensus.term)
+    node.consensus._raft.stop("entry 7 could not be applied")
     change(world, leader, Remove("c"))
     settle(world, without="" if is_told_at_once else "c")
     world.in_flight.clear()
     assert node.consensus.is_removed == is_told_at_once
     for _ in range(4):
         world.now = max(world.now, min(node.consensus.next_deadline_ms, world.now + world.settings.election_ms_max))
-        leader.consensus._shard.progress["b"].heard_ms = world.now
+        leader.consensus._raft.tracker.progress["b"].heard_ms = world.now
         node.consensus.tick()
         settle(world)
     assert (node.consensus.is_removed, node.consensus.is_left_over) == (True, True)
@@ -38,7 +38,7 @@ def test_a_copy_that_has_stopped_hears_that_it_is_out_also_where_its_node_is_in_
     """The leader speaks to the new member, which never answers, and tells the former one nothing."""
     world, leader = started()
     node = world.nodes["c"]
-    node.consensus._shard.stop("entry 7 could not be applied")
+    node.consensus._raft.stop("entry 7 could not be applied")
     beat(world, leader)
     assert not node.consensus.is_removed, "spoken to as what it is"
     change(world, leader, Remove("c"))
@@ -61,7 +61,7 @@ def test_a_copy_that_has_stopped_stays_where_it_may_be_the_one_that_is_spoken_to
     """Others may count on what it has."""
     world, leader = started()
     node = world.nodes["c"]
-    node.consensus._shard.stop("entry 7 could not be applied")
+    node.consensus._raft.stop("entry 7 could not be applied")
     last = node.consensus.last_index
     message = AppendEntries(leader.consensus.term, 1, 0, 0, 0)
     node.consensus.received("a", message, said_to.format(last=last, later=last + 1))

@@ -11,7 +11,7 @@ from tallymq.raftlog.raft.consensus import ProposalOutcome
 from tallymq.raftlog.raft.messages import AppendEntries, LogEntry
 from tallymq.raftlog.raft.progress import Progress
 from tallymq.raftlog.raft.raft import APPLY_RETRY_MS
-from tallymq.raftlog.raft.replication import SEND_MS_MAX, Replicating
+from tallymq.raftlog.raft.replication import SEND_MS_MAX, Replicator
 from tests.raftlog.host.traffic import settings_for
 from tests.raftlog.raft.world import SETTINGS, Node, World
 
@@ -92,11 +92,11 @@ def test_a_store_that_takes_nothing_for_now_is_asked_again_after_a_moment() -> N
     world = World("abc", manual=True)
     world.majority_checked = False
     node = world.nodes["b"]
-    node.consensus._shard._may_apply = lambda: False
+    node.consensus._raft.callbacks.may_apply = lambda: False
     node.consensus.received("a", AppendEntries(1, 1, 0, 0, 1, (LogEntry(1, b"x"),)))
     node.sync()
     assert node.consensus.next_deadline_ms == world.now + APPLY_RETRY_MS
-    node.consensus._shard._may_apply = lambda: True
+    node.consensus._raft.callbacks.may_apply = lambda: True
     assert node.consensus.next_deadline_ms == world.now
     node.consensus.tick()
     assert node.consensus.applied_index == 1
@@ -120,13 +120,13 @@ def behind(monkeypatch: pytest.MonkeyPatch, learner: str = "") -> tuple[World, N
             world.nodes[gone].crash()
         outcomes = [world.propose(leader, b"%9s%d" % (gone.encode(), number)) for number in range(50)]
         assert world.run(60_000, lambda told=outcomes: all(told))
-    quick = Replicating._send_entries
+    quick = Replicator._send_entries
 
-    def slow(self: Replicating, peer: str, progress: Progress) -> None:
+    def slow(self: Replicator, peer: str, progress: Progress) -> None:
         world.now += SEND_MS_MAX // 2
         quick(self, peer, progress)
 
-    monkeypatch.setattr(Replicating, "_send_entries", slow)
+    monkeypatch.setattr(Replicator, "_send_entries", slow)
     return world, leader, away
 
 
@@ -134,7 +134,7 @@ def test_a_leader_sends_for_so_long_at_most_before_others_have_their_turn(monkey
     """However much comes in a turn: a round appends many entries, and a link brings many answers."""
     world, leader, away = behind(monkeypatch)
     world.nodes[away].start()
-    assert world.run(60_000, lambda: leader.consensus._shard.sends_on)
+    assert world.run(60_000, lambda: leader.consensus._raft.replicator.is_out_of_time)
     assert leader.consensus.next_deadline_ms <= world.now, "the rest is due at once"
     leader.consensus.tick()
     began = world.now
@@ -146,13 +146,13 @@ def test_a_leader_sends_for_so_long_at_most_before_others_have_their_turn(monkey
 def test_who_lacks_least_is_served_first_and_a_learner_that_is_behind_last(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is acknowledged before a majority has it, and learners are none of it."""
     world, leader, away = behind(monkeypatch, learner="d")
-    slow, seen = Replicating._send_entries, set()
+    slow, seen = Replicator._send_entries, set()
 
-    def watched(self: Replicating, peer: str, progress: Progress) -> None:
-        last_index, window_bytes = self.journal.last_index, self.settings.in_flight_bytes_max
-        able = {other: item for other, item in self.progress.items() if item.may_send(window_bytes)}
+    def watched(self: Replicator, peer: str, progress: Progress) -> None:
+        last_index, window_bytes = self._journal.last_index, self._settings.in_flight_bytes_max
+        able = {other: item for other, item in self._tracker.progress.items() if item.may_send(window_bytes)}
         lacking = {other: last_index - item.next_index for other, item in able.items() if item.next_index <= last_index}
-        voters = {other: lacks for other, lacks in lacking.items() if other in self.voters}
+        voters = {other: lacks for other, lacks in lacking.items() if other in self._tracker.voters}
         if peer in voters:
             assert voters[peer] == min(voters.values())
         else:
@@ -160,7 +160,7 @@ def test_who_lacks_least_is_served_first_and_a_learner_that_is_behind_last(monke
         seen.add((peer in voters, len(voters), len(lacking)))
         slow(self, peer, progress)
 
-    monkeypatch.setattr(Replicating, "_send_entries", watched)
+    monkeypatch.setattr(Replicator, "_send_entries", watched)
     for name in (away, "d"):
         world.nodes[name].start()
     for _ in range(60):

@@ -176,10 +176,10 @@ def full_reply(frame: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("by_snapshot", [False, True])
-@pytest.mark.parametrize("awaits_room", [True, False])
-def test_a_new_copy_gets_entries_once_there_is_room_for_it(awaits_room: bool, by_snapshot: bool) -> None:
+@pytest.mark.parametrize("awaits_space", [True, False])
+def test_a_new_copy_gets_entries_once_there_is_room_for_it(awaits_space: bool, by_snapshot: bool) -> None:
     """Whether a snapshot fits its own node says."""
-    world = World("abc", manual=True, settings=replace(SETTINGS, awaits_room=awaits_room))
+    world = World("abc", manual=True, settings=replace(SETTINGS, awaits_space=awaits_space))
     leader = world.elect("a")
     for number in range(5):
         world.propose(leader, b"entry %d" % number)
@@ -195,7 +195,7 @@ def test_a_new_copy_gets_entries_once_there_is_room_for_it(awaits_room: bool, by
         beat(world, leader, 6)
         return bool(leader.behind) if by_snapshot else node.consensus.last_index > 0
 
-    assert has_begun() == (by_snapshot or not awaits_room)
+    assert has_begun() == (by_snapshot or not awaits_space)
     node.consensus.set_space(Space.ENOUGH)
     assert has_begun()
     if not by_snapshot:

@@ -164,7 +164,7 @@ def test_nobody_acknowledges_alone_whatever_it_had_known_before() -> None:
     world.in_flight.clear()
     leader.crash()
     leader.start()
-    assert leader.consensus.majority_index <= leader.consensus.last_index
+    assert leader.consensus.commit_index <= leader.consensus.last_index
     leader = world.elect("a")
     outcomes = world.propose(leader, b"alone")
     leader.sync()
@@ -223,7 +223,7 @@ def test_a_voter_counts_once_however_often_it_says_so() -> None:
     world.now += 1_000
     node.consensus.tick()
     for peer in "bbbcc":
-        node.consensus.received(peer, VoteReply(1, granted=True, trial=True))
+        node.consensus.received(peer, VoteReply(1, granted=True, pre_vote=True))
     node.sync()
     assert node.consensus.term == 1
     for _ in range(3):

@@ -84,7 +84,7 @@ def test_an_entry_that_cannot_be_applied_stops_its_shard_and_loses_nothing() -> 
         attempts.append(index)
         raise CallerMistakeError
 
-    leader.consensus._shard._apply = broken
+    leader.consensus._raft.callbacks.apply = broken
     outcomes = [world.propose(leader, payload) for payload in (b"poison", b"behind it")]
     for _ in range(4):
         world.deliver()
