@@ -1,4 +1,4 @@
-"""The words of Raft scenario files, a command a line; `raft/README.md` explains them."""
+"""The commands of Raft scenario files, one per line. `raft/README.md` explains them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ HEARTBEAT_MS, ELECTION_MS = 100, (400, 800)
 
 
 class Words:
-    """The words of one line: those that stand alone in order, and those with a name."""
+    """The arguments of one line: positional ones in order, and named ones."""
 
     def __init__(self, line: str) -> None:
         self.verb, *rest = line.split()
@@ -22,11 +22,11 @@ class Words:
 
 
 def begin(words: Words) -> World:
-    """Make the nodes: `nodes a b c lead=a late=d,e window=300 message=100 spread=10`."""
+    """Create the nodes: `nodes a b c lead=a late=d,e window=300 message=100 commit_update=10`."""
     settings = ConsensusSettings(
         heartbeat_ms=HEARTBEAT_MS,
-        commit_update_ms=int(words.named.get("spread", 0)),
-        commit_update_late_ms=int(words.named.get("spread_late", words.named.get("spread", 0))),
+        commit_update_ms=int(words.named.get("commit_update", 0)),
+        commit_update_late_ms=int(words.named.get("commit_update_late", words.named.get("commit_update", 0))),
         election_ms_min=ELECTION_MS[0],
         election_ms_max=ELECTION_MS[1],
         append_bytes_max=int(words.named.get("message", 1 << 20)),
@@ -50,12 +50,12 @@ def _milliseconds(text: str) -> int:
 
 
 def _elect(world: World, words: Words) -> None:
-    """Make the first node the leader with the votes of the others; nothing but what is about votes arrives."""
+    """Elect the first node with the votes of the others. Only election messages are delivered."""
     name, voters = words.alone[0], words.alone[1:]
     told = len(world.lines)
     node, pairs = world.nodes[name], [f"{name}-{voter}" for voter in voters]
-    about = ["trial", "vote", "answer"]
-    # Once more if it learned of a later term the first time.
+    about = ["pre-vote", "vote", "vote-reply"]
+    # Try again if the first attempt revealed a later term.
     for _ in range(2):
         if not node.consensus.is_leader:
             world.campaign(node)
@@ -83,7 +83,7 @@ def _run(world: World, words: Words) -> None:
 
 def _flying(world: World, words: Words) -> list:
     found = world.found(words.alone, words.named)
-    assert found, f"nothing of that is on its way: {words.verb} {words.alone}"
+    assert found, f"no such message is in flight: {words.verb} {words.alone}"
     return found
 
 
@@ -129,7 +129,7 @@ def _decay(world: World, words: Words) -> None:
     name, index = words.alone
     assert not world.nodes[name].alive
     world.nodes[name].decay(int(index))
-    world.lines.append(f"{name}: a bit of entry {index} is another one")
+    world.lines.append(f"{name}: a bit of entry {index} is flipped")
 
 
 def _sync(world: World, words: Words) -> None:
@@ -154,7 +154,7 @@ def _change(world: World, words: Words, make: Callable[[str], Change]) -> None:
 
 def _transfer(world: World, words: Words) -> None:
     node, target = world.nodes[words.alone[0]], words.alone[1]
-    with world.event(node, f"{node.name} is asked to hand over to {target}"):
+    with world.event(node, f"{node.name} is asked to transfer leadership to {target}"):
         node.consensus.transfer(target, node.asked(f"transfer to {target}"))
 
 
@@ -166,7 +166,7 @@ def _read(world: World, words: Words) -> None:
 
 def _compact(world: World, words: Words) -> None:
     node = world.nodes[words.alone[0]]
-    with world.event(node, f"{node.name} forgets what lies before"):
+    with world.event(node, f"{node.name} compacts its log"):
         node.compact(int(words.alone[1]))
 
 
@@ -179,13 +179,13 @@ def _flush(world: World, words: Words) -> None:
 def _space(world: World, words: Words) -> None:
     name, space = words.alone
     world.nodes[name].consensus.set_space(Space(space))
-    world.lines.append(f"{name} has {space} room on its disk")
+    world.lines.append(f"{name} has {space} disk space")
 
 
-def _crowd(world: World, words: Words) -> None:
+def _contend(world: World, words: Words) -> None:
     for name in words.alone:
         world.nodes[name].consensus.set_cpu_contended(is_contended=True)
-        world.lines.append(f"{name} has to wait for its processor")
+        world.lines.append(f"{name} is CPU-contended")
 
 
 def _damage(world: World, words: Words) -> None:
@@ -211,10 +211,10 @@ def _heal(world: World, words: Words) -> None:
 
 
 def show(world: World, words: Words) -> None:
-    """Say what is, and change nothing."""
+    """Print the current state without changing it."""
     what, names = words.alone[0], words.alone[1:]
     if what == "flight":
-        world.lines += [flying.text for flying in world.flight] or ["nothing is on its way"]
+        world.lines += [flying.text for flying in world.flight] or ["nothing is in flight"]
     elif what in ("log", "progress"):
         for name in names:
             node = world.nodes[name]
@@ -257,7 +257,7 @@ VERBS: dict[str, Callable[[World, Words], None]] = {
     "flush": _flush,
     "compact": _compact,
     "space": _space,
-    "crowd": _crowd,
+    "contend": _contend,
     "damage": _damage,
     "show": show,
 }
@@ -265,7 +265,7 @@ VERBS: dict[str, Callable[[World, Words], None]] = {
 
 
 def act(world: World, line: str) -> None:
-    """Do what one line says; after `quietly` nothing is told of it."""
+    """Run one line. The prefix `quietly` suppresses its output."""
     told = len(world.lines)
     words = Words(line.removeprefix("quietly "))
     VERBS[words.verb](world, words)

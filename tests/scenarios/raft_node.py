@@ -1,7 +1,7 @@
-"""One node of a Raft scenario: the real log, replica, snapshots and consensus, over a disk and a store in memory.
+"""One node of a Raft scenario: the real log, replica, snapshots and Raft, over an in-memory disk and store.
 
-Whatever it promises to others is compared with what a power cut at that moment would leave: a promise beyond that, or
-an entry applied without a durable majority, ends the scenario.
+Every promise to a peer is compared with what a power failure at that moment would leave. A promise beyond that, or an
+entry applied without a durable quorum, fails the scenario.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tallymq.raftlog.snapshot import Parts, Rate, Slots, Snapshots, SnapshotSett
 from tallymq.raftlog.snapshot_intake import Intake
 from tallymq.raftlog.snapshot_messages import Envelope
 from tallymq.txn.commands_groups import PutGroup
-from tests.scenarios.raft_printer import Picture, entry_text, members_text
+from tests.scenarios.raft_printer import NodeState, entry_text, members_text
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore
 
@@ -42,11 +42,11 @@ TICKS_MAX = 64
 
 
 class Violation(BaseException):
-    """A promise of Raft was broken. Not an Exception: a shard that stops over those would hide it."""
+    """A Raft invariant was violated. Not an Exception, because a shard would catch that, stop, and hide it."""
 
 
 class Unlucky(random.Random):
-    """A power cut in which nothing survives that was not synced."""
+    """A power failure that loses every unsynced write."""
 
     def randint(self, low: int, high: int) -> int:
         return low
@@ -56,7 +56,7 @@ class Unlucky(random.Random):
 
 
 class Timer(random.Random):
-    """Election times that are always the same, and another for each node."""
+    """A fixed election timeout, different for each node."""
 
     def __init__(self, extra_ms: int) -> None:
         super().__init__()
@@ -67,7 +67,7 @@ class Timer(random.Random):
 
 
 class Node:
-    """A machine: disk and store survive, the process may not."""
+    """A machine. Its disk and store survive a crash and its process does not."""
 
     def __init__(self, world: World, name: str, number: int) -> None:
         self.world = world
@@ -78,14 +78,14 @@ class Node:
         self.wipe()
 
     def wipe(self) -> None:
-        """Have an empty disk."""
+        """Replace the disk with an empty one."""
         self.disk, self.store = MemoryDisk(), PowerCutStore()
         self.durable: NodeLog | None = None
 
     # The process
 
     def start(self) -> None:
-        """Start a process on what the disk holds."""
+        """Start a process from the disk's contents."""
         self.alive, self.durable = True, None
         self.written: int | None = None
         self.ticked_ms = -1
@@ -119,7 +119,7 @@ class Node:
         return NodeLog.open(disk, store, settings)
 
     def decay(self, index: int) -> None:
-        """Flip a bit of an entry in its log, which is above what its store has flushed."""
+        """Flip a bit of a log entry that the store has not flushed."""
         value, segments = self.store.get(log_mark_key()), Segments(self.disk, 2)
         reader = LogReader(segments, BEGINNING if value is None else decode_mark(value))
         found = [item for item in reader.records() if (item.record.kind, item.record.index) == (Kind.ENTRY, index)]
@@ -146,7 +146,7 @@ class Node:
                 configuration=lambda index: self.consensus.configuration_at(index),
                 send=self._send_snapshot,
                 now_ms=lambda: self.world.now_ms,
-                installed=lambda: self.world.note(f"state is that at {self.replica.applied_index} now"),
+                installed=lambda: self.world.note(f"installs the state at {self.replica.applied_index}"),
                 peers=lambda: sorted(self.consensus.configuration.names - {self.consensus.member}),
                 intake=Intake(lambda: None, lambda: 1 << 40, 0, lambda: 0),
             ),
@@ -156,16 +156,16 @@ class Node:
         )
 
     def end(self, *, with_power: bool) -> None:
-        """Lose what is in memory, the store's too; with the power also what was written and not synced."""
+        """Lose everything in memory, including the store's. A power failure also loses unsynced writes."""
         self.alive = False
         if with_power:
             self.disk = self.disk.power_cut(Unlucky())
         self.store = self.store.at_batch(0)
 
-    # What the host does
+    # The host's duties
 
     def look(self) -> None:
-        """See to snapshots."""
+        """Run the pending snapshot work."""
         for _ in range(TICKS_MAX):
             if self.snapshots.next_deadline_ms > self.world.now_ms:
                 return
@@ -173,21 +173,21 @@ class Node:
         raise Violation(f"snapshots of {self.name} are never done")
 
     def tick(self) -> None:
-        """Let the consensus see what time it is."""
+        """Run the timers that are due."""
         self.ticked_ms = self.world.now_ms
         self.consensus.tick()
 
     def due_ms(self) -> int:
-        """When there is something to do; not twice at one time."""
+        """The time of the next tick, which is never the time of the last one."""
         return max(min(self.consensus.next_deadline_ms, self.snapshots.next_deadline_ms), self.ticked_ms + 1)
 
     def write(self) -> bool:
-        """Hand the open round to the disk; False if nothing was appended."""
+        """Write the open group commit. Return False if nothing was appended."""
         self.written = self.log.write_round()
         return self.written is not None
 
     def sync(self) -> None:
-        """Let what was written become durable."""
+        """Make the written group commit durable."""
         written, self.written = self.written, None
         assert written is not None
         self.log.sync()
@@ -198,7 +198,7 @@ class Node:
         self.consensus.advance()
 
     def request(self) -> int:
-        """Flush the store, at once: what snapshots ask of a host."""
+        """Flush the store at once, as snapshots require of a host."""
         self.replica.flush_writes()
         self.log.applied(SHARD, self.replica.applied_index)
         self.store.write(self.log.flush_mark({SHARD: self.replica.applied_index}))
@@ -207,11 +207,11 @@ class Node:
         return 0
 
     def done(self, ticket: int) -> bool:
-        """Flushes are over at once."""
+        """Flushes complete at once."""
         return True
 
     def compact(self, index: int) -> None:
-        """Let Raft forget the entries up to `index`."""
+        """Compact the log up to `index`."""
         self.request()
         term = self.log.term_at(SHARD, index)
         assert term is not None, f"{self.name} has no entry {index}"
@@ -226,12 +226,12 @@ class Node:
             data[location.offset + HEADER_BYTES + location.prefix_bytes] ^= 4
 
     def propose(self, name: str, *, may_wait: bool = False) -> None:
-        """Propose a real command that bears this name."""
+        """Propose a real command with this name."""
         payload = b"".join(encode_entry(self.world.now_ms, [(PutGroup(name, 3, 30_000, 1_000, 8_000), ())]))
         label = name if len(name) < 20 else f"{name[0]}*{len(name)}"
         self.consensus.propose((payload,), partial(self.world.note_outcome, label), may_wait=may_wait)
 
-    # What it does to others
+    # Outgoing messages
 
     def _send(self, peer: str, message: Message) -> None:
         self._hold_to(peer, message)
@@ -246,13 +246,13 @@ class Node:
         return self.replica.apply(index, term, payload)
 
     def after_power_cut(self) -> NodeLog:
-        """The log as it would be found if the power went now."""
+        """Return the log that a power failure would leave now."""
         if self.durable is None:
             self.durable = self._open(self.disk.power_cut(Unlucky()), self.store.at_batch(0))
         return self.durable
 
     def has_durably(self, index: int, term: int) -> bool:
-        """Whether an entry would be there, or below the base, after a power cut."""
+        """Return whether an entry would be in the log, or below its base, after a power failure."""
         found = self.after_power_cut()
         return index <= found.shard_state(SHARD).base_index or found.term_at(SHARD, index) == term
 
@@ -269,21 +269,21 @@ class Node:
             if not self.has_durably(index, self.log.term_at(SHARD, index) or 0):
                 raise Violation(f"{self.name} says {index} is synced, its disk ends at {kept.last_index}")
 
-    # How it looks
+    # Output
 
-    def picture(self) -> Picture:
-        """What it is now."""
+    def picture(self) -> NodeState:
+        """Return the node's current state."""
         consensus, shard, state = self.consensus, self.consensus._raft, self.log.shard_state(SHARD)
         terms = [self.log.term_at(SHARD, index) or 0 for index in range(state.base_index + 1, state.last_index + 1)]
         unsynced = "" if shard.journal.hard_state_synced() else " unsynced"
-        return Picture(
+        return NodeState(
             role=self._role(),
             hard_state=f"term {shard.term} vote {shard.voted_for or '-'}{unsynced}",
             base=f"{state.base_index}@{state.base_term}",
             base_index=state.base_index,
             terms=tuple(terms),
             synced=f"synced {shard.journal.synced_index()}",
-            majority=f"majority {consensus.commit_index}",
+            commit=f"commit {consensus.commit_index}",
             applied=f"applied {consensus.applied_index}",
             members=members_text(consensus.configuration),
             health="" if consensus.health == "ok" else f"STOPPED: {consensus.health}",
@@ -296,9 +296,9 @@ class Node:
         if shard.role == CANDIDATE:
             return "campaigns"
         if self.consensus.is_removed:
-            return "is out"
+            return "is removed"
         if shard.tracker.pre_votes:
-            return "asks around"
+            return "pre-votes"
         return f"follows {shard.leader}" if shard.leader else "follows nobody"
 
     def entries(self) -> list[str]:
@@ -310,16 +310,16 @@ class Node:
         ]
 
     def progress(self) -> list[str]:
-        """On the leader: what it knows of each follower."""
+        """On the leader: describe each follower's progress."""
         found = []
         for peer, item in sorted(self.consensus._raft.tracker.progress.items()):
-            way = "waits for a snapshot" if item.awaits_snapshot else "probed" if item.probing else "streaming"
-            flight = f", {len(item._in_flight)} unanswered" if item._in_flight else ""
+            way = "waits for a snapshot" if item.awaits_snapshot else "probing" if item.probing else "streaming"
+            flight = f", {len(item._in_flight)} in flight" if item._in_flight else ""
             way += f", entry {item.unreadable_index} cannot be read" if item.unreadable_index else ""
-            known = f"next {item.next_index} proven {item.match_index} synced {item.synced_index}"
+            known = f"next {item.next_index} match {item.match_index} synced {item.synced_index}"
             found.append(f"{peer} {way}: {known}{flight}")
         return found
 
     def asked(self, what: str) -> Callable[[Refusal | None], None]:
-        """Tell how handing over ended."""
+        """Return a callback that prints the outcome of a leadership transfer."""
         return lambda refusal: self.world.note(f"{what}: {'done' if refusal is None else refusal.value}")

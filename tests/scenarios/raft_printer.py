@@ -1,4 +1,4 @@
-"""How Raft scenarios write what happens: an entry is `3@1 x`, index 3 of term 1 with command x."""
+"""The output format of Raft scenarios. The entry `3@1 x` has index 3, term 1 and command x."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ from tallymq.raftlog.snapshot_messages import (
 
 
 @dataclass(frozen=True)
-class Picture:
-    """What a node is at one moment. `terms` are those of the entries behind the base, in order."""
+class NodeState:
+    """A node's state at one moment. `terms` are those of the entries after the base, in order."""
 
     role: str
     hard_state: str
@@ -41,7 +41,7 @@ class Picture:
     base_index: int
     terms: tuple[int, ...]
     synced: str
-    majority: str
+    commit: str
     applied: str
     members: str
     health: str
@@ -52,28 +52,28 @@ class Picture:
             return f"log ends at {self.base}"
         return f"log {self.base_index + len(self.terms)}@{self.terms[-1]}"
 
-    def cut(self, before: Picture) -> str:
-        """Where entries were withdrawn since `before`, "" if none were."""
+    def cut(self, before: NodeState) -> str:
+        """Describe where the log was truncated since `before`, or return "" if it was not."""
         for index in range(before.base_index + 1, before.base_index + len(before.terms) + 1):
             if index > self.base_index and self.term(index) != before.term(index):
                 return f"cut after {index - 1}, "
         return ""
 
     def term(self, index: int) -> int:
-        """The term at an index, 0 where there is nothing."""
+        """Return the term at an index, or 0 if there is no entry."""
         at = index - self.base_index - 1
         return self.terms[at] if 0 <= at < len(self.terms) else 0
 
     def all(self) -> str:
-        """Everything."""
-        parts = [self.role, self.hard_state, self.log(), self.synced, self.majority, self.applied, self.members]
+        """Describe the whole state."""
+        parts = [self.role, self.hard_state, self.log(), self.synced, self.commit, self.applied, self.members]
         parts += [f"base {self.base}"] if self.base_index else []
         return ", ".join([*parts, *([self.health] if self.health else [])])
 
-    def since(self, before: Picture) -> str:
-        """What is new; what was applied is told otherwise."""
+    def since(self, before: NodeState) -> str:
+        """Describe what changed. Applied entries are printed separately."""
         changed: list[str] = []
-        for field in ("role", "hard_state", "base", "terms", "synced", "majority", "members", "health"):
+        for field in ("role", "hard_state", "base", "terms", "synced", "commit", "members", "health"):
             new = getattr(self, field)
             if new == getattr(before, field):
                 continue
@@ -86,14 +86,14 @@ class Picture:
 
 
 def members_text(configuration: Configuration) -> str:
-    """Who votes and who only listens."""
+    """Describe the voters and learners."""
     voters = " ".join(place.member for place in configuration.voters)
     learners = " ".join(place.member for place in configuration.learners)
     return f"voters {voters}" + (f" learners {learners}" if learners else "")
 
 
 def payload_text(index: int, payload: Payload) -> str:
-    """What an entry says: "-" for the one a leadership begins with; a long name as its letter and its length."""
+    """Describe a payload: "-" for a leader's no-op entry, and a long name as its first letter and its length."""
     if not len(payload):
         return "-"
     if is_configuration(payload):
@@ -103,17 +103,17 @@ def payload_text(index: int, payload: Payload) -> str:
 
 
 def entry_text(index: int, term: int, payload: Payload) -> str:
-    """An entry."""
+    """Describe an entry."""
     return f"{index}@{term} {payload_text(index, payload)}"
 
 
 def kinds(message: Message | Envelope) -> tuple[str, ...]:
-    """By which words a message is found on its way."""
+    """Return the keywords that select this message in a command."""
     if isinstance(message, AppendEntries):
         return "append", "entries" if message.entries else "empty"
     if isinstance(message, RequestVote):
-        return ("trial",) if message.pre_vote else ("vote",)
-    names = {AppendReply: "reply", VoteReply: "answer", TimeoutNow: "timeout-now", RemovalNotice: "farewell"}
+        return ("pre-vote",) if message.pre_vote else ("vote",)
+    names = {AppendReply: "reply", VoteReply: "vote-reply", TimeoutNow: "timeout-now", RemovalNotice: "removal-notice"}
     return (names.get(type(message), "snapshot"),)
 
 
@@ -124,21 +124,21 @@ def message_text(message: Message | Envelope) -> str:
     if isinstance(message, AppendEntries):
         return _append_text(message)
     if isinstance(message, AppendReply) and message.rejoin_storage_id:
-        return f"reply: add me anew, for memory {message.rejoin_storage_id:x}"
+        return f"rejoin-request for storage ID {message.rejoin_storage_id:x}"
     if isinstance(message, AppendReply):
-        known = f"proven {message.match_index} synced {message.synced_index}"
+        known = f"match {message.match_index} synced {message.synced_index}"
         reset = f" reset {message.reset_index}" if message.reset_index else ""
-        space = ", no room" if message.lacks_space else ""
-        backlog = ", much to apply" if message.has_backlog else ""
+        space = ", disk full" if message.lacks_space else ""
+        backlog = ", apply backlog" if message.has_backlog else ""
         return f"reply #{message.sequence} term {message.term} {known}{reset}{space}{backlog}"
     if isinstance(message, RequestVote):
-        asked = "trial" if message.pre_vote else "vote"
+        asked = "pre-vote" if message.pre_vote else "vote"
         return f"{asked} term {message.term} log {message.last_index}@{message.last_term}"
     if isinstance(message, VoteReply):
-        kind = "trial" if message.pre_vote else "vote"
-        return f"answer {kind} term {message.term} {'yes' if message.granted else 'no'}"
+        kind = "pre-vote" if message.pre_vote else "vote"
+        return f"vote-reply {kind} term {message.term} {'yes' if message.granted else 'no'}"
     if isinstance(message, RemovalNotice):
-        return f"farewell term {message.term} at {message.index}"
+        return f"removal-notice term {message.term} at {message.index}"
     return f"timeout-now term {message.term}"
 
 
@@ -147,7 +147,7 @@ def _append_text(message: AppendEntries) -> str:
     entries = [entry_text(index, entry.term, entry.payload) for index, entry in enumerate(message.entries, first)]
     what = f": {_joined(entries)}" if entries else ""
     place = f"after {message.previous_index}@{message.previous_term}"
-    return f"append #{message.sequence} term {message.term} {place} majority {message.leader_commit}{what}"
+    return f"append #{message.sequence} term {message.term} {place} commit {message.leader_commit}{what}"
 
 
 def _joined(entries: Sequence[str]) -> str:

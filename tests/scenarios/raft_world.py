@@ -1,4 +1,4 @@
-"""The nodes of a Raft scenario, what is on its way between them, and the time: nothing happens unless a line asks."""
+"""The nodes of a Raft scenario, the messages in flight and the clock. Nothing happens without a command."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from tallymq.raftlog.raft.messages import Message
 from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot
 from tallymq.raftlog.snapshot_messages import Envelope
 from tests.scenarios.raft_node import SHARD, Node, Violation
-from tests.scenarios.raft_printer import Picture, entry_text, kinds, message_text
+from tests.scenarios.raft_printer import NodeState, entry_text, kinds, message_text
 
 PASSES_MAX = 200
 
 
 class Flying:
-    """A message on its way, as the bytes that a wire would carry."""
+    """A message in flight, encoded as on the wire."""
 
     def __init__(self, source: str, target: str, message: Message | Envelope) -> None:
         self.source = source
@@ -28,11 +28,11 @@ class Flying:
 
     @property
     def link(self) -> tuple[str, str]:
-        """The nodes at its ends."""
+        """The sending and the receiving node."""
         return node_of(self.source), node_of(self.target)
 
     def give(self, node: Node) -> None:
-        """Let a node have it, decoded from its bytes."""
+        """Decode the message and pass it to a node."""
         if isinstance(self.message, Envelope):
             node.snapshots.received(self.source, decode_snapshot(b"".join(encode_snapshot(self.message))))
         else:
@@ -42,7 +42,7 @@ class Flying:
 
 
 class World:
-    """Everything there is. `lines` collects what happens."""
+    """The whole scenario. `lines` collects the output."""
 
     def __init__(self, founding: Sequence[str], late: Sequence[str], settings: ConsensusSettings) -> None:
         self.founding = list(founding)
@@ -62,18 +62,18 @@ class World:
         for node in self.nodes.values():
             node.start()
 
-    # What happens, and what is told of it
+    # Events and their output
 
     @contextmanager
     def event(self, node: Node, head: str, *, always: bool = True) -> Iterator[None]:
-        """One thing that happens to one node: told with all that is another way afterwards."""
+        """Run one event on one node, and print it together with the state changes that it causes."""
         before, self._told = node.picture(), []
         yield
         node.look()
         self._check_leader(node)
         self._tell(head, before, node.picture(), always=always)
 
-    def _tell(self, head: str, before: Picture, after: Picture, *, always: bool) -> None:
+    def _tell(self, head: str, before: NodeState, after: NodeState, *, always: bool) -> None:
         new = after.since(before)
         told = [*([new] if new else []), *self._told]
         self._told = []
@@ -81,11 +81,11 @@ class World:
             self.lines += [head, *(f"  {line}" for line in told)]
 
     def note(self, line: str) -> None:
-        """Tell something of the node that it happens to."""
+        """Add a line to the output of the current event."""
         self._told.append(line)
 
     def note_role(self, node: Node, leads: bool) -> None:
-        """Tell when a node may serve, and when no longer."""
+        """Print that a node became ready to serve, or stopped being ready."""
         self.note("is ready to serve" if leads else "serves no longer")
         if leads:
             for index, name in self.acknowledged.items():
@@ -93,7 +93,7 @@ class World:
                     raise Violation(f"{node.name} is ready to serve without {name} at {index}")
 
     def note_outcome(self, what: str, outcome: ProposalOutcome) -> None:
-        """Tell a caller's answer."""
+        """Print a caller's outcome."""
         if outcome.kind is ProposalKind.APPLIED:
             self.acknowledged[outcome.index] = what
         reason = f": {outcome.result.value}" if isinstance(outcome.result, Refusal) else ""
@@ -101,7 +101,7 @@ class World:
         self.note(f"{what}: {outcome.kind.value}{at}{reason}")
 
     def note_applied(self, node: Node, index: int, term: int, payload: bytes) -> None:
-        """Tell what is applied, if it may be."""
+        """Check that an entry may be applied, and print it."""
         first = self.ever_applied.setdefault(index, (term, payload))
         if first != (term, payload):
             raise Violation(f"{node.name} applies another entry at {index} than a node before it")
@@ -123,7 +123,7 @@ class World:
     # Messages
 
     def send(self, source: str, target: str, message: Message | Envelope) -> None:
-        """Put a message on its way."""
+        """Put a message in flight."""
         flying = Flying(source, target, message)
         lost = flying.link in self.cut or flying.link in self.closed
         self.note(f"to {target}: {message_text(message)}{' (lost)' if lost else ''}")
@@ -131,8 +131,8 @@ class World:
             self.flight.append(flying)
 
     def found(self, wanted: Sequence[str], limits: dict[str, str]) -> list[Flying]:
-        """What is on its way and is meant by these words: a>b, >b, a>, a-b, or a kind of message."""
-        links = [word for word in wanted if ">" in word or ("-" in word and "timeout" not in word)]
+        """Return the messages in flight that these words select: a>b, >b, a>, a-b, or a kind of message."""
+        links = [word for word in wanted if ">" in word or word[1:2] == "-"]
         names = [word for word in wanted if word not in links]
         found = [
             flying
@@ -145,7 +145,7 @@ class World:
         return found[-int(limits["last"]) :] if "last" in limits else found
 
     def deliver(self, found: Sequence[Flying]) -> None:
-        """Let these arrive, in this order."""
+        """Deliver these messages in this order."""
         self.flight = [flying for flying in self.flight if flying not in found]
         for flying in found:
             source, target = flying.link
@@ -169,14 +169,14 @@ class World:
     # Disks
 
     def write(self, node: Node) -> None:
-        """Hand the open round to the disk, which is not done with it yet."""
+        """Start writing the open group commit, without syncing it."""
         assert node.written is None, f"the disk of {node.name} is busy"
         with self.event(node, f"{node.name} writes"):
             if not node.write():
                 self.note("nothing")
 
     def sync(self, node: Node) -> bool:
-        """Make durable what is being written, else what was appended; False if there is nothing."""
+        """Sync what is being written, or else what was appended. Return False if there is nothing."""
         if node.written is None and not node.write():
             return False
         with self.event(node, f"{node.name} syncs"):
@@ -186,7 +186,7 @@ class World:
     # Time
 
     def wait(self, duration_ms: int, names: Sequence[str], after: Callable[[], None] = lambda: None) -> None:
-        """Let time pass; only the nodes named look at their clocks."""
+        """Advance the clock, and tick only the named nodes."""
         began, end = self.now_ms, self.now_ms + duration_ms
         while True:
             alive = [self.nodes[name] for name in names if self.nodes[name].alive]
@@ -202,7 +202,7 @@ class World:
         self.now_ms = end
 
     def campaign(self, node: Node) -> None:
-        """Let a node's election timer run out now."""
+        """Expire a node's election timer now."""
         with self.event(node, f"{node.name} hears no leader"):
             node.consensus._raft.election_deadline_ms = self.now_ms
             node.tick()
@@ -210,7 +210,7 @@ class World:
     # Links
 
     def link_events(self, pair: str, *, up: bool) -> None:
-        """Let both ends of a link know that it came up or went down; what was on its way is lost."""
+        """Tell both ends that a link went up or down. Messages in flight on it are lost."""
         ends = set(pair.split("-"))
         links = {(one, other) for one in ends for other in ends - {one}}
         self.closed = self.closed - links if up else self.closed | links
@@ -225,7 +225,7 @@ class World:
 
 
 def on_link(word: str, link: tuple[str, str]) -> bool:
-    """Whether a link is meant by a>b, a>, >b or a-b."""
+    """Return whether a>b, a>, >b or a-b selects a link."""
     if "-" in word:
         return set(word.split("-")) == set(link)
     source, _, target = word.partition(">")

@@ -1,4 +1,4 @@
-"""What must always hold in a world of nodes, whatever happens to them."""
+"""The safety invariants that every simulated cluster must keep."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ SHARD = 3
 
 
 class Violation(BaseException):
-    """A promise of Raft was broken. Not an Exception: a shard that stops over those would hide it."""
+    """A Raft invariant was violated. Not an Exception, because a shard would catch that, stop, and hide it."""
 
 
 class Checks:
-    """Kept by a world; its nodes call it at whatever they apply and send."""
+    """Owned by a World. Its nodes call it for everything that they apply and send."""
 
     nodes: dict[str, Node]
-    majority_checked: bool
+    quorum_checked: bool
     forgotten: dict[str, list[list[tuple[int, bytes]]]]
     applied: dict[int, tuple[int, bytes]]
     acknowledged: dict[int, bytes]
@@ -30,7 +30,7 @@ class Checks:
     outcomes: dict[bytes, list[ProposalOutcome]]
 
     def _durable_on(self, index: int, term: int) -> list[str]:
-        """Names of nodes that have the entry, or had it when they lost what they had said."""
+        """Return the nodes that have the entry, or had it when they lost durable state."""
         logs = {name: [node.log.durable(SHARD).entries, *self.forgotten[name]] for name, node in self.nodes.items()}
         return [
             name
@@ -38,8 +38,8 @@ class Checks:
             if any(len(log) >= index and log[index - 1][0] == term for log in found)
         ]
 
-    def _is_on_a_majority(self, node: Node, index: int, term: int) -> bool:
-        """By the configuration that counted at the entry, or by a later one that some leader had appended by then."""
+    def _is_on_a_quorum(self, node: Node, index: int, term: int) -> bool:
+        """Check for a quorum of the entry's configuration, or of a later one that some leader had appended by then."""
         holders = set(self._durable_on(index, term))
         for other in [node, *[one for one in self.nodes.values() if one.alive]]:
             known = other.consensus._raft.history._entries
@@ -54,7 +54,7 @@ class Checks:
         first = self.applied.setdefault(index, (term, payload))
         if first != (term, payload):
             raise Violation(f"{node.name} applied {(term, payload)} at {index}, another node {first}")
-        if self.majority_checked and not self._is_on_a_majority(node, index, term):
+        if self.quorum_checked and not self._is_on_a_quorum(node, index, term):
             raise Violation(f"{node.name} applied entry {index}, durable on {self._durable_on(index, term)} only")
         durable = node.log.durable(SHARD).entries
         if len(durable) < index or durable[index - 1][0] != term:
@@ -62,10 +62,10 @@ class Checks:
 
     def check_sent(self, node: Node, peer: str, message: Message) -> None:
         durable = node.log.durable(SHARD)
-        is_trial = isinstance(message, RequestVote | VoteReply) and message.pre_vote
-        if message.term > durable.term and not is_trial:
+        is_pre_vote = isinstance(message, RequestVote | VoteReply) and message.pre_vote
+        if message.term > durable.term and not is_pre_vote:
             raise Violation(f"{node.name} speaks in term {message.term}, durable is {durable.term}")
-        if isinstance(message, VoteReply) and message.granted and not is_trial:
+        if isinstance(message, VoteReply) and message.granted and not is_pre_vote:
             if durable.term == message.term and durable.voted_for != peer:
                 raise Violation(f"{node.name} voted for {peer}, durable is {durable.voted_for}")
             if self.voted.setdefault((node.name, message.term), peer) != peer:
@@ -88,7 +88,7 @@ class Checks:
                 raise Violation(f"{node.name} leads term {term} without entry {index}")
 
     def check_all(self) -> None:
-        """Compare all logs and states, and look for everything that was acknowledged."""
+        """Compare all logs and states, and check that every acknowledged entry is present."""
         for index, payload in self.acknowledged.items():
             if self.applied[index][1] != payload:
                 raise Violation(f"acknowledged entry {index} is another one now")

@@ -1,4 +1,4 @@
-"""A node's log in memory, with rounds and power cuts: what consensus needs of `raftlog.log.NodeLog`, and no more."""
+"""An in-memory log with group commits and power failures: the part of `raftlog.log.NodeLog` that Raft uses."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tallymq.raftlog.errors import BodyDamaged
 
 @dataclass
 class ShardLogInMemory:
-    """`entries` are all of the shard's, from index 1: those up to the base are for tests only, not for consensus."""
+    """`entries` starts at index 1. Those up to the base are kept for the tests, and hidden from Raft."""
 
     term: int = 0
     voted_for: str = ""
@@ -33,10 +33,10 @@ class ShardLogInMemory:
         return self.entries[-1][0] if self.entries else 0
 
     def _rebase(self, index: int, term: int, generation: int, configuration: bytes, history: list) -> None:
-        """`history`: what the snapshot stands for; empty where a prefix is dropped."""
+        """`history` holds the entries that the snapshot covers. It is empty when a prefix is dropped."""
         if history and (len(self.entries) < index or self.entries[index - 1][0] != term):
             self.entries = list(history)
-        assert self.entries[index - 1][0] == term, "the base is the entry that it was"
+        assert self.entries[index - 1][0] == term, "the entry at the base is unchanged"
         self.base_index, self.base_term = index, term
         self.generation, self.configuration = generation, configuration
 
@@ -47,7 +47,7 @@ class ShardLogInMemory:
             assert index == len(self.entries) + 1, "entries are appended without gaps"
             self.entries.append((term, payload))
         elif kind == "truncate":
-            assert record[1] > self.base_index, "what lies below the base stays"
+            assert record[1] > self.base_index, "entries below the base are never truncated"
             del self.entries[record[1] - 1 :]
         elif kind == "loss":
             _, index, self.memory, self.generation = record
@@ -60,7 +60,7 @@ class ShardLogInMemory:
 
 
 class MemoryLog:
-    """`durable` is what a power cut leaves for sure; `cut` makes the log that is found after one."""
+    """`durable` is what certainly survives a power failure. `cut` returns the log that is found after one."""
 
     def __init__(self, records: list[tuple[int, tuple]] | None = None) -> None:
         self.round_open = 1
@@ -76,7 +76,7 @@ class MemoryLog:
         for shard, state in self._shards.items():
             self._rounds[shard] = [0] * len(state.entries)
         self._replayed = 0
-        # Shards of which what is left of the time before a loss may go.
+        # Shards whose lost state has been unpinned.
         self.let_gone: list[int] = []
 
     @staticmethod
@@ -97,7 +97,7 @@ class MemoryLog:
             last = self._shards[shard].last_index
             rounds[:] = [*rounds, *[self.round_open] * last][:last]
 
-    # What consensus calls
+    # Called by Raft
 
     def append_entry(self, shard, index, term, payload) -> None:
         self._append(shard, ("entry", index, term, b"".join(payload)))
@@ -109,24 +109,24 @@ class MemoryLog:
         self._append(shard, ("hard", term, voted_for))
 
     def append_base(self, shard, index, term, generation, configuration, history) -> None:
-        """A snapshot's base: behind it stays what follows an entry of that term there."""
+        """Append a snapshot's base. Later entries are kept if the entry at the base has that term."""
         assert index > self._shards[shard].base_index
         self._append(shard, ("base", index, term, generation, configuration, history))
 
     def drop_prefix(self, shard, index, term, configuration) -> None:
-        """Forget what was applied long ago."""
+        """Drop a prefix of applied entries."""
         generation = self._shards[shard].generation
         self._append(shard, ("base", index, term, generation, configuration, []))
 
-    def lose(self, shard, index, memory) -> None:
-        """What `recovery` makes of a shard whose log is damaged: what is applied stays, and all else is forgotten."""
-        self._append(shard, ("loss", index, memory, self.shard_state(shard).generation))
+    def lose(self, shard, index, storage_id) -> None:
+        """Do what `recovery` does with a damaged log: keep the applied entries and drop everything else."""
+        self._append(shard, ("loss", index, storage_id, self.shard_state(shard).generation))
         self.sync_all()
 
-    def append_loss(self, shard, base, memory) -> None:
-        """A copy is given up: nothing stays."""
+    def append_loss(self, shard, base, storage_id) -> None:
+        """Give up the replica, and keep nothing."""
         state = self._shards[shard]
-        self._append(shard, ("loss", base.index, memory, base.generation))
+        self._append(shard, ("loss", base.index, storage_id, base.generation))
         self._append(shard, ("hard", state.term, state.voted_for))
 
     def shard_state(self, shard) -> ShardLogInMemory:
@@ -160,7 +160,7 @@ class MemoryLog:
             raise IndexError(f"shard {shard} has no entry {index}")
 
     def applied(self, shard, index) -> None:
-        """Nothing to forget here."""
+        """Do nothing: this log has nothing to release."""
 
     def location_pair(self, shard, index):
         return b"\x03%d/%d" % (shard, index), b"somewhere"
@@ -168,7 +168,7 @@ class MemoryLog:
     def let_go(self, shard) -> None:
         self.let_gone.append(shard)
 
-    # What a host and a disk do
+    # Called by the host and the disk
 
     def write_round(self) -> int | None:
         if not self._records or self._records[-1][0] != self.round_open:
@@ -192,7 +192,7 @@ class MemoryLog:
         return self._durable.setdefault(shard, ShardLogInMemory())
 
     def cut(self, chance: random.Random | None = None) -> MemoryLog:
-        """The log after a power cut: all that was synced, and of the rest, in order, as much as chance left."""
+        """Return the log after a power failure: everything synced, plus a random prefix of the rest."""
         unsynced = len(self._records) - self._replayed
         kept = self._replayed + (chance.randint(0, unsynced) if chance else 0)
         return MemoryLog([*self._recovered, *[(shard, record) for _, shard, record in self._records[:kept]]])

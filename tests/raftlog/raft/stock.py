@@ -1,6 +1,6 @@
-"""pysyncobj as it is shipped, under virtual time: what our cures are compared with.
+"""Unmodified pysyncobj under virtual time, as the baseline for our overrides.
 
-Its own extension point for transports carries the messages; its module's clock is replaced while a test runs.
+Its transport extension point carries the messages, and its module's clock is replaced during a test.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ class QueueTransport(Transport):
         return True
 
     def send(self, node, message) -> bool:
-        # A copy, as a wire would make one.
+        # Copy the message, as a network would.
         self.world.queue.append((self.name, node.id, copy.deepcopy(message)))
         return True
 
 
 class StockCounter(SyncObj):
-    """Remembers what it was told to."""
+    """Records the commands that it applies."""
 
     def __init__(self, *arguments, **options) -> None:
         super().__init__(*arguments, **options)
@@ -74,7 +74,7 @@ class StockWorld:
         return StockCounter(Node(name), peers, SyncObjConf(**options), nodeClass=Node, transport=self.transports[name])
 
     def candidate_next(self, name: str) -> None:
-        """The others wait much longer than this one before they want to lead."""
+        """Make the other nodes' election timeouts much longer than this one's."""
         for other, node in self.nodes.items():
             node._SyncObj__raftElectionDeadline = self.now + (0.01 if other == name else 50)
 

@@ -1,4 +1,4 @@
-"""Exactly one release of pysyncobj is let in, and none of its faults."""
+"""The adapter accepts exactly one release of pysyncobj, and disables its faulty methods."""
 
 import ast
 import os
@@ -31,7 +31,7 @@ from tests.raftlog.raft.world import World
 PACKAGE = Path(pysyncobj.syncobj.__file__).parent
 SOURCE = (PACKAGE / "syncobj.py").read_bytes()
 ADVICE = r"pip install --force-reinstall pysyncobj==0\.3\.17"
-# What a stock method must not reach: clocks, chance, pickles, files, threads, pipes, and the queue that feeds them.
+# What a stock method must not use: clocks, randomness, pickles, files, threads, pipes and the command queue.
 FORBIDDEN = {
     "monotonicTime",
     "time",
@@ -52,7 +52,7 @@ def adapter() -> SyncObjAdapter:
 
 @pytest.fixture
 def package(tmp_path: Path) -> Path:
-    """A copy of the installed pysyncobj, to be changed."""
+    """A copy of the installed pysyncobj that a test may modify."""
     return Path(shutil.copytree(PACKAGE, tmp_path / "pysyncobj", ignore=shutil.ignore_patterns("__pycache__")))
 
 
@@ -64,7 +64,7 @@ def start(package: Path, code: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-def test_the_release_the_overrides_were_written_for_is_let_in(package: Path) -> None:
+def test_the_pinned_release_is_accepted(package: Path) -> None:
     check_engine(VERSION, package)
     for module in package.glob("*.py"):
         module.write_bytes(module.read_bytes().replace(b"\n", b"\r\n"))
@@ -72,13 +72,13 @@ def test_the_release_the_overrides_were_written_for_is_let_in(package: Path) -> 
 
 
 @pytest.mark.parametrize("version", ["0.3.16", "0.4.0"])
-def test_any_other_release_is_refused_with_what_to_do(version: str) -> None:
+def test_any_other_release_is_rejected_with_advice(version: str) -> None:
     with pytest.raises(EngineRefused, match=ADVICE):
         check_engine(version, PACKAGE)
 
 
 @pytest.mark.parametrize("name", SOURCE_SHA256)
-def test_a_module_that_was_changed_is_refused_by_name_with_what_to_do(package: Path, name: str) -> None:
+def test_a_modified_module_is_rejected_by_name_with_advice(package: Path, name: str) -> None:
     module = package / name
     source = bytearray(module.read_bytes())
     source[-1] ^= 1
@@ -90,13 +90,13 @@ def test_a_module_that_was_changed_is_refused_by_name_with_what_to_do(package: P
         check_engine(VERSION, package)
 
 
-def test_every_module_that_runs_is_looked_at(package: Path) -> None:
+def test_every_imported_module_is_checked(package: Path) -> None:
     loaded = "[module.__file__ for name, module in sys.modules.items() if name.partition('.')[0] == 'pysyncobj']"
     run = start(package, f"import sys, tallymq.raftlog.raft.adapter\nprint(*{loaded}, sep='\\n')")
     assert {Path(line) for line in run.stdout.splitlines()} == {package / name for name in SOURCE_SHA256}, run.stderr
 
 
-def test_nothing_of_a_changed_pysyncobj_runs(package: Path) -> None:
+def test_no_code_of_a_modified_pysyncobj_runs(package: Path) -> None:
     for module in package.glob("*.py"):
         module.write_bytes(b"print('ran')\n" + module.read_bytes())
     run = start(package, "import tallymq.raftlog.raft.adapter")
@@ -104,12 +104,12 @@ def test_nothing_of_a_changed_pysyncobj_runs(package: Path) -> None:
     assert "EngineRefused: pysyncobj 0.3.17 has been changed" in run.stderr
 
 
-def test_the_process_can_still_print_its_addresses() -> None:
+def test_importing_the_adapter_keeps_inet_ntop_working() -> None:
     run = start(PACKAGE, "import socket, tallymq.raftlog.raft.adapter\nprint(socket.inet_ntop(2, bytes(4)))")
     assert run.stdout == "0.0.0.0\n", run.stderr
 
 
-def test_every_stock_method_that_reaches_outside_has_a_cure() -> None:
+def test_every_stock_method_with_side_effects_is_overridden() -> None:
     stock = next(node for node in ast.parse(SOURCE).body if isinstance(node, ast.ClassDef) and node.name == "SyncObj")
     reaching = set()
     for method in stock.body:
@@ -124,26 +124,26 @@ def test_every_stock_method_that_reaches_outside_has_a_cure() -> None:
     assert reaching - {*DISABLED, *REPLACED, *ALLOWED} == set()
 
 
-def test_every_cure_stands_in_the_place_of_a_stock_method() -> None:
+def test_every_override_replaces_a_stock_method() -> None:
     for name in (*DISABLED, *REPLACED):
         assert callable(getattr(pysyncobj.syncobj.SyncObj, name)), name
         assert getattr(SyncObjAdapter, name) is not getattr(pysyncobj.syncobj.SyncObj, name), name
 
 
 @pytest.mark.parametrize("name", DISABLED)
-def test_a_stock_method_with_a_fault_does_not_run(name: str) -> None:
+def test_a_disabled_stock_method_raises(name: str) -> None:
     with pytest.raises(StockMethodCalled):
         getattr(adapter(), name)()
 
 
-def test_the_stock_tick_and_the_stock_transport_lead_to_ours() -> None:
+def test_the_stock_tick_calls_ours() -> None:
     world = World("a", manual=True)
     shard = world.nodes["a"].consensus._raft
     shard.doTick(0)
     assert world.nodes["a"].consensus.is_leader
 
 
-def test_time_and_chance_come_from_outside(monkeypatch) -> None:
+def test_time_and_randomness_are_injected(monkeypatch) -> None:
     def forbidden(*arguments: object) -> float:
         raise AssertionError("the module's own clock or chance was asked")
 
@@ -163,7 +163,7 @@ def test_no_thread_is_started() -> None:
     assert threading.active_count() == before
 
 
-def test_the_same_seed_is_the_same_history() -> None:
+def test_the_same_seed_gives_the_same_history() -> None:
     def history(seed: int) -> list[object]:
         world = World("abc", seed=seed)
         world.loss = 0.2

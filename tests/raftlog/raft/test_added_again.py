@@ -1,4 +1,4 @@
-"""A node that is added by an entry that is withdrawn, and again at a lower index, comes to be a member that counts."""
+"""A node whose adding entry is truncated, and that is re-added at a lower index, becomes a full member."""
 
 import pytest
 
@@ -18,7 +18,7 @@ from tests.raftlog.raft.world import Node, World
 
 
 def redone(*, is_entry_there: bool) -> tuple[World, Node, Node, str, str]:
-    """a added d at an index, whose entry is withdrawn; the next leader is about to add it at a lower one."""
+    """Let a add d by an entry that is then truncated. The next leader is about to add d at a lower index."""
     world = World("abc", manual=True)
     former = world.elect("a")
     node, leader = world.add_node("d"), world.nodes["b"]
@@ -53,7 +53,7 @@ def redone(*, is_entry_there: bool) -> tuple[World, Node, Node, str, str]:
 
 
 @pytest.mark.parametrize("is_entry_there", [True, False])
-def test_one_that_is_added_again_at_a_lower_index_hears_so(is_entry_there: bool) -> None:
+def test_a_node_readded_at_a_lower_index_takes_the_new_id(is_entry_there: bool) -> None:
     world, leader, node, withdrawn, again = redone(is_entry_there=is_entry_there)
     assert int(again[2:]) < int(withdrawn[2:])
     change(world, leader, AddLearner("d", "host", 7071))
@@ -66,8 +66,8 @@ def test_one_that_is_added_again_at_a_lower_index_hears_so(is_entry_there: bool)
     assert again in leader.consensus.configuration.voter_names
 
 
-def test_nobody_votes_under_a_lower_index_and_no_earlier_leader_is_heard_under_it() -> None:
-    """Only a leader of this term or a later one is known to have the entry that removed a former disk."""
+def test_a_lower_id_is_not_accepted_from_candidates_or_stale_leaders() -> None:
+    """Only a leader of the current or a later term is known to have the entry that removed a former disk."""
     world, _, node, withdrawn, again = redone(is_entry_there=False)
     term = node.consensus.term
     world.sent.clear()
@@ -77,8 +77,8 @@ def test_nobody_votes_under_a_lower_index_and_no_earlier_leader_is_heard_under_i
     assert (node.consensus.member, node.consensus.term, world.sent) == (withdrawn, term, [])
 
 
-def test_what_is_applied_names_a_node_for_good() -> None:
-    """A message of the same leader to what the node was before, late on its way, does not bring that back."""
+def test_an_applied_member_id_is_never_reverted() -> None:
+    """A delayed message from the same leader to the node's former ID does not restore that ID."""
     world, leader, node, member = with_learner()
     change(world, leader, Remove(member))
     settle(world)
@@ -92,7 +92,7 @@ def test_what_is_applied_names_a_node_for_good() -> None:
 
 
 def counted_again() -> tuple[World, Node, Node, str, str]:
-    """As `redone`, and by now d votes under the lower index; the former leader is there again, and knows nothing."""
+    """Like `redone`, but d now votes under the lower ID, and the former leader is back and out of date."""
     world, leader, node, withdrawn, again = redone(is_entry_there=False)
     change(world, leader, AddLearner("d", "host", 7071))
     settle(world, without="a")
@@ -108,8 +108,8 @@ def counted_again() -> tuple[World, Node, Node, str, str]:
     return world, leader, node, withdrawn, again
 
 
-def test_a_late_word_of_a_deposed_leader_renames_nobody() -> None:
-    """It would be deaf to the leader there is from then on; and the deposed one is to hear that it is."""
+def test_a_late_message_from_a_deposed_leader_does_not_change_the_member_id() -> None:
+    """Otherwise the node would ignore the real leader. The deposed leader must also learn the new term."""
     world, leader, node, withdrawn, again = counted_again()
     former = world.nodes["a"]
     world.sent.clear()
@@ -123,8 +123,8 @@ def test_a_late_word_of_a_deposed_leader_renames_nobody() -> None:
     assert node.state[-1][1] == b"later"
 
 
-def test_a_vote_is_given_under_the_id_that_it_was_asked_of_and_the_leader_is_heard_as_before() -> None:
-    """Also where it leaves later, for the vote has to be stored first."""
+def test_a_vote_uses_the_requested_id_and_the_leader_is_still_accepted() -> None:
+    """This holds even if the reply is sent later, because the vote must be synced first."""
     world, _, node, withdrawn, again = counted_again()
     term = node.consensus.term + 1
     world.sent.clear()
@@ -137,17 +137,17 @@ def test_a_vote_is_given_under_the_id_that_it_was_asked_of_and_the_leader_is_hea
     assert (node.consensus.leader, node.consensus.member) == ("b", again)
 
 
-def test_a_node_with_an_empty_disk_does_not_take_itself_for_the_founder_that_it_reads_of() -> None:
-    """It has got the log up to where its former self was the only voter: as that it would lead a shard of its own."""
+def test_a_node_with_an_empty_disk_does_not_take_its_former_bootstrap_id() -> None:
+    """Its log ends where its former ID was the only voter. Under that ID it would lead a separate shard."""
     world = World("a", manual=True)
-    founder, other = world.elect("a"), world.add_node("d")
-    change(world, founder, AddLearner("d", "host", 1))
-    founder.sync()
-    beat(world, founder)
-    member = founder.consensus.configuration.member_on("d")
-    change(world, founder, Promote(member))
+    first, other = world.elect("a"), world.add_node("d")
+    change(world, first, AddLearner("d", "host", 1))
+    first.sync()
+    beat(world, first)
+    member = first.consensus.configuration.member_on("d")
+    change(world, first, Promote(member))
     settle(world)
-    founder.consensus.transfer(member, lambda refused: None)
+    first.consensus.transfer(member, lambda refused: None)
     settle(world, 8)
     change(world, other, Remove("a"))
     settle(world)
@@ -172,8 +172,8 @@ def test_a_node_with_an_empty_disk_does_not_take_itself_for_the_founder_that_it_
     assert node.state == other.state
 
 
-def test_what_a_node_was_with_another_data_directory_it_is_no_more() -> None:
-    """Also where an earlier entry names that member, and does not know its directory yet."""
+def test_a_node_does_not_take_the_id_of_another_data_directory() -> None:
+    """This holds even if an earlier entry lists that member without a directory."""
     unbound, bound = Place("d+3", "d", "host", 1), Place("d+3", "d", "host", 1, directory=b"former directory")
     for directory, own in ((b"former directory", "d+3"), (b"", "d+3"), (b"present directo.", "")):
         history = ConfigurationHistory(founding(()), directory)
@@ -182,8 +182,8 @@ def test_what_a_node_was_with_another_data_directory_it_is_no_more() -> None:
         assert history.own_member("d", 0) == own
 
 
-def test_a_founder_goes_by_its_name_whatever_its_directory() -> None:
-    """The only node of a cluster whose directory got another id has nobody who would add it anew."""
+def test_a_bootstrap_member_keeps_its_name_whatever_its_directory() -> None:
+    """If the directory of a single-node cluster gets a new ID, no other node could re-add it."""
     bound = Place("a", "a", "host", 1, directory=b"former directory")
     history = ConfigurationHistory(founding((Place("a", "a", "host", 1),)), b"present directo.")
     history.rebase(7, encode_configuration(Configuration((bound,))))

@@ -1,4 +1,4 @@
-"""Whatever a peer says, the node lives on: at worst the shard that it speaks of stops there."""
+"""No message from a peer can crash a node. At worst it stops the shard that it is addressed to."""
 
 from random import Random
 
@@ -15,19 +15,19 @@ NUMBERS = (0, 0, 1, 1, 2, 2, 3, 4, 9, 1 << 32, (1 << 63) - 1)
 MEMBERS = ("", "", "", "a", "b", "c", "b+2", "c+2", "c+3", "b+9", "b@zz", "b@7")
 PAYLOADS = (b"", b"x", encode_configuration(founding(tuple(Place(name, name, "host", 7071) for name in "ac"))))
 MESSAGES = 15
-"""One after the other to the same nodes."""
+"""Messages sent in a row to the same nodes."""
 
 
 def led_world() -> World:
-    """Node a leads in term 1, and b has its entries; the third one is the peer."""
+    """Node a leads in term 1 and b has its entries. The test plays the third node."""
     world = World("abc", manual=True)
-    # Nobody checks what it says of what a majority has.
+    # The leader commit that the fake peer claims is not checked.
     world.check_applied = lambda *entry: None  # type: ignore[method-assign]
     leader, follower = world.nodes["a"], world.nodes["b"]
     world.now += world.settings.election_ms_max + 1
     leader.consensus.tick()
-    for is_trial in (True, False):
-        leader.consensus.received("b", VoteReply(1, granted=True, pre_vote=is_trial))
+    for is_pre_vote in (True, False):
+        leader.consensus.received("b", VoteReply(1, granted=True, pre_vote=is_pre_vote))
         leader.sync()
     leader.consensus.propose([b"first"], lambda outcome: None)
     leader.sync()
@@ -41,7 +41,7 @@ def led_world() -> World:
 
 
 def any_message(chance: Random) -> bytes:
-    """A frame of which each field is one that could matter."""
+    """Return a frame in which every field has a value that could matter."""
     message = raft_pb2.Message(format_version=1, shard=SHARD)
     message.from_member, message.to_member = chance.choice(MEMBERS), chance.choice(MEMBERS)
     message.to_memory = chance.choice((0, 0, 0, 7))
@@ -62,7 +62,7 @@ def any_message(chance: Random) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_no_message_of_a_peer_ends_a_node(seed: int) -> None:
+def test_no_peer_message_crashes_a_node(seed: int) -> None:
     chance, world, heard = Random(seed), led_world(), 0
     while heard < MESSAGES:
         try:
@@ -74,7 +74,7 @@ def test_no_message_of_a_peer_ends_a_node(seed: int) -> None:
         heard += 1
         for name in "ab":
             node = world.nodes[name]
-            # Nobody checks how many lead in one term, either: this peer may vote for all of them.
+            # Nor is election safety checked: the fake peer may vote for several candidates.
             world.leaders.clear()
             node.consensus.received(member or PEER, message, to_member)
             node.sync()
@@ -82,4 +82,4 @@ def test_no_message_of_a_peer_ends_a_node(seed: int) -> None:
                 world.now += world.settings.election_ms_max + 1
                 node.consensus.tick()
                 node.sync()
-            assert node.consensus.term < NUMBERS[-1], "there is a term left for the next election"
+            assert node.consensus.term < NUMBERS[-1], "a term is left for the next election"

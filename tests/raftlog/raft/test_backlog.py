@@ -1,4 +1,4 @@
-"""Who has the log and much of it still to apply could serve nobody for that long: others lead meanwhile."""
+"""A node with a large apply backlog cannot serve until it has applied it, so other nodes lead meanwhile."""
 
 from dataclasses import replace
 
@@ -11,7 +11,7 @@ from tests.raftlog.raft.world import SETTINGS, SHARD, Node, World
 
 MISSED = 200
 SLOWLY = replace(SETTINGS, apply_entries_max=1)
-"""One entry is applied for each message, sync or tick: so what is sent at once lasts for a while."""
+"""Apply one entry per message, sync or tick, so that a burst of entries becomes a backlog."""
 
 
 def led_while_c_is_away() -> tuple[World, Node]:
@@ -25,7 +25,7 @@ def led_while_c_is_away() -> tuple[World, Node]:
 
 
 def bring_back_c(world: World, leader: Node) -> None:
-    """It gets all of the log, durably, and has applied little of it."""
+    """Let the node sync the whole log but apply little of it."""
     node = world.nodes["c"]
     node.alive = True
     leader.consensus.disconnected("c")
@@ -36,7 +36,7 @@ def bring_back_c(world: World, leader: Node) -> None:
 
 
 def elect_c(world: World) -> Node:
-    """a is gone, and c the first to miss it."""
+    """Crash a, and let c time out first."""
     node = world.nodes["c"]
     world.nodes["a"].alive = False
     world.now += SETTINGS.election_ms_max + 1
@@ -46,7 +46,7 @@ def elect_c(world: World) -> Node:
     return node
 
 
-def test_a_successor_with_a_backlog_is_waited_for() -> None:
+def test_a_transfer_waits_for_a_target_with_a_backlog() -> None:
     world, leader = led_while_c_is_away()
     bring_back_c(world, leader)
     leader.consensus.transfer("c", lambda _: None)
@@ -59,16 +59,16 @@ def test_a_successor_with_a_backlog_is_waited_for() -> None:
     assert world.nodes["c"].consensus.is_ready
 
 
-def test_a_successor_without_room_is_better_than_one_with_a_backlog() -> None:
+def test_a_target_with_a_full_disk_is_preferred_to_one_with_a_backlog() -> None:
     world, leader = led_while_c_is_away()
     world.nodes["b"].consensus.set_space(Space.SCARCE)
     bring_back_c(world, leader)
     assert leader.consensus.best_successor == "b"
-    assert fittest(leader.consensus.peer_copies(), ["b", "c"]) == ["b"], "also for a node that stops"
-    assert fittest(leader.consensus.peer_copies(), ["c"]) == ["c"], "and that one is better than none"
+    assert fittest(leader.consensus.peer_copies(), ["b", "c"]) == ["b"], "also when the leader shuts down"
+    assert fittest(leader.consensus.peer_copies(), ["c"]) == ["c"], "and a target with a backlog is better than none"
 
 
-def test_who_is_elected_with_a_backlog_gives_way_to_one_without() -> None:
+def test_a_leader_elected_with_a_backlog_transfers_to_a_voter_without_one() -> None:
     world, leader = led_while_c_is_away()
     bring_back_c(world, leader)
     elected = elect_c(world)
@@ -78,8 +78,8 @@ def test_who_is_elected_with_a_backlog_gives_way_to_one_without() -> None:
     assert elected.consensus.applied_index < MISSED
 
 
-def test_where_all_have_a_backlog_who_is_elected_stays_until_another_has_none() -> None:
-    """As after a power cut of all, when each applies again what its store had not flushed."""
+def test_if_all_have_a_backlog_the_leader_stays_until_another_voter_has_none() -> None:
+    """This happens after all nodes lose power and replay what their stores had not flushed."""
     world, leader = led_while_c_is_away()
     bring_back_c(world, leader)
     world.nodes["b"].crash()
@@ -94,8 +94,8 @@ def test_where_all_have_a_backlog_who_is_elected_stays_until_another_has_none() 
     assert world.nodes["b"].consensus.is_ready
 
 
-def test_a_leader_that_serves_stays_however_much_its_callers_wait_for() -> None:
-    """To give way would leave all of them without knowing how their entries end."""
+def test_a_ready_leader_stays_however_many_proposals_are_pending() -> None:
+    """A transfer would leave all those callers with an unknown outcome."""
     world = World("abc", settings=SLOWLY, manual=True)
     leader = world.elect("a")
     beat(world, leader, 1)
@@ -106,8 +106,8 @@ def test_a_leader_that_serves_stays_however_much_its_callers_wait_for() -> None:
     assert (leader.consensus.is_ready, leader.consensus.is_transferring) == (True, False)
 
 
-def test_an_answer_of_an_earlier_build_says_that_there_is_none() -> None:
-    """And one without a backlog is what that build sends, to the byte."""
+def test_a_reply_from_an_earlier_version_reports_no_backlog() -> None:
+    """A reply without a backlog has exactly the bytes that the earlier version sends."""
     earlier = bytes.fromhex("0e0000000801100322080803100418092008")
     assert b"".join(encode_message(SHARD, AppendReply(3, 4, 9, 8))) == earlier
     assert decode_message(earlier) == (SHARD, AppendReply(3, 4, 9, 8, has_backlog=False))

@@ -1,4 +1,4 @@
-"""Logs that begin later than others: who is behind gets a snapshot, who is not gets entries, and nothing is guessed."""
+"""Compacted logs: a follower behind the leader's base gets a snapshot, and any other follower gets entries."""
 
 from dataclasses import replace
 
@@ -24,7 +24,7 @@ def settle(world: World) -> None:
 
 
 def led(entries: int, without: str = "") -> tuple[World, Node]:
-    """Node a leads and has applied so many entries, of which the nodes in `without` have none."""
+    """Node a leads and has applied the given number of entries. The nodes in `without` have none of them."""
     world = World("abc", manual=True)
     for name in without:
         world.nodes[name].alive = False
@@ -32,7 +32,7 @@ def led(entries: int, without: str = "") -> tuple[World, Node]:
     for number in range(entries):
         world.propose(leader, b"%d" % number)
     settle(world)
-    # With its heartbeat the others hear how far they may apply.
+    # The heartbeat carries the commit index to the others.
     tick(world, leader)
     leader.flushed = len(leader.state)
     for name in without:
@@ -49,7 +49,7 @@ def snapshot(leader: Node) -> tuple[list[tuple[int, bytes]], tuple[int, bytes]]:
     return list(leader.state), (leader.state[-1][0], b"")
 
 
-def test_a_follower_behind_the_log_is_named_once_and_then_hears_heartbeats_only() -> None:
+def test_a_follower_behind_the_base_is_reported_once_and_gets_only_heartbeats() -> None:
     world, leader = led(20, without="c")
     leader.drop_prefix(15)
     tick(world, leader, 3)
@@ -67,7 +67,7 @@ def test_a_follower_behind_the_log_is_named_once_and_then_hears_heartbeats_only(
     assert world.nodes["c"].consensus.last_index == 0
 
 
-def test_after_its_snapshot_a_follower_gets_what_follows() -> None:
+def test_a_follower_gets_the_entries_after_its_snapshot() -> None:
     world, leader = led(20, without="c")
     leader.drop_prefix(15)
     tick(world, leader, 3)
@@ -76,7 +76,7 @@ def test_after_its_snapshot_a_follower_gets_what_follows() -> None:
     world.propose(leader, b"after")
     assert follower.install("a", leader.consensus.term, history, base)
     follower.sync()
-    # What the follower itself says of it is lost: the sender's word is enough.
+    # The follower's own reply is lost. `snapshot_done` is enough.
     world.in_flight.clear()
     leader.consensus.snapshot_done("c", len(history))
     assert sent_to(world, "c")[-1].previous_index == len(history)
@@ -85,7 +85,7 @@ def test_after_its_snapshot_a_follower_gets_what_follows() -> None:
     assert follower.state == leader.state
 
 
-def test_a_follower_that_says_it_has_the_base_needs_nobody_elses_word() -> None:
+def test_a_follower_that_reports_the_base_resumes_without_snapshot_done() -> None:
     world, leader = led(20, without="c")
     leader.drop_prefix(15)
     tick(world, leader, 3)
@@ -100,7 +100,7 @@ def test_a_follower_that_says_it_has_the_base_needs_nobody_elses_word() -> None:
     assert leader.behind == ["c"]
 
 
-def test_after_a_failure_another_snapshot_is_asked_for_but_not_at_once() -> None:
+def test_a_failed_snapshot_is_retried_after_a_pause() -> None:
     world, leader = led(20, without="c")
     leader.drop_prefix(15)
     tick(world, leader, 3)
@@ -112,10 +112,10 @@ def test_after_a_failure_another_snapshot_is_asked_for_but_not_at_once() -> None
     assert leader.behind == ["c", "c"]
     leader.consensus.snapshot_done("b", 0)
     tick(world, leader, 3)
-    assert leader.behind == ["c", "c"], "and b waits for none"
+    assert leader.behind == ["c", "c"], "and b awaits no snapshot"
 
 
-def test_a_link_that_comes_and_goes_asks_for_no_second_snapshot() -> None:
+def test_a_flapping_link_requests_no_second_snapshot() -> None:
     world, leader = led(20, without="c")
     leader.drop_prefix(15)
     tick(world, leader, 3)
@@ -127,9 +127,9 @@ def test_a_link_that_comes_and_goes_asks_for_no_second_snapshot() -> None:
     assert leader.behind == ["c"]
 
 
-def test_a_conflict_that_goes_back_below_the_base_is_first_looked_for_at_the_base() -> None:
+def test_a_conflict_below_the_base_is_first_probed_at_the_base() -> None:
     world, leader = led(20)
-    # Node c has everything but does not know how far a majority has it; so it offers to begin all over.
+    # Node c has every entry but not the commit index, so its rejection points at the start of the log.
     follower = world.nodes["c"]
     follower.crash()
     follower.start()
@@ -146,7 +146,7 @@ def test_a_conflict_that_goes_back_below_the_base_is_first_looked_for_at_the_bas
     assert follower.consensus.applied_index == leader.consensus.applied_index
 
 
-def test_a_prefix_may_go_while_its_entries_are_on_their_way() -> None:
+def test_a_prefix_can_be_dropped_while_its_entries_are_in_flight() -> None:
     world, leader = led(20, without="c")
     world.now += world.settings.heartbeat_ms
     leader.consensus.tick()
@@ -162,7 +162,7 @@ def test_a_prefix_may_go_while_its_entries_are_on_their_way() -> None:
     assert world.nodes["c"].state == leader.state
 
 
-def test_of_a_message_that_begins_below_the_base_only_the_rest_is_taken() -> None:
+def test_entries_below_the_base_in_a_message_are_skipped() -> None:
     world, leader = led(20)
     follower, term = world.nodes["c"], leader.consensus.term
     follower.flushed = 15
@@ -171,7 +171,7 @@ def test_of_a_message_that_begins_below_the_base_only_the_rest_is_taken() -> Non
     last = follower.consensus.last_index
     new = LogEntry(term, b"new")
     world.in_flight.clear()
-    world.majority_checked = False
+    world.quorum_checked = False
     follower.consensus.received("a", AppendEntries(term, 1_000, 3, entries[2].term, 0, (*entries[3:], new)))
     assert follower.consensus.last_index == last + 1
     follower.consensus.received("a", AppendEntries(term, 1_001, 3, entries[2].term, 0, tuple(entries[3:8])))
@@ -188,7 +188,7 @@ def test_of_a_message_that_begins_below_the_base_only_the_rest_is_taken() -> Non
     assert "another entry 15" in follower.consensus.health
 
 
-def test_from_base_to_switch_a_node_takes_nothing_applies_nothing_and_wants_no_vote() -> None:
+def test_a_node_switching_to_a_snapshot_does_not_append_apply_or_campaign() -> None:
     world, leader = led(20, without="c")
     follower = world.nodes["c"]
     term = leader.consensus.term
@@ -221,9 +221,9 @@ def test_from_base_to_switch_a_node_takes_nothing_applies_nothing_and_wants_no_v
     assert [m for s, t, m in world.in_flight if isinstance(m, RequestVote)]
 
 
-def test_nothing_of_the_old_log_is_applied_once_a_new_one_was_begun() -> None:
+def test_the_old_log_is_not_applied_after_a_new_base_is_appended() -> None:
     world = World("abc", manual=True)
-    world.majority_checked = False
+    world.quorum_checked = False
     node = world.nodes["c"]
     held = tuple(LogEntry(1, b"%d" % number) for number in range(6))
     node.consensus.received("a", AppendEntries(2, 1, 0, 0, 5, held))
@@ -240,7 +240,7 @@ def test_nothing_of_the_old_log_is_applied_once_a_new_one_was_begun() -> None:
     assert node.consensus.applied_index == 5
 
 
-def test_a_prefix_may_go_before_all_of_it_was_sent() -> None:
+def test_a_prefix_can_be_dropped_before_all_of_it_was_sent() -> None:
     settings = replace(SETTINGS, append_bytes_max=100, in_flight_bytes_max=200)
     world = World("abc", manual=True, settings=settings)
     leader = world.elect("a")
@@ -263,12 +263,12 @@ def test_a_prefix_may_go_before_all_of_it_was_sent() -> None:
     for _ in range(3):
         leader.consensus.synced()
         leader.consensus.advance()
-    assert len(world.in_flight) <= before + 2, "it does not say over and over what cannot be used"
+    assert len(world.in_flight) <= before + 2, "the leader does not keep sending what the follower cannot use"
     tick(world, leader, 3)
     assert (leader.behind, leader.consensus.health) == (["c"], "ok")
 
 
-def test_the_majority_index_does_not_pass_what_a_full_follower_left_out() -> None:
+def test_the_commit_index_does_not_pass_entries_that_a_full_follower_skipped() -> None:
     world = World("abc", manual=True)
     node = world.nodes["c"]
     node.may_append = False
@@ -277,7 +277,7 @@ def test_the_majority_index_does_not_pass_what_a_full_follower_left_out() -> Non
 
 
 @pytest.mark.parametrize("synced", [True, False])
-def test_a_power_cut_at_the_switch_leaves_one_whole_log(synced: bool) -> None:
+def test_a_power_failure_during_the_switch_leaves_one_intact_log(synced: bool) -> None:
     world, leader = led(20, without="c")
     follower = world.nodes["c"]
     assert follower.install("a", leader.consensus.term, *snapshot(leader))
@@ -300,7 +300,7 @@ def test_a_power_cut_at_the_switch_leaves_one_whole_log(synced: bool) -> None:
         assert (follower.state, leader.behind) == (leader.state, [])
 
 
-def test_entries_behind_the_base_stay_only_if_they_follow_it() -> None:
+def test_entries_after_the_base_are_kept_only_if_the_base_matches() -> None:
     for term_held in (1, 2):
         world = World("abc", manual=True)
         node = world.nodes["c"]
@@ -312,13 +312,13 @@ def test_entries_behind_the_base_stay_only_if_they_follow_it() -> None:
         node.sync()
         assert node.consensus.applied_index == 4
         assert node.consensus.last_index == (6 if term_held == 1 else 4)
-        world.majority_checked = False
+        world.quorum_checked = False
         node.consensus.received("b", AppendEntries(3, 1, 4, 1, 5, (LogEntry(3, b"next"),)))
         node.sync()
         assert node.state == [*history, (3, b"next")]
 
 
-def test_a_snapshot_frame_is_a_sign_of_life_of_the_present_leader_only() -> None:
+def test_only_the_current_leaders_snapshot_frames_count_as_heartbeats() -> None:
     world = World("abc", manual=True)
     node = world.nodes["c"]
     node.consensus.received("b", RequestVote(4, 9, 3))
@@ -331,12 +331,12 @@ def test_a_snapshot_frame_is_a_sign_of_life_of_the_present_leader_only() -> None
     assert node.consensus.heard_leader("b", 4)
     world.now += world.settings.election_ms_min - 1
     node.consensus.tick()
-    assert node.consensus.leader == "b", "the election timer began anew"
+    assert node.consensus.leader == "b", "the election timer was restarted"
     assert node.consensus.heard_leader("a", 6)
     assert (node.consensus.term, node.consensus.leader) == (6, "a")
 
 
-def test_a_leader_and_whoever_has_applied_as_much_restore_nothing() -> None:
+def test_a_leader_or_an_up_to_date_follower_installs_no_snapshot() -> None:
     world, leader = led(20)
     follower = world.nodes["c"]
     assert not leader.consensus.may_restore(10_000)
@@ -348,7 +348,7 @@ def test_a_leader_and_whoever_has_applied_as_much_restore_nothing() -> None:
         follower.consensus.restored(follower.consensus.applied_index - 1)
 
 
-def test_a_log_that_forgot_its_beginning_starts_again_elects_and_truncates() -> None:
+def test_a_compacted_log_supports_restart_election_and_truncation() -> None:
     world, _ = led(20)
     for node in world.nodes.values():
         node.flushed = 18
@@ -370,7 +370,7 @@ def test_a_log_that_forgot_its_beginning_starts_again_elects_and_truncates() -> 
     assert (other.consensus.health, again.consensus.health) == ("ok", "ok")
 
 
-def test_a_snapshot_of_an_ended_leadership_means_nothing() -> None:
+def test_a_snapshot_result_from_an_earlier_leadership_is_ignored() -> None:
     world, leader = led(20, without="c")
     leader.drop_prefix(15)
     tick(world, leader, 3)
@@ -380,8 +380,8 @@ def test_a_snapshot_of_an_ended_leadership_means_nothing() -> None:
     assert leader.consensus.health == "ok"
 
 
-def test_a_follower_that_has_fallen_silent_is_not_named_again_before_it_is_heard() -> None:
-    """Its shard may have stopped there: a snapshot would keep files for it, and get nowhere."""
+def test_no_snapshot_is_retried_for_a_silent_follower_until_it_replies() -> None:
+    """Its shard may have stopped. A snapshot for it would pin segments and never complete."""
     world, leader = led(20, without="c")
     leader.drop_prefix(15)
     tick(world, leader, 3)

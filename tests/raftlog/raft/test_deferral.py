@@ -1,4 +1,4 @@
-"""Followers that a majority does without are sent several entries at a time, where processors are crowded."""
+"""On CPU-contended nodes, followers that the quorum does not need are deferred and get entries in batches."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -12,15 +12,15 @@ from tallymq.raftlog.raft.deferral import HELD_BYTES_MAX, HELD_ENTRIES_MAX
 from tallymq.raftlog.raft.messages import AppendEntries
 from tests.raftlog.raft.world import SETTINGS, Node, World
 
-SPARING = replace(SETTINGS, heartbeat_ms=400, election_ms_min=1_000, election_ms_max=2_000, commit_update_late_ms=50)
+DEFERRING = replace(SETTINGS, heartbeat_ms=400, election_ms_min=1_000, election_ms_max=2_000, commit_update_late_ms=50)
 SYNC_MS = 2
 ROUND_MS = SYNC_MS + 2
-"""With a millisecond each way."""
+"""Links take one millisecond each way."""
 
 
-def crowded(names: str = "abc", *, is_crowded: bool = True) -> tuple[World, Node]:
-    """Nodes with a leader, just after a heartbeat, and one entry later."""
-    world = World(names, settings=SPARING)
+def contended(names: str = "abc", *, is_contended: bool = True) -> tuple[World, Node]:
+    """Return a cluster with a leader, one entry after a heartbeat."""
+    world = World(names, settings=DEFERRING)
     world.delay_ms = (1, 1)
     world.sync_ms = lambda: SYNC_MS  # type: ignore[method-assign]
     assert world.run(10_000, lambda: world.leader() is not None)
@@ -28,7 +28,7 @@ def crowded(names: str = "abc", *, is_crowded: bool = True) -> tuple[World, Node
     assert leader is not None
     world.run(100)
     world.run(leader.consensus.next_deadline_ms - world.now + 10)
-    leader.consensus.set_cpu_contended(is_contended=is_crowded)
+    leader.consensus.set_cpu_contended(is_contended=is_contended)
     store(world, leader)
     world.run(1)
     del world.sent[:]
@@ -36,7 +36,7 @@ def crowded(names: str = "abc", *, is_crowded: bool = True) -> tuple[World, Node
 
 
 def store(world: World, leader: Node, size_bytes: int = 10) -> int:
-    """Propose what followers may wait for; return after how many milliseconds it is applied."""
+    """Propose an entry that followers may wait for, and return the milliseconds until it is applied."""
     began_ms = world.now
     outcomes: list[ProposalOutcome] = []
     leader.consensus.propose([b"x" * size_bytes], outcomes.append, may_wait=True)
@@ -47,26 +47,26 @@ def store(world: World, leader: Node, size_bytes: int = 10) -> int:
 
 
 def behind(world: World, leader: Node) -> list[str]:
-    """Names of those whose log is shorter than the leader's."""
+    """Return the nodes whose log is shorter than the leader's."""
     return [name for name, node in world.nodes.items() if node.consensus.last_index < leader.consensus.last_index]
 
 
 def with_entries(world: World) -> list[int]:
-    """How many messages with entries each follower was sent, the least first."""
+    """Return the number of messages with entries sent to each follower, in ascending order."""
     sent = Counter(peer for _, peer, message in world.sent if type(message) is AppendEntries and message.entries)
     return sorted(sent.values())
 
 
-@pytest.mark.parametrize(("names", "spared"), [("ab", 0), ("abc", 1), ("abcd", 1), ("abcde", 2)])
-def test_a_majority_is_sent_each_entry_and_the_rest_several_at_a_time(names: str, spared: int) -> None:
-    world, leader = crowded(names)
+@pytest.mark.parametrize(("names", "deferred"), [("ab", 0), ("abc", 1), ("abcd", 1), ("abcde", 2)])
+def test_a_quorum_gets_each_entry_and_the_other_followers_get_batches(names: str, deferred: int) -> None:
+    world, leader = contended(names)
     count = 3 * HELD_ENTRIES_MAX
-    assert {store(world, leader) for _ in range(count)} == {ROUND_MS}, "and nobody waits for that"
-    assert with_entries(world) == [3] * spared + [count] * (len(names) - 1 - spared)
+    assert {store(world, leader) for _ in range(count)} == {ROUND_MS}, "and no caller waits for the batches"
+    assert with_entries(world) == [3] * deferred + [count] * (len(names) - 1 - deferred)
 
 
-def test_entries_that_overlap_are_kept_from_one_follower_and_wait_for_nothing() -> None:
-    world, leader = crowded()
+def test_pipelined_entries_are_held_from_one_follower_without_delaying_commits() -> None:
+    world, leader = contended()
     outcomes: list[ProposalOutcome] = []
     count = 3 * HELD_ENTRIES_MAX
     for _ in range(count):
@@ -74,26 +74,26 @@ def test_entries_that_overlap_are_kept_from_one_follower_and_wait_for_nothing() 
         leader.turn()
         world.run(1)
     assert world.run(ROUND_MS + SYNC_MS, lambda: len(outcomes) == count)
-    spared, needed = with_entries(world)
-    assert spared < needed // 2
+    deferred, needed = with_entries(world)
+    assert deferred < needed // 2
 
 
-def test_nobody_is_spared_by_a_leader_that_has_a_processor_for_itself() -> None:
-    world, leader = crowded(is_crowded=False)
+def test_a_leader_without_cpu_contention_defers_no_follower() -> None:
+    world, leader = contended(is_contended=False)
     for _ in range(10):
         store(world, leader)
     assert with_entries(world) == [10, 10]
 
 
-def test_a_full_frame_of_the_sdk_is_kept_from_a_spared_follower() -> None:
-    world, leader = crowded()
+def test_a_full_sdk_frame_is_held_from_a_deferred_follower() -> None:
+    world, leader = contended()
     store(world, leader)
     store(world, leader, 256 << 10)
     assert behind(world, leader)
 
 
-def test_entries_that_are_worth_a_round_go_to_all() -> None:
-    world, leader = crowded()
+def test_entries_large_enough_for_a_group_commit_go_to_all_followers() -> None:
+    world, leader = contended()
     store(world, leader)
     assert behind(world, leader)
     for _ in range(10):
@@ -101,81 +101,81 @@ def test_entries_that_are_worth_a_round_go_to_all() -> None:
         assert not behind(world, leader)
 
 
-def test_a_follower_that_stalls_costs_callers_a_moment_once() -> None:
-    world, leader = crowded()
+def test_a_stalled_follower_delays_callers_briefly_and_only_once() -> None:
+    world, leader = contended()
     store(world, leader)
     (needed,) = set(world.nodes) - {leader.name, *behind(world, leader)}
     world.block(needed)
-    assert [store(world, leader) for _ in range(4)] == [SPARING.defer_ms + ROUND_MS] + [ROUND_MS] * 3
+    assert [store(world, leader) for _ in range(4)] == [DEFERRING.defer_ms + ROUND_MS] + [ROUND_MS] * 3
 
 
-def test_who_is_spared_is_never_more_than_a_heartbeat_behind() -> None:
-    world, leader = crowded()
-    apart_ms = SPARING.commit_update_late_ms - ROUND_MS - 1
+def test_a_deferred_follower_is_at_most_one_heartbeat_behind() -> None:
+    world, leader = contended()
+    apart_ms = DEFERRING.commit_update_late_ms - ROUND_MS - 1
     lags = []
     for _ in range(3 * HELD_ENTRIES_MAX):
         store(world, leader)
         world.run(apart_ms)
         lags.append(leader.consensus.last_index - min(node.consensus.last_index for node in world.nodes.values()))
-    assert 1 < max(lags) <= SPARING.heartbeat_ms // apart_ms + 1
+    assert 1 < max(lags) <= DEFERRING.heartbeat_ms // apart_ms + 1
 
 
-def test_when_nothing_more_comes_all_have_applied_a_round_after_they_would_have_been_told() -> None:
-    world, leader = crowded()
+def test_deferral_ends_when_the_commit_update_would_have_been_due() -> None:
+    world, leader = contended()
     for _ in range(3):
         store(world, leader)
     assert behind(world, leader)
-    world.run(SPARING.commit_update_late_ms + ROUND_MS)
+    world.run(DEFERRING.commit_update_late_ms + ROUND_MS)
     assert all(node.state == leader.state for node in world.nodes.values())
 
 
-def test_of_a_lone_entry_all_hear_at_once() -> None:
-    world, leader = crowded()
-    world.run(2 * SPARING.commit_update_late_ms + 2 * ROUND_MS)
+def test_a_lone_entry_reaches_all_followers_at_once() -> None:
+    world, leader = contended()
+    world.run(2 * DEFERRING.commit_update_late_ms + 2 * ROUND_MS)
     store(world, leader)
     world.run(ROUND_MS)
     assert all(node.state == leader.state for node in world.nodes.values())
 
 
-def _read(leader: Node, _spared: str, _needed: str) -> None:
+def _read(leader: Node, _deferred: str, _needed: str) -> None:
     leader.consensus.read_index(lambda _: None)
 
 
-def _hand_over(leader: Node, spared: str, _needed: str) -> None:
-    leader.consensus.transfer(spared, lambda _: None)
+def _transfer(leader: Node, deferred: str, _needed: str) -> None:
+    leader.consensus.transfer(deferred, lambda _: None)
 
 
-def _demote(leader: Node, _spared: str, needed: str) -> None:
+def _demote(leader: Node, _deferred: str, needed: str) -> None:
     leader.consensus.propose_configuration(Demote(needed), lambda _: None)
 
 
-@pytest.mark.parametrize("ask", [_read, _hand_over, _demote])
-def test_what_was_kept_leaves_at_once_where_it_may_be_waited_for(ask: Callable[[Node, str, str], None]) -> None:
-    world, leader = crowded()
+@pytest.mark.parametrize("ask", [_read, _transfer, _demote])
+def test_held_entries_are_sent_at_once_when_a_caller_may_depend_on_them(ask: Callable[[Node, str, str], None]) -> None:
+    world, leader = contended()
     store(world, leader)
-    (spared,) = behind(world, leader)
-    (needed,) = set(world.nodes) - {leader.name, spared}
-    ask(leader, spared, needed)
+    (deferred,) = behind(world, leader)
+    (needed,) = set(world.nodes) - {leader.name, deferred}
+    ask(leader, deferred, needed)
     world.run(2)
     assert not behind(world, leader)
 
 
-def test_a_follower_that_catches_up_is_not_held_back() -> None:
-    world, leader = crowded()
+def test_a_follower_that_is_catching_up_is_not_deferred() -> None:
+    world, leader = contended()
     store(world, leader)
     (away,) = behind(world, leader)
     world.block(away)
     for _ in range(40):
         store(world, leader, 1 << 20)
     world.heal()
-    # Its window holds eight of them.
+    # Its window holds eight entries.
     for _ in range(10):
         store(world, leader)
     assert world.nodes[away].consensus.last_index >= leader.consensus.last_index - 10
 
 
-def test_what_was_acknowledged_outlives_a_leader_that_spared_somebody() -> None:
-    world, leader = crowded()
+def test_acknowledged_entries_survive_a_leader_that_deferred_a_follower() -> None:
+    world, leader = contended()
     for _ in range(5):
         store(world, leader)
     assert behind(world, leader)

@@ -1,11 +1,11 @@
-"""The three traps of tracking durability by index, and the order of term, vote and message."""
+"""The three pitfalls of tracking durability by index, and the order of term, vote and messages."""
 
 from tallymq.raftlog.raft.consensus import ProposalKind
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RequestVote, VoteReply
 from tests.raftlog.raft.world import SHARD, World
 
 
-def test_a_node_alone_acknowledges_only_after_its_sync() -> None:
+def test_a_sole_voter_acknowledges_only_after_its_sync() -> None:
     world = World("a", manual=True)
     node = world.nodes["a"]
     node.consensus.tick()
@@ -20,9 +20,9 @@ def test_a_node_alone_acknowledges_only_after_its_sync() -> None:
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
 
 
-def test_an_index_that_was_durable_is_not_so_once_another_entry_took_its_place() -> None:
+def test_an_overwritten_index_is_no_longer_durable() -> None:
     world = World("abc", manual=True)
-    world.majority_checked = False
+    world.quorum_checked = False
     follower = world.nodes["b"]
     old = AppendEntries(4, 1, 0, 0, 0, (LogEntry(4, b"one"), LogEntry(4, b"two"), LogEntry(4, b"three")))
     follower.consensus.received("a", old)
@@ -30,18 +30,20 @@ def test_an_index_that_was_durable_is_not_so_once_another_entry_took_its_place()
     assert world.in_flight[-1][2] == AppendReply(4, 0, 3, 3)
     new = AppendEntries(5, 1, 1, 4, 3, (LogEntry(5, b"other two"), LogEntry(5, b"other three")))
     follower.consensus.received("c", new)
-    # Term 5 is not synced either, so nothing of it has left; a heartbeat changes nothing about that.
+    # Term 5 is not synced either, so none of its messages was sent. A heartbeat does not change that.
     follower.consensus.received("c", AppendEntries(5, 2, 3, 5, 3))
     assert world.in_flight[-1][2].term == 4
-    assert follower.consensus.applied_index == 1, "only what is durable here is applied, whoever else has it"
+    assert follower.consensus.applied_index == 1, (
+        "only locally synced entries are applied, however many others have them"
+    )
     follower.sync()
     assert [m.synced_index for s, t, m in world.in_flight if t == "c"] == [1, 3], (
-        "the heartbeat's answer, and of the entries"
+        "the replies to the heartbeat and to the entries"
     )
     assert [payload for _, payload in follower.state] == [b"one", b"other two", b"other three"]
 
 
-def test_an_index_that_was_durable_is_not_so_after_a_truncation_in_a_synced_term() -> None:
+def test_an_index_truncated_in_a_synced_term_is_no_longer_durable() -> None:
     world = World("abc", manual=True)
     follower = world.nodes["b"]
     follower.consensus.received("a", AppendEntries(4, 1, 0, 0, 0, (LogEntry(4, b"one"), LogEntry(4, b"two"))))
@@ -59,7 +61,7 @@ def test_an_index_that_was_durable_is_not_so_after_a_truncation_in_a_synced_term
     assert follower.log.shard_state(SHARD).entries == [(4, b"one"), (4, b"two")]
 
 
-def test_what_a_majority_has_is_not_applied_here_before_it_is_synced_here() -> None:
+def test_a_committed_entry_is_not_applied_before_the_local_sync() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     world.in_flight.clear()
@@ -89,7 +91,7 @@ def test_a_heartbeat_is_answered_at_once_however_slow_the_disk() -> None:
         for node in world.nodes.values():
             node.consensus.tick()
         world.deliver()
-    assert leader.consensus.is_leader, "six seconds without a sync are no reason to elect another one"
+    assert leader.consensus.is_leader, "six seconds without a sync cause no election"
     for node in world.nodes.values():
         node.sync()
     world.deliver()
@@ -98,7 +100,7 @@ def test_a_heartbeat_is_answered_at_once_however_slow_the_disk() -> None:
     assert len(world.acknowledged) == 60
 
 
-def test_no_message_of_a_term_leaves_before_the_term_is_synced() -> None:
+def test_no_message_of_a_term_is_sent_before_the_term_is_synced() -> None:
     world = World("abc", manual=True)
     node = world.nodes["a"]
     world.now += 1_000
@@ -108,7 +110,7 @@ def test_no_message_of_a_term_leaves_before_the_term_is_synced() -> None:
     node.consensus.received("b", VoteReply(1, granted=True, pre_vote=True))
     assert node.consensus.term == 1
     assert world.in_flight == []
-    # What comes in is used all the same: only what goes out is held.
+    # Incoming messages are still handled. Only outgoing ones are held.
     node.consensus.received("c", AppendEntries(2, 1, 0, 0, 0, (LogEntry(2, b"x"),)))
     assert node.consensus.leader == "c"
     assert world.in_flight == []
@@ -117,7 +119,7 @@ def test_no_message_of_a_term_leaves_before_the_term_is_synced() -> None:
     assert {m.term for s, t, m in world.in_flight} == {2}
 
 
-def test_a_vote_asked_for_again_is_given_again_and_to_nobody_else() -> None:
+def test_a_vote_is_repeated_to_the_same_candidate_and_denied_to_others() -> None:
     world = World("abc", manual=True)
     voter = world.nodes["b"]
     for _ in range(2):
@@ -127,7 +129,7 @@ def test_a_vote_asked_for_again_is_given_again_and_to_nobody_else() -> None:
     assert [(t, m.granted) for s, t, m in world.in_flight] == [("a", True), ("a", True), ("c", False)]
 
 
-def test_a_restarted_node_continues_in_its_term_with_its_vote_and_its_state() -> None:
+def test_a_restarted_node_keeps_its_term_vote_and_state() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     world.propose(leader, b"x")
@@ -150,7 +152,7 @@ def test_a_restarted_node_continues_in_its_term_with_its_vote_and_its_state() ->
     assert leader.state[: len(state)] == state, "replayed from the log, each entry once"
 
 
-def test_the_sync_of_an_earlier_round_releases_nothing_of_a_later_term() -> None:
+def test_the_sync_of_an_earlier_group_commit_releases_no_message_of_a_later_term() -> None:
     world = World("abc", manual=True)
     node = world.nodes["a"]
     node.consensus.received("b", AppendEntries(1, 1, 0, 0, 0))

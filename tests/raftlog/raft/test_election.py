@@ -1,4 +1,4 @@
-"""Who leads: trials, stale terms, silent followers, and senders that are nobody's business."""
+"""Elections: pre-vote, stale terms, silent followers and unknown senders."""
 
 from tallymq.raftlog.raft.consensus import ProposalKind
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RemovalNotice, RequestVote, VoteReply
@@ -12,20 +12,20 @@ def led(names: str = "abc", seed: int = 0) -> tuple[World, object]:
     return world, world.leader()
 
 
-def test_a_node_that_was_cut_off_comes_back_without_deposing_anyone() -> None:
+def test_a_partitioned_node_returns_without_deposing_the_leader() -> None:
     world, leader = led()
     lonely = next(name for name in world.names if name != leader.name)
     world.block(lonely)
     world.run(20_000)
     term = leader.consensus.term
-    assert world.nodes[lonely].consensus.term == term, "it asked, and never entered another term"
+    assert world.nodes[lonely].consensus.term == term, "it sent pre-votes and never entered another term"
     world.heal()
     world.run(5_000)
     assert world.leader() is leader
     assert leader.consensus.term == term
 
 
-def test_who_hears_a_leader_promises_no_vote() -> None:
+def test_pre_vote_is_rejected_while_a_leader_is_active() -> None:
     world = World("abc", manual=True)
     follower = world.nodes["b"]
     follower.consensus.received("a", AppendEntries(1, 1, 0, 0, 0))
@@ -35,7 +35,7 @@ def test_who_hears_a_leader_promises_no_vote() -> None:
     world.now += world.settings.election_ms_min
     follower.consensus.received("c", RequestVote(2, 9, 9, pre_vote=True))
     assert [(m.granted, m.term) for s, t, m in world.in_flight] == [(False, 1), (True, 2)]
-    assert follower.consensus.term == 1, "a trial changes nobody's term"
+    assert follower.consensus.term == 1, "a pre-vote changes no term"
 
 
 def test_a_shorter_or_older_log_gets_no_vote() -> None:
@@ -46,13 +46,13 @@ def test_a_shorter_or_older_log_gets_no_vote() -> None:
     world.now += 10_000
     world.in_flight.clear()
     for last in ((1, 3), (9, 2), (2, 3)):
-        for trial in (True, False):
-            voter.consensus.received("c", RequestVote(8 if trial else 7, *last, trial))
+        for pre_vote in (True, False):
+            voter.consensus.received("c", RequestVote(8 if pre_vote else 7, *last, pre_vote))
             voter.sync()
     assert [m.granted for s, t, m in world.in_flight] == [False, False, False, False, True, True]
 
 
-def test_a_stale_leader_is_told_and_steps_down() -> None:
+def test_a_stale_leader_learns_the_term_and_steps_down() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     world.in_flight.clear()
@@ -70,7 +70,7 @@ def test_a_stale_leader_is_told_and_steps_down() -> None:
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.UNKNOWN]
 
 
-def test_messages_of_strangers_are_dropped() -> None:
+def test_messages_from_non_members_are_dropped() -> None:
     world = World("abc", manual=True)
     node = world.nodes["a"]
     for stranger in ("x", "a", ""):
@@ -84,8 +84,8 @@ def test_messages_of_strangers_are_dropped() -> None:
     assert world.in_flight == []
 
 
-def test_no_message_uses_up_the_terms_there_are() -> None:
-    """The next election would need one that cannot be written, and the shard would never have a leader again."""
+def test_no_message_can_exhaust_the_terms() -> None:
+    """The next election would need a term that cannot be encoded, and the shard would never have a leader again."""
     world = World("abc", manual=True)
     term = world.elect("a").consensus.term
     world.deliver()
@@ -117,9 +117,9 @@ def test_a_second_leader_in_one_term_stops_the_shard() -> None:
     assert len(world.sent) <= 10, "it only asks whether it is a member still"
 
 
-def test_a_leader_that_contradicts_what_a_majority_has_stops_the_shard_and_truncates_nothing() -> None:
+def test_a_conflict_with_a_committed_entry_stops_the_shard_without_truncating() -> None:
     world = World("abc", manual=True)
-    world.majority_checked = False
+    world.quorum_checked = False
     node = world.nodes["b"]
     node.consensus.received("a", AppendEntries(1, 1, 0, 0, 2, (LogEntry(1, b"x"), LogEntry(1, b"y"))))
     node.sync()
@@ -128,7 +128,7 @@ def test_a_leader_that_contradicts_what_a_majority_has_stops_the_shard_and_trunc
     assert node.log.shard_state(SHARD).entries == [(1, b"x"), (1, b"y")]
 
 
-def test_an_answer_about_entries_that_do_not_exist_stops_the_shard() -> None:
+def test_a_reply_about_nonexistent_entries_stops_the_shard() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     leader.consensus.received("b", AppendReply(leader.consensus.term, 9, 1_000, 1_000))
@@ -136,8 +136,8 @@ def test_an_answer_about_entries_that_do_not_exist_stops_the_shard() -> None:
     assert not leader.consensus.is_leader
 
 
-def test_entries_of_an_earlier_term_are_not_counted_by_themselves() -> None:
-    # Figure 8 of the Raft paper: an old entry on a majority may still be replaced.
+def test_entries_of_an_earlier_term_are_not_committed_by_counting_replicas() -> None:
+    # Figure 8 of the Raft paper: an old entry on a quorum can still be overwritten.
     world = World("abc", manual=True)
     node = world.nodes["a"]
     node.consensus.received("b", AppendEntries(1, 1, 0, 0, 0, (LogEntry(1, b"old"),)))
@@ -152,14 +152,14 @@ def test_entries_of_an_earlier_term_are_not_counted_by_themselves() -> None:
     node.consensus.received("c", AppendReply(2, 1, 1, 1))
     assert node.consensus.commit_index == 0
     assert not node.consensus.is_ready
-    world.majority_checked = False
+    world.quorum_checked = False
     node.consensus.received("c", AppendReply(2, 2, 2, 2))
     assert node.consensus.commit_index == 2
     assert node.consensus.is_ready
     assert [payload for _, payload in node.state] == [b"old", b""]
 
 
-def test_a_node_alone_leads_at_once_and_sleeps_when_nothing_is_due() -> None:
+def test_a_sole_voter_leads_at_once_and_sleeps_when_nothing_is_due() -> None:
     world = World("a", manual=True)
     node = world.nodes["a"]
     assert node.consensus.next_deadline_ms <= world.now
@@ -171,7 +171,7 @@ def test_a_node_alone_leads_at_once_and_sleeps_when_nothing_is_due() -> None:
     assert node.consensus.next_deadline_ms > world.now + 1_000_000
 
 
-def test_a_healthy_leader_stays_and_an_idle_shard_says_little() -> None:
+def test_a_healthy_leader_stays_and_an_idle_shard_sends_little() -> None:
     world, leader = led()
     term, before = leader.consensus.term, len(world.sent)
     world.run(10_000)
@@ -180,7 +180,7 @@ def test_a_healthy_leader_stays_and_an_idle_shard_says_little() -> None:
     assert len(world.sent) - before <= 2 * heartbeats + 8
 
 
-def test_a_shard_gets_its_first_leader_only_while_it_may_be_founded_and_later_ones_at_any_time() -> None:
+def test_only_the_first_election_requires_permission_to_bootstrap() -> None:
     world, may_bootstrap = World("abc"), False
     for node in world.nodes.values():
         node.consensus._raft.callbacks.may_bootstrap = lambda: may_bootstrap
@@ -195,12 +195,12 @@ def test_a_shard_gets_its_first_leader_only_while_it_may_be_founded_and_later_on
     assert world.run(5_000, lambda: world.leader() is not None)
 
 
-def test_an_empty_log_gets_no_vote_of_who_may_not_found_the_shard_and_one_with_entries_does() -> None:
+def test_a_voter_that_may_not_bootstrap_denies_only_an_empty_log() -> None:
     world = World("abc", manual=True)
     voter = world.nodes["b"]
     voter.consensus._raft.callbacks.may_bootstrap = lambda: False
     for last in ((0, 0), (1, 1)):
-        for trial in (True, False):
-            voter.consensus.received("c", RequestVote(2, *last, trial))
+        for pre_vote in (True, False):
+            voter.consensus.received("c", RequestVote(2, *last, pre_vote))
             voter.sync()
     assert [m.granted for s, t, m in world.in_flight] == [False, False, False, True]

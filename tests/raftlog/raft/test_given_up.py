@@ -1,4 +1,4 @@
-"""A shard that moves among five nodes: who is out gives its copy up, is nobody from then on, and may come back."""
+"""A shard moves among five nodes. A removed node gives up its replica and its ID, and can be added again."""
 
 import random
 
@@ -17,8 +17,8 @@ from tests.raftlog.raft.test_safety import disturb
 from tests.raftlog.raft.world import SHARD, Node, World
 
 
-def wish(world: World, wished: set[str]) -> None:
-    """Take the next step towards these members, if there is one now."""
+def step_toward(world: World, desired: set[str]) -> None:
+    """Make the next change toward these members, if one is possible now."""
     leader = world.leader()
     if leader is None or leader.consensus.configuration_index > leader.consensus.applied_index:
         return
@@ -29,8 +29,8 @@ def wish(world: World, wished: set[str]) -> None:
     }
     change = next_change(
         configuration,
-        {name: Member(name, "host", 1) for name in wished},
-        Wished(frozenset(wished)),
+        {name: Member(name, "host", 1) for name in desired},
+        Wished(frozenset(desired)),
         leader.name,
         lambda node: consensus.has_caught_up(configuration.member_on(node)),
         reachable,
@@ -43,28 +43,28 @@ def wish(world: World, wished: set[str]) -> None:
         consensus.propose_configuration(change, lambda outcome: None)
 
 
-def is_there(world: World, wished: set[str]) -> bool:
-    """Whether the members are those wished, all know it, and nobody else has anything of the shard."""
+def is_there(world: World, desired: set[str]) -> bool:
+    """Return whether these are the members, all of them know it, and no other node has a replica."""
     leader = world.leader()
-    if leader is None or not is_as_wished(leader.consensus.configuration, Wished(frozenset(wished))):
+    if leader is None or not is_as_wished(leader.consensus.configuration, Wished(frozenset(desired))):
         return False
     return all(
         node.consensus.member in leader.consensus.configuration.voter_names
-        if node.name in wished
+        if node.name in desired
         else node.consensus.is_removed and not node.consensus.is_left_over and not node.leaving
         for node in world.nodes.values()
     )
 
 
-def moved(world: World, wished: set[str]) -> None:
-    """Everything works: the shard comes to be where it is wished."""
+def moved(world: World, desired: set[str]) -> None:
+    """Heal all faults, and wait until the shard is on the desired nodes."""
     for _ in range(2_000):
-        wish(world, wished)
-        if is_there(world, wished):
+        step_toward(world, desired)
+        if is_there(world, desired):
             return
         world.run(50)
     said = {node.name: (node.consensus.member, node.consensus.is_removed) for node in world.nodes.values()}
-    raise AssertionError(f"seed {world.seed}: {wished} is not reached: {said}")
+    raise AssertionError(f"seed {world.seed}: {desired} is not reached: {said}")
 
 
 @pytest.mark.parametrize("seed", [*range(12), *[pytest.param(seed, marks=pytest.mark.long) for seed in range(12, 200)]])
@@ -73,7 +73,7 @@ def test_a_shard_that_moves_under_faults_loses_nothing_and_leaves_nothing_behind
     world = World("abcde", seed=seed)
     world.copies_go = True
     number, next_fault = 0, world.now + 2_000
-    wished = set("abc")
+    desired = set("abc")
     for _ in range(12):
         end = world.now + chance.randint(500, 6_000)
         while world.now < end:
@@ -81,7 +81,7 @@ def test_a_shard_that_moves_under_faults_loses_nothing_and_leaves_nothing_behind
             leader = world.leader()
             if leader is not None:
                 world.propose(leader, b"%d" % number)
-            wish(world, wished)
+            step_toward(world, desired)
             node = chance.choice(list(world.nodes.values()))
             if chance.random() < 0.1:
                 node.flushed = len(node.state)
@@ -93,7 +93,7 @@ def test_a_shard_that_moves_under_faults_loses_nothing_and_leaves_nothing_behind
             if world.now >= next_fault:
                 disturb(world, chance)
                 next_fault = world.now + chance.randint(50, 2_500)
-        wished = set(chance.sample("abcde", 3))
+        desired = set(chance.sample("abcde", 3))
     world.loss = world.duplicates = world.slow_sync = 0.0
     world.delay_ms = (1, 5)
     for node in world.nodes.values():
@@ -101,16 +101,16 @@ def test_a_shard_that_moves_under_faults_loses_nothing_and_leaves_nothing_behind
             node.start()
     world.heal()
     for _ in range(3):
-        moved(world, wished)
-        wished = set(chance.sample("abcde", 3))
+        moved(world, desired)
+        desired = set(chance.sample("abcde", 3))
     world.check_all()
     assert len(world.acknowledged) > 10
-    memories = [node.log.shard_state(SHARD).memory for node in world.nodes.values()]
-    assert any(memory >= GIVEN_UP for memory in memories)
+    storage_ids = [node.log.shard_state(SHARD).memory for node in world.nodes.values()]
+    assert any(storage_id >= GIVEN_UP for storage_id in storage_ids)
 
 
 def taken_away() -> tuple[World, Node, Node]:
-    """Of three members one was removed, and was told so."""
+    """Return a cluster of three in which one member was removed and notified."""
     world, leader = started()
     node = world.nodes["c"]
     change(world, leader, Remove("c"))
@@ -120,7 +120,7 @@ def taken_away() -> tuple[World, Node, Node]:
     return world, leader, node
 
 
-def test_who_gave_its_copy_up_promises_nothing_and_comes_back_when_it_is_added() -> None:
+def test_a_node_that_gave_up_its_replica_promises_nothing_and_can_be_readded() -> None:
     world, leader, node = taken_away()
     node.give_up()
     node.sync()
@@ -135,7 +135,7 @@ def test_who_gave_its_copy_up_promises_nothing_and_comes_back_when_it_is_added()
             node.consensus.received("a", AppendEntries(99, 1, 0, 0, 0, ()), "c")
             node.sync()
         assert promises(world, "c") == []
-        assert not [message for source, _, message in world.sent if source == "c" and message.term], "nor asks it"
+        assert not [message for source, _, message in world.sent if source == "c" and message.term], "and requests none"
         node.crash()
         node.start()
     change(world, leader, AddLearner("c", "", 0))
@@ -150,8 +150,8 @@ def test_who_gave_its_copy_up_promises_nothing_and_comes_back_when_it_is_added()
     assert not node.consensus.is_removed
 
 
-def test_while_it_gives_its_copy_up_a_node_says_nothing_of_what_it_had() -> None:
-    """It would be counted for entries that it does not have a moment later."""
+def test_a_node_giving_up_its_replica_acknowledges_nothing() -> None:
+    """Otherwise it would be counted for entries that it is about to delete."""
     world, leader, node = taken_away()
     node.give_up()
     world.sent.clear()
@@ -169,8 +169,8 @@ def test_while_it_gives_its_copy_up_a_node_says_nothing_of_what_it_had() -> None
     assert node.state == leader.state
 
 
-def test_who_was_away_when_all_it_knew_left_too_hears_that_it_is_out() -> None:
-    """Who leads by then is none of those to ask for votes; before it knows it would pass for a member."""
+def test_a_removed_node_is_notified_even_if_all_members_it_knew_have_left() -> None:
+    """The leader is none of the voters that it knows. Until notified, it would consider itself a member."""
     world = World("abc", seed=5)
     for name in "de":
         world.add_node(name)
@@ -184,7 +184,7 @@ def test_who_was_away_when_all_it_knew_left_too_hears_that_it_is_out() -> None:
     node = world.nodes["a"]
     node.crash()
     for _ in range(400):
-        wish(world, {"d", "e"})
+        step_toward(world, {"d", "e"})
         world.run(50)
     leader = world.leader()
     assert leader is not None
@@ -195,7 +195,7 @@ def test_who_was_away_when_all_it_knew_left_too_hears_that_it_is_out() -> None:
     assert node.log.shard_state(SHARD).last_index == 0
 
 
-def test_a_configuration_that_is_withdrawn_does_not_keep_a_node_from_hearing_that_it_is_out() -> None:
+def test_an_uncommitted_configuration_does_not_block_a_removal_notice() -> None:
     world, former = started()
     for number in range(20):
         world.propose(former, b"nobody else hears %d" % number)
@@ -216,8 +216,8 @@ def test_a_configuration_that_is_withdrawn_does_not_keep_a_node_from_hearing_tha
 
 
 @pytest.mark.parametrize("is_entry_there", [True, False])
-def test_who_was_added_by_an_entry_that_is_withdrawn_hears_that_it_is_out(is_entry_there: bool) -> None:
-    """Its id is of a later entry than the next leader has: it might be of a leader that this one does not know of."""
+def test_a_node_added_by_a_truncated_entry_is_notified_of_its_removal(is_entry_there: bool) -> None:
+    """Its ID comes from a later entry than the next leader has, so it could come from an unknown leader."""
     world, leader, node, withdrawn, _ = redone(is_entry_there=is_entry_there)
     change(world, leader, Remove("a"))
     settle(world, without="a")
@@ -230,8 +230,8 @@ def test_who_was_added_by_an_entry_that_is_withdrawn_hears_that_it_is_out(is_ent
 
 
 @pytest.mark.parametrize("is_entry_there", [True, False])
-def test_told_out_under_an_id_that_was_withdrawn_it_may_be_given_the_same_one(is_entry_there: bool) -> None:
-    """It would count, and never stand for election: an id that is out comes again only where its entry never was."""
+def test_a_removed_id_from_a_truncated_entry_can_be_assigned_again(is_entry_there: bool) -> None:
+    """Otherwise it would vote but never campaign. A removed ID returns only if its entry was truncated."""
     world, leader, node, withdrawn, _ = redone(is_entry_there=is_entry_there)
     change(world, leader, Remove("a"))
     settle(world, without="a")
@@ -252,8 +252,8 @@ def test_told_out_under_an_id_that_was_withdrawn_it_may_be_given_the_same_one(is
     assert world.elect("d") is node
 
 
-def test_a_late_word_to_an_id_that_was_withdrawn_does_not_bring_back_who_is_out() -> None:
-    """It would be nobody, and not know that it is out: it asks nobody, and its copy stays."""
+def test_a_late_message_to_a_truncated_id_does_not_undo_a_removal() -> None:
+    """Otherwise the node would have no ID, not know of its removal, never ask, and keep its replica."""
     world, leader, node, withdrawn, _ = redone(is_entry_there=False)
     change(world, leader, Remove("a"))
     settle(world, without="a")
@@ -265,8 +265,8 @@ def test_a_late_word_to_an_id_that_was_withdrawn_does_not_bring_back_who_is_out(
     assert (node.consensus.member, node.consensus.is_removed) == ("", True)
 
 
-def test_a_farewell_counts_only_from_who_could_lead() -> None:
-    """One frame would be enough to delete a copy."""
+def test_a_removal_notice_is_accepted_only_from_a_possible_leader() -> None:
+    """Otherwise a single frame could delete a replica."""
     world, _ = started()
     node = world.nodes["c"]
     world.now += 2 * world.settings.election_ms_max
@@ -276,10 +276,10 @@ def test_a_farewell_counts_only_from_who_could_lead() -> None:
 
 
 @pytest.mark.parametrize("is_earlier", [False, True])
-def test_a_farewell_does_not_end_the_node_where_the_store_has_lost_an_entrys_place(
+def test_a_removal_notice_does_not_crash_a_node_whose_store_lost_an_entry_location(
     is_earlier: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is one shard's log, and may be the very reason why that has stopped. Its other shards go on."""
+    """The damage affects one shard's log, and may be why that shard stopped. The other shards continue."""
     world, leader = started()
     node = world.nodes["c"]
     change(world, leader, Demote("b"))
@@ -298,7 +298,7 @@ def test_a_farewell_does_not_end_the_node_where_the_store_has_lost_an_entrys_pla
     assert (node.consensus.is_removed, node.consensus.health == "ok") == (not is_earlier, not is_earlier)
 
 
-def test_a_late_farewell_does_not_put_out_who_waits_and_knows_a_later_leaders_members() -> None:
+def test_a_late_removal_notice_is_ignored_by_a_node_with_a_later_leaders_configuration() -> None:
     world, _ = started()
     leader, node = world.elect("b"), world.nodes["c"]
     change(world, leader, Demote("a"))
@@ -311,8 +311,8 @@ def test_a_late_farewell_does_not_put_out_who_waits_and_knows_a_later_leaders_me
     assert not node.consensus.is_removed
 
 
-def test_who_is_a_member_again_is_not_told_out_under_its_former_id() -> None:
-    """It would give up what it has, and be sent all of it anew."""
+def test_a_readded_node_gets_no_removal_notice_for_its_former_id() -> None:
+    """Otherwise it would give up its replica and be sent all of it again."""
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -336,8 +336,8 @@ def test_who_is_a_member_again_is_not_told_out_under_its_former_id() -> None:
     assert not node.consensus.is_removed
 
 
-def test_a_farewell_that_comes_late_does_not_put_out_who_was_added_again() -> None:
-    """Others count on what it has: it would forget that."""
+def test_a_late_removal_notice_does_not_remove_a_readded_node() -> None:
+    """Otherwise it would delete entries that a quorum depends on."""
     world, leader = started()
     node = world.nodes["c"]
     change(world, leader, Remove("b"))
@@ -349,9 +349,9 @@ def test_a_farewell_that_comes_late_does_not_put_out_who_was_added_again() -> No
         node.consensus.received("a", RemovalNotice(said_in, index), f"c+{index}")
         return node.consensus.is_removed
 
-    assert not says(term), "it hears a leader"
+    assert not says(term), "a leader is active"
     world.elect("a")
     assert leader.consensus.term > term
     world.now += 2 * world.settings.election_ms_max
-    assert not says(term), "it heard a later one"
+    assert not says(term), "it has heard from a later leader"
     assert says(leader.consensus.term)

@@ -1,4 +1,4 @@
-"""One shard's view of the log: where it starts, what of it is durable."""
+"""One shard's view of the log: its base, and which entries are durable."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def filled(*terms: int) -> tuple[MemoryLog, Journal]:
     return log, journal
 
 
-def test_every_node_starts_behind_the_same_entry_that_nobody_wrote() -> None:
+def test_every_log_starts_after_the_same_implicit_entry() -> None:
     log, journal = filled()
     assert (len(journal), journal[0], journal[-1]) == (1, (b"", 0, 0), (b"", 0, 0))
     assert log.write_round() is None
@@ -22,7 +22,7 @@ def test_every_node_starts_behind_the_same_entry_that_nobody_wrote() -> None:
     assert journal.read(1) == b"ab"
 
 
-def test_an_entry_is_durable_when_its_round_is() -> None:
+def test_an_entry_is_durable_once_its_group_commit_is() -> None:
     log, journal = filled(1, 1)
     first = log.write_round()
     journal.append(1, (b"y",))
@@ -34,7 +34,7 @@ def test_an_entry_is_durable_when_its_round_is() -> None:
     assert journal.synced_index() == 3
 
 
-def test_a_truncation_takes_durability_back() -> None:
+def test_a_truncation_lowers_the_synced_index() -> None:
     log, journal = filled(1, 1, 1)
     log.sync_all()
     assert journal.synced_index() == 3
@@ -47,7 +47,7 @@ def test_a_truncation_takes_durability_back() -> None:
     assert journal.synced_index() == 3
 
 
-def test_the_base_and_what_is_not_there_cannot_be_truncated() -> None:
+def test_the_base_and_missing_entries_cannot_be_truncated() -> None:
     _, journal = filled(1, 1)
     for index in (-1, 0, 3):
         with pytest.raises(ValueError, match="truncate"):
@@ -56,13 +56,13 @@ def test_the_base_and_what_is_not_there_cannot_be_truncated() -> None:
     assert (journal.last_index, journal.last_term) == (0, 0)
 
 
-def test_a_run_of_one_term_is_found_from_any_of_its_entries() -> None:
+def test_the_first_index_of_a_term_is_found_from_any_of_its_entries() -> None:
     _, journal = filled(1, 1, 3, 3, 3, 7)
     found = [[journal.first_of_term(index, low) for index in range(low, 7)] for low in (1, 4)]
     assert found == [[1, 1, 3, 3, 3, 6], [4, 4, 6]]
 
 
-def test_term_and_vote_are_durable_when_their_round_is() -> None:
+def test_term_and_vote_are_durable_once_their_group_commit_is() -> None:
     log, journal = filled()
     assert journal.hard_state_synced()
     journal.setCurrentTerm(4, "b")
@@ -75,13 +75,13 @@ def test_term_and_vote_are_durable_when_their_round_is() -> None:
     assert (again.getCurrentTerm(), again.getVotedForNodeId()) == (4, "b")
 
 
-def test_no_majority_index_is_remembered_that_could_lie_beyond_the_log() -> None:
+def test_the_commit_index_is_not_stored() -> None:
     log, journal = filled(1, 1)
     assert journal.getRaftCommitIndex() == 0
     assert Journal(log.cut(), 1).last_index == 0
 
 
-def test_a_journal_goes_on_behind_a_dropped_prefix() -> None:
+def test_a_journal_continues_after_a_dropped_prefix() -> None:
     log, journal = filled(1, 1, 2, 2, 3)
     log.sync_all()
     journal.append(3, (b"not synced",))
@@ -98,7 +98,7 @@ def test_a_journal_goes_on_behind_a_dropped_prefix() -> None:
     assert journal.append(4, (b"y",)) == 5
 
 
-def test_a_journal_stands_still_until_it_is_told_that_its_log_begins_anew() -> None:
+def test_a_journal_with_a_new_base_is_frozen_until_rebase() -> None:
     log, journal = filled(1, 1)
     log.sync_all()
     assert journal.synced_index() == 2
@@ -107,7 +107,7 @@ def test_a_journal_stands_still_until_it_is_told_that_its_log_begins_anew() -> N
     assert journal.is_switching
     assert journal.synced_index() == 2
     for change in (lambda: journal.append(2, (b"x",)), lambda: journal.truncate(1)):
-        with pytest.raises(RuntimeError, match="begins anew"):
+        with pytest.raises(RuntimeError, match="has a new base"):
             change()
     log.sync_all()
     assert journal.synced_index() == 2

@@ -1,4 +1,4 @@
-"""Who is heard, and who is counted on, while not everybody knows of the same members."""
+"""Which senders are accepted, and which members are relied on, while nodes have different configurations."""
 
 from tallymq.raftlog.membership import Refusal, Remove
 from tallymq.raftlog.raft.consensus import ProposalKind
@@ -7,8 +7,8 @@ from tests.raftlog.raft.test_membership import beat, change, refusal, settle
 from tests.raftlog.raft.world import World
 
 
-def test_who_has_not_answered_a_new_leader_yet_is_not_counted_on() -> None:
-    """It may be dead, and what is left would stand still for good: nobody could take the removal back."""
+def test_a_change_does_not_rely_on_a_voter_that_has_not_replied_to_the_new_leader() -> None:
+    """The voter may be dead. The shard would then be stuck permanently, unable to undo the removal."""
     world = World("abc", manual=True)
     world.elect("c").alive = False
     world.in_flight.clear()
@@ -19,8 +19,8 @@ def test_who_has_not_answered_a_new_leader_yet_is_not_counted_on() -> None:
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
 
 
-def test_a_former_leader_hears_one_that_was_added_at_a_lower_index_than_its_own_last_word_on_the_members() -> None:
-    """Its own word is withdrawn by whoever leads now: were that one a stranger to it, it would never come back."""
+def test_a_former_leader_accepts_a_sender_added_below_its_own_uncommitted_configuration() -> None:
+    """The current leader will truncate that entry. If the node ignored that leader, it would never recover."""
     world, leader, node, _, again = counted_again()
     leader.consensus.transfer(again, lambda refused: None)
     settle(world, 6, without="a")

@@ -1,4 +1,4 @@
-"""Members come and go while the shard works: who counts is what the log says, and nobody else."""
+"""Membership changes on a running shard. Only the log determines who counts toward a quorum."""
 
 import pytest
 
@@ -60,7 +60,7 @@ def with_learner(names: str = "abc") -> tuple[World, Node, Node, str]:
     return world, leader, node, f"d+{outcomes[0].index}"
 
 
-def test_a_learner_is_sent_everything_and_counts_for_nothing() -> None:
+def test_a_learner_gets_all_entries_and_counts_in_no_quorum() -> None:
     world, leader, node, member = with_learner()
     assert node.consensus.member == member
     assert node.state == leader.state
@@ -73,17 +73,17 @@ def test_a_learner_is_sent_everything_and_counts_for_nothing() -> None:
     node.consensus.tick()
     node.sync()
     asked = {m.pre_vote for s, t, m in world.in_flight if s == member and isinstance(m, RequestVote)}
-    assert asked == {True}, "only whether it is a member still"
+    assert asked == {True}, "it only asks whether it is still a member"
     assert node.consensus.next_deadline_ms == world.now + world.settings.election_ms_min, "it asks again"
     leader.consensus.tick()
-    assert not leader.consensus.is_leader, "who hears only from learners leads nobody"
+    assert not leader.consensus.is_leader, "a leader that hears only from learners steps down"
 
 
 def test_a_voter_counts_from_the_moment_its_entry_is_appended() -> None:
     world, leader, node, member = with_learner("a")
     outcomes = change(world, leader, Promote(member))
     leader.sync()
-    assert outcomes == [], "one of two is no majority any more"
+    assert outcomes == [], "one of two voters is no quorum"
     assert leader.consensus.configuration.voter_names == {"a", member}
     settle(world)
     beat(world, leader, 1)
@@ -92,7 +92,7 @@ def test_a_voter_counts_from_the_moment_its_entry_is_appended() -> None:
     assert node.consensus.configuration_index == outcomes[0].index
 
 
-def test_nobody_is_promoted_who_lacks_the_log() -> None:
+def test_a_learner_that_lacks_the_log_is_not_promoted() -> None:
     world, leader, node, member = with_learner()
     world.in_flight.clear()
     node.alive = False
@@ -110,7 +110,7 @@ def test_nobody_is_promoted_who_lacks_the_log() -> None:
     assert change(world, leader, Promote(member)) == []
 
 
-def test_one_change_at_a_time_and_none_before_an_entry_of_the_own_term() -> None:
+def test_changes_are_serialized_and_wait_for_an_entry_of_the_leaders_term() -> None:
     world, leader, _, member = with_learner()
     change(world, leader, Promote(member))
     assert refusal(world, leader, Remove("c")) is Refusal.CHANGE_IN_PROGRESS
@@ -128,7 +128,7 @@ def test_one_change_at_a_time_and_none_before_an_entry_of_the_own_term() -> None
     assert refusal(world, other, Remove("c")) is Refusal.NOT_READY
 
 
-def test_what_would_leave_no_majority_that_can_be_heard_is_refused() -> None:
+def test_a_change_that_leaves_no_responsive_quorum_is_rejected() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     world.nodes["c"].alive = False
@@ -141,7 +141,7 @@ def test_what_would_leave_no_majority_that_can_be_heard_is_refused() -> None:
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
 
 
-def test_a_truncation_brings_back_who_counted_before() -> None:
+def test_a_truncation_restores_the_previous_configuration() -> None:
     world = World("abc", manual=True)
     leader, other = world.elect("a"), world.nodes["b"]
     change(world, leader, Remove("c"))
@@ -155,8 +155,8 @@ def test_a_truncation_brings_back_who_counted_before() -> None:
     assert leader.consensus._raft.tracker.peers == ("b", "c")
 
 
-def test_who_is_left_out_by_an_entry_that_was_never_applied_may_lead_and_withdraw_it() -> None:
-    """Found by the simulator, seed 1017: a node that heard nobody but its own configuration stood apart for ever."""
+def test_a_node_removed_by_an_uncommitted_entry_can_lead_and_truncate_it() -> None:
+    """Simulator seed 1017: a node that accepted only senders in its latest configuration was isolated forever."""
     world = World("abc", manual=True)
     leader, other = world.elect("a"), world.nodes["b"]
     change(world, leader, Remove("c"))
@@ -169,7 +169,7 @@ def test_who_is_left_out_by_an_entry_that_was_never_applied_may_lead_and_withdra
 
 
 @pytest.mark.parametrize("where", ["unapplied", "applied", "base"])
-def test_a_restart_finds_who_counts(where: str) -> None:
+def test_a_restart_restores_the_configuration(where: str) -> None:
     world, leader, node, member = with_learner()
     change(world, leader, Promote(member))
     settle(world)
@@ -188,7 +188,7 @@ def test_a_restart_finds_who_counts(where: str) -> None:
     assert node.consensus.member == member
 
 
-def test_a_removed_member_is_told_and_disturbs_nobody() -> None:
+def test_a_removed_member_is_notified_and_causes_no_disruption() -> None:
     world = World("abc", manual=True)
     leader, gone = world.elect("a"), world.nodes["c"]
     change(world, leader, Remove("c"))
@@ -203,7 +203,7 @@ def test_a_removed_member_is_told_and_disturbs_nobody() -> None:
     assert (leader.consensus.term, leader.consensus.leader) == (term, "a")
 
 
-def test_a_removed_member_that_missed_it_is_told_when_it_asks_for_votes() -> None:
+def test_a_lost_removal_notice_is_repeated_when_the_node_requests_votes() -> None:
     world = World("abc", manual=True)
     leader, gone = world.elect("a"), world.nodes["c"]
     world.in_flight.clear()
@@ -220,7 +220,7 @@ def test_a_removed_member_that_missed_it_is_told_when_it_asks_for_votes() -> Non
     assert leader.consensus.is_leader
 
 
-def test_a_farewell_comes_only_by_an_entry_that_is_applied_and_only_to_who_is_out() -> None:
+def test_a_removal_notice_is_sent_only_for_an_applied_entry_and_only_to_a_removed_node() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     change(world, leader, Remove("c"))
@@ -232,7 +232,7 @@ def test_a_farewell_comes_only_by_an_entry_that_is_applied_and_only_to_who_is_ou
     assert not follower.consensus.is_removed
 
 
-def test_a_leader_that_is_removed_leads_until_a_majority_has_the_entry_and_names_who_follows() -> None:
+def test_a_removed_leader_leads_until_the_entry_commits_and_picks_a_successor() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     outcomes = change(world, leader, Remove("a"))
@@ -240,7 +240,7 @@ def test_a_leader_that_is_removed_leads_until_a_majority_has_the_entry_and_names
     world.nodes["b"].alive = False
     settle(world, 1)
     assert leader.consensus.is_leader
-    assert outcomes == [], "one of b and c is no majority, and a itself does not count"
+    assert outcomes == [], "one of b and c is no quorum, and a itself does not count"
     world.nodes["b"].alive = True
     leader.consensus.disconnected("b")
     leader.consensus.connected("b")
@@ -252,7 +252,7 @@ def test_a_leader_that_is_removed_leads_until_a_majority_has_the_entry_and_names
     assert not leader.consensus.is_leader
     assert [m for s, t, m in world.in_flight if isinstance(m, TimeoutNow)]
     settle(world)
-    assert [name for name in "bc" if world.nodes[name].consensus.is_ready], "and no election time-out passed"
+    assert [name for name in "bc" if world.nodes[name].consensus.is_ready], "and no election timeout passed"
 
 
 def test_messages_to_an_earlier_incarnation_are_dropped() -> None:
@@ -271,7 +271,7 @@ def test_messages_to_an_earlier_incarnation_are_dropped() -> None:
     assert node.consensus.term == term
 
 
-def test_a_node_that_lost_its_disk_does_not_speak_as_the_member_it_was() -> None:
+def test_a_node_that_lost_its_disk_does_not_use_its_former_id() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     wiped = world.add_node("d")
@@ -282,9 +282,9 @@ def test_a_node_that_lost_its_disk_does_not_speak_as_the_member_it_was() -> None
     assert leader.consensus.is_leader
 
 
-def test_only_who_may_have_been_added_since_is_heard_from_outside() -> None:
+def test_a_non_member_is_accepted_only_if_it_may_have_been_added_since() -> None:
     world = World("abc", manual=True)
-    world.majority_checked = False
+    world.quorum_checked = False
     node = world.nodes["b"]
     configuration = Configuration((*founding(()).voters, *[Place(n, n, "", 0) for n in "abc"]), ())
     entry = LogEntry(1, encode_configuration(configuration))
@@ -302,7 +302,7 @@ def test_only_who_may_have_been_added_since_is_heard_from_outside() -> None:
     assert [(t, m.granted) for s, t, m in world.in_flight if isinstance(m, VoteReply)] == [("d+3", True)]
 
 
-def test_an_entry_that_says_nothing_sound_of_the_members_stops_the_shard() -> None:
+def test_a_damaged_configuration_entry_stops_the_shard() -> None:
     world = World("abc", manual=True)
     node = world.nodes["b"]
     node.consensus.received("a", AppendEntries(1, 1, 0, 0, 0, (LogEntry(1, b"\xff\xff\xff\xffgarbage"),)))
@@ -310,20 +310,20 @@ def test_an_entry_that_says_nothing_sound_of_the_members_stops_the_shard() -> No
     assert node.consensus.last_index == 0
 
 
-def test_the_base_of_a_snapshot_says_who_counts_whatever_was_in_the_log() -> None:
-    founders = founding((Place("a", "a", "", 0),))
+def test_a_snapshots_configuration_replaces_those_in_the_log() -> None:
+    bootstrap = founding((Place("a", "a", "", 0),))
     other = encode_configuration(founding((Place("b", "b", "", 0),)))
-    history = ConfigurationHistory(founders)
+    history = ConfigurationHistory(bootstrap)
     history.add(5, other)
     history.rebase(7, b"", is_reset=True)
-    assert (history.latest, history.latest_index) == (founders, 0)
+    assert (history.latest, history.latest_index) == (bootstrap, 0)
     history.add(9, other)
     history.rebase(9, b"")
     assert (history.at(9).payload, history.latest_index) == (other, 9)
 
 
 def ask(world: World, leader: Node, number: int) -> bool:
-    """Some work and now and then a change or a transfer; whether the members changed."""
+    """Propose some entries and an occasional change or transfer. Return whether the members changed."""
     world.propose(leader, b"%d" % number)
     now, before = leader.consensus.configuration, leader.consensus.configuration_index
     picks: list[Change] = [AddLearner(world.chance.choice("de"), "h", 1)]
@@ -351,7 +351,7 @@ def disturb(world: World) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_members_change_under_faults_and_nothing_acknowledged_is_lost(seed: int) -> None:
+def test_membership_changes_under_faults_lose_no_acknowledged_entry(seed: int) -> None:
     world = World("abc", seed=seed)
     for name in "de":
         world.add_node(name)
@@ -385,7 +385,7 @@ def test_a_leader_does_not_wait_for_its_learners() -> None:
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
 
 
-def test_a_learners_vote_elects_nobody() -> None:
+def test_a_learners_vote_does_not_count() -> None:
     world, _, _, member = with_learner()
     other = world.nodes["b"]
     world.now += 2 * world.settings.election_ms_max

@@ -1,4 +1,4 @@
-"""Reads without entries: whoever was deposed answers none, and everything acknowledged before is seen."""
+"""ReadIndex: a deposed leader serves no read, and a read sees everything acknowledged before it."""
 
 import pytest
 
@@ -11,10 +11,10 @@ from tests.raftlog.raft.test_transfer import led, settle
 from tests.raftlog.raft.world import World
 
 
-def test_a_read_waits_for_a_majority_that_answers_after_it_was_asked_for() -> None:
+def test_a_read_waits_for_a_quorum_of_replies_sent_after_it_arrived() -> None:
     world, leader, _ = led()
     told: list[ReadKind] = []
-    # An answer under way since before: it says nothing of what happened since.
+    # This reply was already in flight, so it does not confirm the leadership now.
     world.now += world.settings.heartbeat_ms
     leader.consensus.tick()
     world.deliver(lambda s, t, m: s == "a")
@@ -28,7 +28,7 @@ def test_a_read_waits_for_a_majority_that_answers_after_it_was_asked_for() -> No
     assert told == [ReadKind.READY]
 
 
-def test_a_deposed_leader_that_does_not_know_answers_no_read() -> None:
+def test_an_unknowingly_deposed_leader_serves_no_read() -> None:
     world, leader, _ = led()
     told: list[ReadKind] = []
     world.block("a")
@@ -48,7 +48,7 @@ def test_a_deposed_leader_that_does_not_know_answers_no_read() -> None:
     assert told == [ReadKind.NOT_LEADER]
 
 
-def test_nothing_is_read_before_an_entry_of_the_own_term_is_applied() -> None:
+def test_no_read_is_served_before_an_entry_of_the_leaders_term_is_applied() -> None:
     world, _, _ = led()
     told: list[ReadKind] = []
     other = world.nodes["b"]
@@ -80,7 +80,7 @@ def test_a_read_sees_what_was_acknowledged_before_it() -> None:
     assert seen == [True]
 
 
-def test_reads_of_one_moment_share_a_round() -> None:
+def test_concurrent_reads_share_a_round() -> None:
     world, leader, _ = led()
     told: list[ReadKind] = []
     before = len(world.sent)
@@ -92,7 +92,7 @@ def test_reads_of_one_moment_share_a_round() -> None:
     assert len(world.sent) - before <= 8
 
 
-def test_a_read_that_came_during_a_round_is_not_answered_by_it() -> None:
+def test_a_read_that_arrives_during_a_round_waits_for_the_next() -> None:
     world, leader, _ = led()
     told: list[str] = []
     leader.consensus.read_index(lambda kind: told.append("first"))
@@ -107,7 +107,7 @@ def test_a_read_that_came_during_a_round_is_not_answered_by_it() -> None:
     assert told == ["first", "second"]
 
 
-def test_a_node_alone_reads_at_once_and_a_follower_does_not() -> None:
+def test_a_sole_voter_serves_reads_at_once_and_a_follower_rejects_them() -> None:
     world = World("a", manual=True)
     node, told = world.elect("a"), []
     node.consensus.read_index(told.append)
@@ -117,7 +117,7 @@ def test_a_node_alone_reads_at_once_and_a_follower_does_not() -> None:
     assert told == [ReadKind.READY, ReadKind.NOT_LEADER]
 
 
-def test_reads_that_wait_are_bounded_and_told_when_the_leader_steps_down(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_reads_are_bounded_and_fail_when_the_leader_steps_down(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_index, "READS_MAX", 3)
     world, leader, _ = led()
     told: list[ReadKind] = []
@@ -130,7 +130,7 @@ def test_reads_that_wait_are_bounded_and_told_when_the_leader_steps_down(monkeyp
     assert world.names
 
 
-def test_a_read_waits_until_what_a_majority_had_is_applied() -> None:
+def test_a_read_waits_until_its_read_index_is_applied() -> None:
     world, leader, _ = led()
     told: list[ReadKind] = []
     leader.consensus._raft.callbacks.may_apply = lambda: False
@@ -145,8 +145,8 @@ def test_a_read_waits_until_what_a_majority_had_is_applied() -> None:
     assert told == [ReadKind.READY]
 
 
-def test_a_read_does_not_wait_for_those_that_were_taken_out_meanwhile() -> None:
-    """Nobody is left who could answer, and those who ask later wait behind it."""
+def test_a_read_does_not_wait_for_members_removed_meanwhile() -> None:
+    """No remaining member would reply, and later reads would queue behind it."""
     world = World("ab", manual=True)
     leader, told = world.elect("a"), []
     world.nodes["b"].alive = False
@@ -160,8 +160,8 @@ def test_a_read_does_not_wait_for_those_that_were_taken_out_meanwhile() -> None:
     assert told == [ReadKind.READY] * 2
 
 
-def test_a_read_counts_on_those_that_were_added_meanwhile() -> None:
-    """All who were there when it was asked for may be gone before they answered it."""
+def test_a_read_counts_members_added_meanwhile() -> None:
+    """All voters from the time of the request may be removed before they reply."""
     world = World("ab", manual=True)
     leader, told = world.elect("a"), []
     world.add_node("d")
@@ -169,7 +169,7 @@ def test_a_read_counts_on_those_that_were_added_meanwhile() -> None:
     world.in_flight.clear()
     outcomes = change(world, leader, AddLearner("d", "host", 1))
     for _ in range(3):
-        # What b says once it has stored something answers no message.
+        # b's unsolicited reply after its sync echoes no sequence number.
         world.deliver(lambda s, t, m: t != "b" or bool(isinstance(m, AppendEntries) and m.entries))
         for node in world.nodes.values():
             node.sync()

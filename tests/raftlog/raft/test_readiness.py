@@ -20,7 +20,7 @@ def test_a_leader_is_ready_only_once_it_has_applied_an_entry_of_its_own_term() -
     node.sync()
     assert node.consensus.is_leader
     world.in_flight.clear()
-    world.majority_checked = False
+    world.quorum_checked = False
     own = node.consensus.last_index
     sent = [m for s, t, m in world.sent if t == "c" and isinstance(m, AppendEntries)]
     node.consensus.received("c", AppendReply(term, sent[-1].sequence, own - 1, own - 1))
@@ -35,7 +35,7 @@ def test_a_leader_is_ready_only_once_it_has_applied_an_entry_of_its_own_term() -
     assert seen[-1][0] == own
 
 
-def test_a_node_follows_once_it_has_applied_an_entry_of_the_leader_it_hears() -> None:
+def test_a_node_is_following_once_it_has_applied_an_entry_of_its_leaders_term() -> None:
     world = World("abc")
     assert world.run(5_000, lambda: world.leader() is not None)
     leader = world.leader()
@@ -47,10 +47,10 @@ def test_a_node_follows_once_it_has_applied_an_entry_of_the_leader_it_hears() ->
         world.propose(leader, b"x")
     assert world.run(5_000, lambda: leader.consensus.applied_index == leader.consensus.last_index)
     follower.start()
-    assert not follower.consensus.is_following, "it hears nobody yet"
+    assert not follower.consensus.is_following, "it has heard from no leader yet"
     assert world.run(5_000, lambda: follower.consensus.is_following)
     assert follower.consensus.applied_index == leader.consensus.applied_index, "not while it is behind"
     for node in world.nodes.values():
         if node is not follower:
             node.crash()
-    assert world.run(20_000, lambda: not follower.consensus.is_following), "nobody is left to hear"
+    assert world.run(20_000, lambda: not follower.consensus.is_following), "the leader is gone"

@@ -1,4 +1,4 @@
-"""A member that lost part of what it had said says nothing under that name; it comes back as another, by itself."""
+"""A member that lost durable state stops using its ID, and rejoins under a new one without an operator."""
 
 import pytest
 
@@ -22,13 +22,13 @@ from tests.raftlog.raft.test_membership import beat, change, settle
 from tests.raftlog.raft.world import SHARD, Node, World
 
 
-def lose(node: Node, memory: int, applied: int | None = None) -> None:
-    """The node ends; its next start finds its log damaged behind what is applied."""
+def lose(node: Node, storage_id: int, applied: int | None = None) -> None:
+    """Stop the node. Its next start finds its log damaged after the applied index."""
     node.crash()
     if applied is not None:
         del node.state[applied:]
     node.world.forgotten[node.name].append(list(node.log.durable(SHARD).entries))
-    node.log.lose(SHARD, len(node.state), memory)
+    node.log.lose(SHARD, len(node.state), storage_id)
     node.start()
 
 
@@ -43,7 +43,7 @@ def started(names: str = "abc", entries: int = 5) -> tuple[World, Node]:
 
 
 def promises(world: World, name: str) -> list[Message]:
-    """Whatever others could build on: votes, and words on what is durable."""
+    """Return the messages that others could rely on: votes, and acknowledgements of synced entries."""
     return [
         message
         for source, _, message in world.sent
@@ -54,7 +54,7 @@ def promises(world: World, name: str) -> list[Message]:
     ]
 
 
-def test_what_forgot_its_promises_makes_none_and_asks_to_be_added_anew() -> None:
+def test_a_replica_that_lost_state_promises_nothing_and_sends_rejoin_requests() -> None:
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 0xFEED)
@@ -72,11 +72,11 @@ def test_what_forgot_its_promises_makes_none_and_asks_to_be_added_anew() -> None
         node.sync()
     assert promises(world, "c") == []
     assert node.consensus.term < 99
-    pleas = [(t, m.rejoin_storage_id) for s, t, m in world.sent if s == "c" and isinstance(m, AppendReply)]
-    assert set(pleas) == {("a", 0xFEED), ("b", 0xFEED)}
+    requests = [(t, m.rejoin_storage_id) for s, t, m in world.sent if s == "c" and isinstance(m, AppendReply)]
+    assert set(requests) == {("a", 0xFEED), ("b", 0xFEED)}
 
 
-def test_it_is_added_anew_caught_up_and_made_a_voter_again_by_whoever_leads() -> None:
+def test_any_leader_readds_the_replica_and_promotes_it_once_caught_up() -> None:
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 0xFEED, applied=0)
@@ -92,21 +92,21 @@ def test_it_is_added_anew_caught_up_and_made_a_voter_again_by_whoever_leads() ->
     assert node.consensus.member == place.member != "c"
     assert node.consensus.health == "ok"
     assert node.state == leader.state
-    # It counts again: with the leader it is a majority.
+    # It counts again: together with the leader it is a quorum.
     world.block("b")
     world.propose(leader, b"two of three")
     settle(world, without="b")
     assert world.outcomes[b"two of three"]
     assert node.state == leader.state
     world.heal()
-    # And a restart finds what it is.
+    # A restart restores its new ID.
     node.crash()
     node.start()
     assert node.consensus.member == place.member
 
 
-def test_words_to_what_it_was_before_do_not_bring_its_name_back() -> None:
-    """Also under an id that it does not know it had: it may have promised things under it, before that was lost."""
+def test_messages_to_a_former_id_do_not_restore_it() -> None:
+    """This includes an ID that it does not remember. It may have made promises under that ID before the loss."""
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 0xFEED)
@@ -119,24 +119,24 @@ def test_words_to_what_it_was_before_do_not_bring_its_name_back() -> None:
     assert node.consensus.member == "c+4"
 
 
-def test_a_plea_that_is_answered_changes_nothing_more_and_strangers_get_nothing() -> None:
+def test_repeated_rejoin_requests_and_those_from_non_members_change_nothing() -> None:
     world, leader = started()
     leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=7))
     settle(world)
     beat(world, leader, without="c")
     index = leader.consensus.configuration_index
-    for peer, memory in (("c", 7), ("z", 7), ("a", 7)):
-        leader.consensus.received(peer, AppendReply(0, 0, 0, 0, rejoin_storage_id=memory))
+    for peer, storage_id in (("c", 7), ("z", 7), ("a", 7)):
+        leader.consensus.received(peer, AppendReply(0, 0, 0, 0, rejoin_storage_id=storage_id))
         settle(world, without="cz")
         assert leader.consensus.configuration_index == index
     world.nodes["b"].consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=8))
     assert world.nodes["b"].consensus.last_index == leader.consensus.last_index
     leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=8))
     settle(world, without="cz")
-    assert leader.consensus.configuration_index > index, "it lost its memory once more"
+    assert leader.consensus.configuration_index > index, "it lost its state again"
 
 
-def test_who_was_removed_is_not_added_by_asking() -> None:
+def test_a_rejoin_request_does_not_readd_a_removed_node() -> None:
     world, leader = started()
     change(world, leader, Remove("c"))
     settle(world)
@@ -146,7 +146,7 @@ def test_who_was_removed_is_not_added_by_asking() -> None:
     assert leader.consensus.last_index == index
 
 
-def test_without_a_majority_that_remembers_nobody_is_added() -> None:
+def test_no_node_rejoins_without_an_intact_quorum() -> None:
     world, leader = started()
     lose(world.nodes["b"], 1)
     lose(world.nodes["c"], 2)
@@ -164,7 +164,7 @@ def test_without_a_majority_that_remembers_nobody_is_added() -> None:
     assert world.leader() is None
 
 
-def test_a_new_leader_goes_on_where_the_old_one_was() -> None:
+def test_a_new_leader_completes_a_rejoin() -> None:
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -186,7 +186,7 @@ def test_a_new_leader_goes_on_where_the_old_one_was() -> None:
 
 
 def regained(world: World, leader: Node, node: Node, rounds: int = 14) -> None:
-    """Let time pass until the node counts again."""
+    """Run until the node is a voter again."""
     for _ in range(rounds):
         beat(world, leader)
         world.now += world.settings.election_ms_min
@@ -197,8 +197,8 @@ def regained(world: World, leader: Node, node: Node, rounds: int = 14) -> None:
     assert node.state == leader.state
 
 
-def test_one_that_was_rebuilt_removed_and_added_again_is_heard() -> None:
-    """Whoever adds it does not know that it lost something: it says so as soon as it is spoken to."""
+def test_a_node_that_rejoined_was_removed_and_is_readded_becomes_a_member() -> None:
+    """The leader that adds it does not know its storage ID. The node reports it as soon as it is addressed."""
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -212,18 +212,18 @@ def test_one_that_was_rebuilt_removed_and_added_again_is_heard() -> None:
     place = leader.consensus.configuration.place_on("c")
     assert place is not None
     assert (place.memory, node.consensus.member) == (9, place.member)
-    assert not place.returning, "nobody gives a vote that was not there"
+    assert not place.returning, "a rejoin does not promote a node that was no voter"
     change(world, leader, Promote(place.member))
     settle(world)
     regained(world, leader, node, 2)
 
 
-def test_renewed_by_a_leader_that_was_then_deposed_it_is_renewed_by_the_next() -> None:
-    """Also where the next one does it at an earlier index: both ids are of one memory, and nothing of that is lost."""
+def test_a_rejoin_by_a_deposed_leader_is_repeated_by_the_next() -> None:
+    """The next leader may use a lower index. Both IDs have the same storage ID, whose state is intact."""
     world, leader = started("abcde")
     node = world.nodes["c"]
     lose(node, 9)
-    # Cut off with the leader: what it appends is on no majority.
+    # Partitioned together with the leader, whose entries are therefore not committed.
     for number in range(20):
         world.propose(leader, b"on its own %d" % number)
     leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=9))
@@ -239,7 +239,7 @@ def test_renewed_by_a_leader_that_was_then_deposed_it_is_renewed_by_the_next() -
     assert incarnation_of(node.consensus.member) < incarnation_of(withdrawn)
 
 
-def test_who_leads_is_not_renamed_by_what_an_earlier_term_says() -> None:
+def test_a_leader_is_not_renamed_by_a_message_of_an_earlier_term() -> None:
     world, leader = started()
     lose(world.nodes["c"], 9)
     regained(world, leader, world.nodes["c"])
@@ -248,11 +248,11 @@ def test_who_leads_is_not_renamed_by_what_an_earlier_term_says() -> None:
     world.sent.clear()
     node.consensus.received("a", AppendEntries(node.consensus.term - 1, 1, 0, 0, 0, ()), "c+999@9")
     assert (node.consensus.member, node.consensus.is_leader) == (member, True)
-    assert world.sent == [], "whoever leads speaks under one id"
+    assert world.sent == [], "a leader keeps one ID"
 
 
-def test_a_name_counts_only_with_its_memory() -> None:
-    """Two entries of one index may add a node under one id: one for what it remembers, one for what it has lost."""
+def test_a_member_id_is_accepted_only_with_its_storage_id() -> None:
+    """Two entries at one index can assign the same ID: one for the node's current state, one for its lost state."""
     world, _ = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -267,8 +267,8 @@ def test_a_name_counts_only_with_its_memory() -> None:
     assert node.consensus.term < 99
 
 
-def test_a_leader_says_no_farewell_to_an_id_that_it_went_by_itself() -> None:
-    """A node that starts applies what it had not flushed once it leads: among it the entry that renewed it."""
+def test_a_leader_sends_no_removal_notice_to_its_own_former_id() -> None:
+    """After a restart a leader reapplies unflushed entries, which can include the entry of its own rejoin."""
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -282,8 +282,8 @@ def test_a_leader_says_no_farewell_to_an_id_that_it_went_by_itself() -> None:
     assert [(target, message) for _, target, message in world.sent if isinstance(message, RemovalNotice)] == []
 
 
-def test_a_farewell_to_a_former_id_is_none_to_who_waits_to_be_added() -> None:
-    """Every renewal leaves an id out, which is told: the node that had it must go on asking."""
+def test_a_rejoining_node_ignores_a_removal_notice_to_its_former_id() -> None:
+    """Every rejoin removes an ID and notifies it. The node that had that ID must keep sending requests."""
     world, _ = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -293,8 +293,8 @@ def test_a_farewell_to_a_former_id_is_none_to_who_waits_to_be_added() -> None:
     assert node.consensus.health == LOST
 
 
-def test_what_is_left_of_it_stays_until_a_majority_does_without() -> None:
-    """Two that forget at once may be the only ones that had an entry: its bytes must not go with the files."""
+def test_lost_state_stays_pinned_until_the_rejoin_commits() -> None:
+    """Two members that lose state at once may be the only ones with an entry. Its bytes must stay on disk."""
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -305,13 +305,13 @@ def test_what_is_left_of_it_stays_until_a_majority_does_without() -> None:
     node.crash()
     node.start()
     assert node.consensus.member.startswith("c+")
-    assert node.log.let_gone == [], "the entry that adds it is on no majority yet"
+    assert node.log.let_gone == [], "the entry that re-adds it is not committed yet"
     settle(world)
     beat(world, leader)
     assert node.log.let_gone
 
 
-def test_a_renewed_member_stays_bound_to_its_data_directory() -> None:
+def test_a_rejoined_member_stays_bound_to_its_data_directory() -> None:
     now = Configuration((place("a"), place("c+3", directory=b"d" * 16)))
     found = changed(now, Renew("c+3", 5), 20)
     assert isinstance(found, Configuration)
@@ -322,7 +322,7 @@ def place(member: str, **more: object) -> Place:
     return Place(member, member[0], "host", 1, **more)
 
 
-def test_renewing_takes_the_vote_and_gives_an_id_of_its_own() -> None:
+def test_a_rejoin_removes_the_vote_and_assigns_a_new_id() -> None:
     now = Configuration((place("a"), place("b"), place("c+3")))
     found = changed(now, Renew("c+3", 5), 20)
     assert found == Configuration((place("a"), place("b")), (place("c+20", memory=5, returning=True),))
@@ -334,14 +334,16 @@ def test_renewing_takes_the_vote_and_gives_an_id_of_its_own() -> None:
     listener = Configuration((place("a"),), (place("d+2"),))
     assert changed(listener, Renew("d+2", 4), 9) == Configuration((place("a"),), (place("d+9", memory=4),))
     demoted = changed(Configuration((place("a"), place("c+20", memory=5))), Demote("c+20"), 30)
-    assert demoted == Configuration((place("a"),), (place("c+20", memory=5),)), "an operator's wish stands"
+    assert demoted == Configuration((place("a"),), (place("c+20", memory=5),)), (
+        "an operator's demotion takes precedence"
+    )
     assert changed(listener, Renew("a", 1), 9) is Refusal.LAST_VOTER
     assert changed(listener, Renew("x", 1), 9) is Refusal.NOT_A_MEMBER
 
 
 @pytest.mark.parametrize("seed", [*range(3), *[pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 40)]])
-def test_losses_at_any_moment_break_nothing(seed: int) -> None:
-    """Virtual time, lost messages, power cuts; at most one member at a time has forgotten what it said."""
+def test_state_loss_at_any_moment_violates_no_invariant(seed: int) -> None:
+    """Virtual time, lost messages and power failures. At most one member at a time has lost state."""
     world = World("abcde" if seed % 3 == 0 else "abc", seed=seed)
     world.loss = 0.02
     forgotten: Node | None = None

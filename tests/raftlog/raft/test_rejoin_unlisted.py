@@ -1,4 +1,4 @@
-"""A member that lost its memory and is named nowhere: it was removed, or what added it is among what it lost."""
+"""A replica that lost state and is in no configuration: it was removed, or it lost the entry that added it."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from tests.raftlog.raft.test_rejoin import lose, regained, started
 from tests.raftlog.raft.world import Node, World
 
 
-def test_who_lost_its_memory_and_was_removed_hears_so_and_asks_no_more() -> None:
+def test_a_removed_replica_that_lost_state_is_notified_and_stops_asking() -> None:
     world, leader = started()
     node = world.nodes["c"]
     node.alive = False
@@ -30,8 +30,11 @@ def test_who_lost_its_memory_and_was_removed_hears_so_and_asks_no_more() -> None
     assert node.log.let_gone
 
 
-def test_one_that_was_rebuilt_and_removed_keeps_no_files_after_a_restart() -> None:
-    """Each start holds the files of a shard with a memory: where others are served they would fill the disk."""
+def test_a_rejoined_and_then_removed_replica_pins_no_segments_after_a_restart() -> None:
+    """Every start pins the segments of a shard that has a storage ID.
+
+    With other shards active, they would fill the disk.
+    """
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -49,8 +52,8 @@ def test_one_that_was_rebuilt_and_removed_keeps_no_files_after_a_restart() -> No
 
 
 @pytest.mark.parametrize("is_voter", [True, False])
-def test_who_was_removed_before_it_had_stored_that_it_was_rebuilt_hears_so(is_voter: bool) -> None:
-    """Nobody speaks to it any more: it asks, as long as it holds files for what it had said."""
+def test_a_replica_removed_before_it_stored_its_rejoin_is_notified(is_voter: bool) -> None:
+    """No leader contacts it any more, so it asks for as long as its lost state is pinned."""
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -74,7 +77,7 @@ def test_who_was_removed_before_it_had_stored_that_it_was_rebuilt_hears_so(is_vo
         settle(world)
     assert node.consensus.is_removed
     assert node.log.let_gone
-    # And it asks no more.
+    # It stops asking.
     world.sent.clear()
     world.now += world.settings.election_ms_max
     node.consensus.tick()
@@ -82,7 +85,7 @@ def test_who_was_removed_before_it_had_stored_that_it_was_rebuilt_hears_so(is_vo
 
 
 def joined() -> tuple[World, Node, Node, int]:
-    """A cluster that a fourth node joined as a voter, and the index at which it was added."""
+    """Return a cluster that a fourth node joined as a voter, and the index of the entry that added it."""
     world, leader, node, member = with_learner()
     change(world, leader, Promote(member))
     settle(world)
@@ -91,8 +94,8 @@ def joined() -> tuple[World, Node, Node, int]:
     return world, leader, node, incarnation_of(member)
 
 
-def test_one_that_was_added_by_an_entry_that_it_lost_asks_to_be_added_anew() -> None:
-    """What it knows does not name it; and it holds what is left of what it had said as that member."""
+def test_a_replica_that_lost_the_entry_that_added_it_sends_rejoin_requests() -> None:
+    """Its configurations do not list it, and it keeps the remains of that member's state pinned."""
     world, leader, node, added = joined()
     node.flushed = added - 1
     lose(node, 9)
@@ -101,12 +104,16 @@ def test_one_that_was_added_by_an_entry_that_it_lost_asks_to_be_added_anew() -> 
     world.sent.clear()
     world.now += world.settings.election_ms_max
     node.consensus.tick()
-    assert {t for s, t, m in world.sent if s == "d" and isinstance(m, AppendReply) and m.lost_memory} == {"a", "b", "c"}
+    assert {t for s, t, m in world.sent if s == "d" and isinstance(m, AppendReply) and m.rejoin_storage_id} == {
+        "a",
+        "b",
+        "c",
+    }
     regained(world, leader, node)
     assert node.log.let_gone
 
 
-def test_one_that_lost_by_what_it_was_added_and_was_removed_hears_that_it_is_out() -> None:
+def test_a_removed_replica_that_lost_the_entry_that_added_it_is_notified() -> None:
     world, leader, node, added = joined()
     node.alive = False
     change(world, leader, Remove(f"d+{added}"))
@@ -123,8 +130,8 @@ def test_one_that_lost_by_what_it_was_added_and_was_removed_hears_that_it_is_out
     assert node.log.let_gone
 
 
-def test_a_deposed_leader_tells_nobody_that_it_is_out() -> None:
-    """It never saw the entry that added the node, which gave its word since: what is left of that must stay."""
+def test_a_deposed_leader_sends_no_removal_notice() -> None:
+    """It never saw the entry that added the node, which has made promises since. Their remains must stay pinned."""
     world, former = started()
     for wanted in (Demote("c"), Promote("c")):
         change(world, former, wanted)
@@ -148,21 +155,21 @@ def test_a_deposed_leader_tells_nobody_that_it_is_out() -> None:
     node.flushed = flushed
     lose(node, 9)
     former.consensus.received("d", AppendReply(0, 0, 0, 0, rejoin_storage_id=9))
-    # Without a tick, at which it would see that it has not heard from a majority.
+    # No tick, because check-quorum would make it step down.
     former.sync()
     world.deliver(lambda s, t, m: {s[:1], t[:1]} == {"a", "d"})
     assert former.consensus.is_leader
     assert [m for s, t, m in world.sent if s[:1] == "a" and t[:1] == "d" and isinstance(m, RemovalNotice)] == []
     assert (node.consensus.is_removed, node.consensus.health, node.log.let_gone) == (False, LOST, [])
-    # Once it knows, and asks again, it is added for its memory by whoever leads.
+    # After the deposed leader steps down, the real leader re-adds the node under its storage ID.
     world.in_flight.clear()
     regained(world, leader, node)
     assert node.log.let_gone
 
 
 @pytest.mark.parametrize("is_to_its_former_id", [True, False])
-def test_a_farewell_that_comes_after_the_node_was_added_again_does_not_put_it_out(is_to_its_former_id: bool) -> None:
-    """It would count, and never stand for election: with too few others no leader could be found."""
+def test_a_removal_notice_that_arrives_after_a_rejoin_is_ignored(is_to_its_former_id: bool) -> None:
+    """Otherwise it would vote but never campaign, and with few other voters no leader could be elected."""
     world, leader = started()
     node = world.nodes["c"]
     lose(node, 9)
@@ -177,7 +184,7 @@ def test_a_farewell_that_comes_after_the_node_was_added_again_does_not_put_it_ou
     beat(world, leader, without="c")
     world.in_flight.clear()
     node.alive = True
-    # Added for its memory, and spoken to; what it was told while it was out comes only now.
+    # It has rejoined and heard from the leader. Only now does the notice from its removal arrive.
     leader.consensus.received("c", AppendReply(0, 0, 0, 0, rejoin_storage_id=9))
     settle(world, without="c")
     place = leader.consensus.configuration.place_on("c")
@@ -185,8 +192,8 @@ def test_a_farewell_that_comes_after_the_node_was_added_again_does_not_put_it_ou
     world.in_flight.clear()
     node.consensus.received("a", AppendEntries(leader.consensus.term, 1, 0, 0, 0), f"{place.member}@9")
     said_to = former if is_to_its_former_id else f"c+{removed[0].index}"
-    farewell = RemovalNotice(leader.consensus.term, leader.consensus.configuration_index)
-    node.consensus.received("a", farewell, f"{said_to}@9")
+    notice = RemovalNotice(leader.consensus.term, leader.consensus.configuration_index)
+    node.consensus.received("a", notice, f"{said_to}@9")
     assert (node.consensus.member, node.consensus.is_removed) == (place.member, False)
     beat(world, leader, 6)
     assert change(world, leader, Promote(place.member)) == []
@@ -194,7 +201,7 @@ def test_a_farewell_that_comes_after_the_node_was_added_again_does_not_put_it_ou
     assert not node.consensus.is_removed
 
 
-def test_a_learner_that_is_cut_off_knows_no_leader() -> None:
+def test_a_partitioned_learner_forgets_its_leader() -> None:
     world, leader, node, _ = with_learner()
     assert node.consensus.leader == "a"
     beat(world, leader, 2 * world.settings.election_ms_max // world.settings.heartbeat_ms, without="d")
@@ -205,7 +212,7 @@ def test_a_learner_that_is_cut_off_knows_no_leader() -> None:
 
 
 def half_given(*, is_removed: bool) -> tuple[World, Node, Node]:
-    """A node that got the first entries of a shard, was restarted, and may have been taken out meanwhile."""
+    """Return a node that received a shard's first entries, restarted, and may have been removed meanwhile."""
     world, leader = started()
     node = world.add_node("d")
     change(world, leader, AddLearner("d", "host", 7071))
@@ -225,7 +232,7 @@ def half_given(*, is_removed: bool) -> tuple[World, Node, Node]:
     return world, leader, node
 
 
-def test_who_was_taken_out_before_it_knew_its_name_hears_so_and_gives_up_what_it_got() -> None:
+def test_a_node_removed_before_it_knew_its_id_is_notified_and_gives_up_its_replica() -> None:
     world, _, node = half_given(is_removed=True)
     for _ in range(3):
         world.now += world.settings.election_ms_max
@@ -240,7 +247,7 @@ def test_who_was_taken_out_before_it_knew_its_name_hears_so_and_gives_up_what_it
     assert [message for source, _, message in world.sent if source == "d"] == []
 
 
-def test_who_does_not_know_its_name_yet_and_is_a_member_is_not_told_that_it_is_out() -> None:
+def test_a_member_that_does_not_know_its_id_yet_gets_no_removal_notice() -> None:
     world, leader, node = half_given(is_removed=False)
     for _ in range(3):
         world.now += world.settings.election_ms_max

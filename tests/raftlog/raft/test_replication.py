@@ -1,4 +1,4 @@
-"""Entries on their way: windows, resets, slow and lost messages."""
+"""Log replication: windows, resets, and slow or lost messages."""
 
 from dataclasses import replace
 
@@ -15,7 +15,7 @@ def appends(world: World, target: str) -> list[AppendEntries]:
     return [m for s, t, m in world.in_flight if t == target and isinstance(m, AppendEntries)]
 
 
-def test_what_is_on_its_way_to_a_follower_is_bounded_in_bytes() -> None:
+def test_bytes_in_flight_to_a_follower_are_bounded() -> None:
     settings = replace(SETTINGS, append_bytes_max=1_000, in_flight_bytes_max=4_000)
     world = World("ab", manual=True, settings=settings)
     leader = world.elect("a")
@@ -24,7 +24,7 @@ def test_what_is_on_its_way_to_a_follower_is_bounded_in_bytes() -> None:
         world.propose(leader, b"x" * 100)
     sent = sum(len(entry.payload) for message in appends(world, "b") for entry in message.entries)
     assert 4_000 <= sent < 4_000 + 1_000
-    # What is synced makes room.
+    # Acknowledged entries free window space.
     for _ in range(3):
         world.deliver()
         world.nodes["b"].sync()
@@ -32,7 +32,7 @@ def test_what_is_on_its_way_to_a_follower_is_bounded_in_bytes() -> None:
     assert world.nodes["b"].consensus.last_index == leader.consensus.last_index
 
 
-def test_messages_hold_whole_entries_up_to_a_number_of_bytes() -> None:
+def test_messages_hold_whole_entries_up_to_a_size_limit() -> None:
     settings = replace(SETTINGS, append_bytes_max=1_000)
     world = World("ab", settings=settings)
     assert world.run(5_000, lambda: world.leader() is not None)
@@ -52,7 +52,7 @@ def test_messages_hold_whole_entries_up_to_a_number_of_bytes() -> None:
     assert all(sum(one) <= 1_000 or len(one) == 1 for one in sizes)
 
 
-def test_after_a_reset_only_empty_messages_are_sent_until_the_logs_agree() -> None:
+def test_after_a_reset_only_empty_messages_are_sent_until_the_logs_match() -> None:
     world = World("ab", manual=True)
     leader = world.elect("a")
     world.in_flight.clear()
@@ -62,7 +62,7 @@ def test_after_a_reset_only_empty_messages_are_sent_until_the_logs_agree() -> No
     for _ in range(5):
         world.now += world.settings.heartbeat_ms
         leader.consensus.tick()
-    # Nothing was answered for an election time-out: what was sent is taken for lost.
+    # After an election timeout without a reply, the leader considers the messages lost.
     world.in_flight.clear()
     world.now += world.settings.heartbeat_ms
     leader.consensus.tick()
@@ -73,7 +73,7 @@ def test_after_a_reset_only_empty_messages_are_sent_until_the_logs_agree() -> No
     assert world.nodes["b"].consensus.last_index == leader.consensus.last_index
 
 
-def test_a_conflict_goes_back_over_the_whole_term_in_one_step() -> None:
+def test_a_conflict_skips_the_whole_term_in_one_step() -> None:
     world = World("abc", manual=True)
     follower = world.nodes["b"]
     mine = tuple(LogEntry(2, b"%d" % number) for number in range(500))
@@ -86,7 +86,7 @@ def test_a_conflict_goes_back_over_the_whole_term_in_one_step() -> None:
     assert follower.log.shard_state(SHARD).entries == [(1, b"shared"), (3, b"theirs")]
 
 
-def test_a_gap_is_answered_with_where_the_log_ends() -> None:
+def test_a_gap_is_rejected_with_the_end_of_the_log() -> None:
     world = World("abc", manual=True)
     follower = world.nodes["b"]
     follower.consensus.received("a", AppendEntries(2, 7, 400, 2, 0))
@@ -94,12 +94,12 @@ def test_a_gap_is_answered_with_where_the_log_ends() -> None:
     assert world.in_flight[-1][2] == AppendReply(2, 7, 0, 0, 1)
 
 
-def test_the_majority_index_goes_no_further_than_what_the_message_proves() -> None:
+def test_the_commit_index_does_not_pass_what_the_message_shows_to_match() -> None:
     world = World("abc", manual=True)
     follower = world.nodes["b"]
     follower.consensus.received("a", AppendEntries(1, 1, 0, 0, 0, (LogEntry(1, b"1"), LogEntry(1, b"never shared"))))
     follower.sync()
-    world.majority_checked = False
+    world.quorum_checked = False
     follower.consensus.received("c", AppendEntries(2, 1, 1, 1, 2))
     follower.sync()
     assert follower.consensus.commit_index == 1
@@ -118,16 +118,16 @@ def test_the_last_of_several_resets_does_not_undo_the_first() -> None:
 
 
 @pytest.mark.parametrize("claimed", [0, 1, 10])
-def test_what_a_follower_has_durably_is_not_asked_about_again(claimed: int) -> None:
+def test_a_probe_does_not_go_below_the_synced_index(claimed: int) -> None:
     progress = Progress(next_index=21, now_ms=0)
     progress.accepted(progress.next_sequence(), 20, 10, 1)
     assert progress.rejected(progress.next_sequence(), claimed)
     assert progress.next_index == 11
     assert progress.synced_index == 10
-    assert progress.match_index == 10, "the rest a power cut may have taken"
+    assert progress.match_index == 10, "a power failure may have taken the rest"
 
 
-def test_a_follower_that_lost_what_was_not_synced_gets_it_again() -> None:
+def test_a_follower_that_lost_unsynced_entries_gets_them_again() -> None:
     world = World("ab", manual=True)
     leader, follower = world.elect("a"), world.nodes["b"]
     for _ in range(5):
@@ -138,7 +138,7 @@ def test_a_follower_that_lost_what_was_not_synced_gets_it_again() -> None:
     follower.crash()
     follower.start()
     assert follower.consensus.last_index == 1
-    # No link broke, so it takes the silence of an election time-out to be missed.
+    # No link went down, so the leader notices only after an election timeout without a reply.
     for _ in range(1 + world.settings.election_ms_min // world.settings.heartbeat_ms):
         world.now += world.settings.heartbeat_ms
         leader.consensus.tick()
@@ -151,12 +151,12 @@ def test_a_follower_that_lost_what_was_not_synced_gets_it_again() -> None:
     assert len(world.acknowledged) == 5
 
 
-def test_a_follower_whose_disk_lost_what_it_called_synced_gets_it_again_from_the_same_leader(
+def test_a_follower_whose_disk_lost_synced_entries_gets_them_again_from_the_same_leader(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Some disks say so too early. Until then what was acknowledged may lie on one disk alone."""
+    """Some disks report a sync too early. Until the entries are resent, they may exist on one disk only."""
     world = World("abc", manual=True)
-    world.majority_checked = False
+    world.quorum_checked = False
     leader, follower = world.elect("a"), world.nodes["b"]
     for number in range(10):
         world.propose(leader, b"%d" % number)
@@ -179,20 +179,20 @@ def test_a_follower_whose_disk_lost_what_it_called_synced_gets_it_again_from_the
     follower.sync()
     world.deliver()
     assert leader.consensus.lag_entries("b") == 0
-    assert [record.getMessage()[:18] for record in caplog.records] == ["the disk of b lost"]
+    assert [record.getMessage()[:18] for record in caplog.records] == ["b lost log entries"]
 
 
-def test_followers_hear_at_once_how_far_they_may_apply() -> None:
+def test_followers_get_the_commit_index_at_once() -> None:
     world = World("abc")
     assert world.run(5_000, lambda: world.leader() is not None)
     world.run(1_000)
     leader = world.leader()
     world.propose(leader, b"x")
     done = world.run(90, lambda: all(node.state[-1][1] == b"x" for node in world.nodes.values()))
-    assert done, "without waiting for a heartbeat, that is: twice there and back, and a sync on each side"
+    assert done, "no heartbeat is needed: two round trips, and a sync on each side"
 
 
-def test_a_follower_that_cannot_apply_takes_no_more_and_is_sent_it_again() -> None:
+def test_a_follower_that_cannot_apply_stops_appending_and_gets_the_entries_again() -> None:
     world = World("ab", settings=replace(SETTINGS, append_bytes_max=1_000))
     assert world.run(5_000, lambda: world.leader() is not None)
     leader = world.leader()
@@ -203,13 +203,13 @@ def test_a_follower_that_cannot_apply_takes_no_more_and_is_sent_it_again() -> No
         world.propose(leader, b"%d" % number)
     world.run(3 * SETTINGS.election_ms_max, lambda: False)
     assert follower.consensus.last_index == had
-    assert leader.consensus.is_leader, "it answers all the same, so nobody takes it for dead"
+    assert leader.consensus.is_leader, "it still replies, so the leader does not consider it dead"
     follower.may_append = True
     assert world.run(5_000, lambda: follower.consensus.applied_index == leader.consensus.last_index > had)
 
 
-def test_a_follower_that_takes_nothing_is_sent_little_until_it_does() -> None:
-    """Its disk may be full for hours. Sent a whole window, it would refuse that as it came, and be sent it again."""
+def test_a_follower_that_accepts_nothing_is_sent_little_until_it_does() -> None:
+    """Its disk may be full for hours. It would reject each full window on arrival, and be sent it again."""
     world = World("ab", settings=replace(SETTINGS, append_bytes_max=1_000))
     assert world.run(5_000, lambda: world.leader() is not None)
     leader = world.leader()
@@ -227,7 +227,7 @@ def test_a_follower_that_takes_nothing_is_sent_little_until_it_does() -> None:
 
 
 @pytest.mark.parametrize("at", ["the search for where the logs agree", "an entry a follower needs"])
-def test_damage_met_on_the_way_stops_the_shard_and_not_the_node(at: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_damage_found_during_replication_stops_only_the_shard(at: str, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World("ab", manual=True)
     leader = world.elect("a")
 
@@ -241,7 +241,7 @@ def test_damage_met_on_the_way_stops_the_shard_and_not_the_node(at: str, monkeyp
         node = leader
     else:
         node = world.nodes["b"]
-        # The term of the last entry is always known: the search goes wrong at one before it.
+        # The last entry's term is cached, so the search fails at an earlier entry.
         node.consensus.received("a", AppendEntries(9, 1, 1, 1, 0, (LogEntry(9, b"x"),)))
         monkeypatch.setattr(node.log, "term_at", damaged)
         node.consensus.received("a", AppendEntries(9, 2, 1, 1, 0, (LogEntry(9, b"x"),)))
@@ -253,7 +253,7 @@ SPREAD = replace(SETTINGS, heartbeat_ms=400, election_ms_min=1_000, election_ms_
 
 
 def led_world() -> tuple[World, Node]:
-    """Three nodes with a leader, at rest, whose links take a millisecond."""
+    """Return three idle nodes with a leader, whose links take one millisecond."""
     world = World("abc", settings=SPREAD)
     world.delay_ms = (LINK_MS, LINK_MS)
     assert world.run(10_000, lambda: world.leader() is not None)
@@ -263,23 +263,23 @@ def led_world() -> tuple[World, Node]:
     return world, leader
 
 
-def test_when_nothing_else_goes_followers_apply_soon_after_their_leader() -> None:
+def test_followers_of_an_idle_shard_apply_soon_after_the_leader() -> None:
     world, leader = led_world()
     for number in range(50):
         outcomes = world.propose(leader, b"%d" % number)
         assert world.run(1_000, lambda: bool(outcomes))  # noqa: B023 - run at once
-        # The slower follower may have to sync yet, and to say so.
+        # The slower follower may still have to sync and reply.
         limit_ms = SYNC_MS_MAX + SPREAD.commit_update_ms + 2 * LINK_MS + 1
         assert world.run(limit_ms, lambda: all(node.state == leader.state for node in world.nodes.values())), number
         world.run(number)
 
 
-def test_while_entries_go_on_each_costs_a_message_and_an_answer_for_each_follower() -> None:
+def test_under_load_each_entry_costs_one_message_and_one_reply_per_follower() -> None:
     world, leader = led_world()
     world.sync_ms = lambda: 3  # type: ignore[method-assign]
     del world.sent[:]
     for number in range(40):
         outcomes = world.propose(leader, b"%d" % number)
         assert world.run(10, lambda: bool(outcomes))  # noqa: B023 - run at once
-    # Of the first one, after a pause, they hear at once; and there may be a heartbeat.
+    # The first commit after a pause is sent at once, and there may be a heartbeat.
     assert len(world.sent) <= 40 * 4 + 2 * 4

@@ -1,4 +1,4 @@
-"""Random histories: whatever the network, the disks and the power do, nothing that was acknowledged is lost."""
+"""Random histories: no network, disk or power fault loses an acknowledged entry."""
 
 import random
 
@@ -12,7 +12,7 @@ HEALED_MS_MAX = 10_000
 
 
 def disturb(world: World, chance: random.Random) -> None:
-    """One fault, or the end of one."""
+    """Start or end one fault."""
     nodes = list(world.nodes.values())
     alive = [node for node in nodes if node.alive]
     dead = [node for node in nodes if not node.alive]
@@ -37,7 +37,7 @@ def disturb(world: World, chance: random.Random) -> None:
 
 
 def work(world: World, chance: random.Random, number: int, *, forgetful: bool) -> None:
-    """Propose to whoever thinks it leads, old leaders included; now and then a store flushes."""
+    """Propose to every node that believes it leads, including deposed leaders. Flush a store now and then."""
     leading = [node for node in world.nodes.values() if node.alive and node.consensus.is_leader]
     if leading:
         size = chance.choice((8, 8, 200, 5000))
@@ -65,7 +65,7 @@ def simulate(seed: int, nodes: str, virtual_ms: int = VIRTUAL_MS, *, forgetful: 
 
 
 def recover(world: World) -> None:
-    """Everything works again: a proposal must be applied on every node within the bound."""
+    """Heal all faults. A proposal must then be applied on every node within the time limit."""
     world.loss = world.duplicates = world.slow_sync = 0.0
     world.delay_ms = (1, 5)
     for node in world.nodes.values():
@@ -74,7 +74,7 @@ def recover(world: World) -> None:
     world.heal()
 
     def is_led() -> bool:
-        # One that was elected with a backlog may be giving way.
+        # A leader that was elected with a backlog may be transferring its leadership.
         return (leader := world.leader()) is not None and not leader.consensus.is_transferring
 
     assert world.run(HEALED_MS_MAX, is_led), f"seed {world.seed}: no leader"
@@ -88,7 +88,7 @@ def recover(world: World) -> None:
 
 @pytest.mark.parametrize("forgetful", [False, True], ids=["whole logs", "logs that forget"])
 @pytest.mark.parametrize("seed", range(30))
-def test_nothing_acknowledged_is_lost_and_no_two_nodes_differ(seed: int, forgetful: bool) -> None:
+def test_no_acknowledged_entry_is_lost_and_no_two_nodes_diverge(seed: int, forgetful: bool) -> None:
     world = simulate(seed, "abcde" if seed % 5 == 4 else "abc", forgetful=forgetful)
     recover(world)
     world.check_all()

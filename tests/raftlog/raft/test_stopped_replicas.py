@@ -1,4 +1,4 @@
-"""A copy that has stopped and was taken away: it hears so and is given up, but never while others may count on it."""
+"""A stopped replica that was removed is notified and given up, but never while a quorum may depend on it."""
 
 import pytest
 
@@ -9,8 +9,8 @@ from tests.raftlog.raft.test_rejoin import started
 
 
 @pytest.mark.parametrize("is_told_at_once", [True, False])
-def test_a_copy_that_has_stopped_is_given_up_too_and_comes_back_sound(is_told_at_once: bool) -> None:
-    """It would hold all files of the node's log, until a restart."""
+def test_a_stopped_replica_is_given_up_and_returns_healthy(is_told_at_once: bool) -> None:
+    """Otherwise it would pin all of the node's log segments until a restart."""
     world, leader = started()
     node = world.nodes["c"]
     node.consensus._raft.adopt_term(leader.consensus.term)
@@ -34,13 +34,13 @@ def test_a_copy_that_has_stopped_is_given_up_too_and_comes_back_sound(is_told_at
     assert node.state == leader.state
 
 
-def test_a_copy_that_has_stopped_hears_that_it_is_out_also_where_its_node_is_in_again() -> None:
-    """The leader speaks to the new member, which never answers, and tells the former one nothing."""
+def test_a_stopped_replica_learns_of_its_removal_even_if_its_node_was_readded() -> None:
+    """The leader addresses the new member, which never replies, and sends nothing to the former one."""
     world, leader = started()
     node = world.nodes["c"]
     node.consensus._raft.stop("entry 7 could not be applied")
     beat(world, leader)
-    assert not node.consensus.is_removed, "spoken to as what it is"
+    assert not node.consensus.is_removed, "it is addressed under its own ID"
     change(world, leader, Remove("c"))
     settle(world, without="c")
     world.in_flight.clear()
@@ -49,7 +49,7 @@ def test_a_copy_that_has_stopped_hears_that_it_is_out_also_where_its_node_is_in_
     beat(world, leader, 2)
     assert (node.consensus.is_removed, node.consensus.is_left_over) == (True, True)
     told = "entry 7 could not be applied; the cluster has added this node again since: restart it"
-    assert node.consensus.health == told, "for where no copy is given up"
+    assert node.consensus.health == told, "this advice is for clusters that never give up replicas"
     node.give_up()
     node.sync()
     beat(world, leader, 12)
@@ -57,8 +57,8 @@ def test_a_copy_that_has_stopped_hears_that_it_is_out_also_where_its_node_is_in_
 
 
 @pytest.mark.parametrize("said_to", ["c+{last}", "c+{later}@9", "d+{later}", "c"])
-def test_a_copy_that_has_stopped_stays_where_it_may_be_the_one_that_is_spoken_to(said_to: str) -> None:
-    """Others may count on what it has."""
+def test_a_stopped_replica_is_kept_if_it_may_be_the_addressed_member(said_to: str) -> None:
+    """A quorum may depend on its entries."""
     world, leader = started()
     node = world.nodes["c"]
     node.consensus._raft.stop("entry 7 could not be applied")

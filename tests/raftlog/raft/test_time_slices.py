@@ -1,4 +1,4 @@
-"""How long a node applies, and sends, in one go."""
+"""The limits on how long a node applies and sends per tick."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -18,7 +18,7 @@ from tests.raftlog.raft.world import SETTINGS, Node, World
 
 @pytest.fixture
 def _slow_rules(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two entries take all the time there is for applying."""
+    """Make two entries use up the apply time slice."""
     quick = Node.apply
 
     def slow(node: Node, index: int, term: int, payload: bytes) -> object:
@@ -29,9 +29,9 @@ def _slow_rules(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_slow_rules")
-def test_a_node_applies_for_so_long_at_most_before_others_have_their_turn() -> None:
+def test_applying_is_limited_to_a_time_slice() -> None:
     world = World("abc", manual=True)
-    world.majority_checked = False
+    world.quorum_checked = False
     node = world.nodes["b"]
     node.consensus.received("a", AppendEntries(1, 1, 0, 0, 5, tuple(LogEntry(1, b"x") for _ in range(5))))
     node.sync()
@@ -44,10 +44,10 @@ def test_a_node_applies_for_so_long_at_most_before_others_have_their_turn() -> N
 
 
 @pytest.mark.usefixtures("_slow_rules")
-def test_heartbeats_that_come_together_have_a_node_apply_no_longer_than_one() -> None:
-    """After a hang there are many for each shard, and all are taken before the loop does anything else."""
+def test_a_burst_of_heartbeats_shares_one_apply_time_slice() -> None:
+    """After a stall each shard has many queued heartbeats, which are all handled before the loop does anything else."""
     world = World("abc", manual=True)
-    world.majority_checked = False
+    world.quorum_checked = False
     node = world.nodes["b"]
     node.consensus.received("a", AppendEntries(1, 1, 0, 0, 0, tuple(LogEntry(1, b"x") for _ in range(20))))
     node.sync()
@@ -62,22 +62,24 @@ def test_heartbeats_that_come_together_have_a_node_apply_no_longer_than_one() ->
 
 
 @pytest.mark.parametrize("shard_count", [1, 4, 49, 100])
-def test_all_shards_of_a_node_apply_in_one_go_for_less_than_an_election_takes(tmp_path: Path, shard_count: int) -> None:
-    """After a disk that hung each may have that much to do, and the others hear nothing of this node meanwhile."""
+def test_the_apply_time_slices_of_all_shards_total_less_than_an_election_timeout(
+    tmp_path: Path, shard_count: int
+) -> None:
+    """After a disk stall every shard may use its whole slice, and meanwhile the node sends nothing."""
     settings = settings_for(tmp_path, shard_count=shard_count)
     made = [_consensus_settings(settings, shard) for shard in range(shard_count)]
     assert 1 <= sum(each.apply_ms_max for each in made) <= settings.election_ms_min // 4
 
 
-def test_what_a_follower_has_to_apply_waits_for_its_disk_only_a_moment_however_much_comes() -> None:
+def test_a_steady_stream_of_entries_delays_a_followers_apply_only_briefly() -> None:
     world = World("abc", manual=True)
-    world.majority_checked = False
+    world.quorum_checked = False
     node, entry = world.nodes["b"], (LogEntry(1, b"x"),)
     node.consensus.received("a", AppendEntries(1, 1, 0, 0, 0, entry))
     node.sync()
     began = world.now
     for index in range(1, 2 * APPLY_RETRY_MS):
-        # Nothing of this is synced.
+        # None of these entries is synced.
         node.consensus.received("a", AppendEntries(1, 1 + index, index, 1, 1, entry))
         assert node.consensus.applied_index == 0
         if node.consensus.next_deadline_ms <= world.now:
@@ -88,9 +90,9 @@ def test_what_a_follower_has_to_apply_waits_for_its_disk_only_a_moment_however_m
     assert node.consensus.applied_index == 1
 
 
-def test_a_store_that_takes_nothing_for_now_is_asked_again_after_a_moment() -> None:
+def test_applying_is_retried_shortly_after_the_store_rejects_writes() -> None:
     world = World("abc", manual=True)
-    world.majority_checked = False
+    world.quorum_checked = False
     node = world.nodes["b"]
     node.consensus._raft.callbacks.may_apply = lambda: False
     node.consensus.received("a", AppendEntries(1, 1, 0, 0, 1, (LogEntry(1, b"x"),)))
@@ -103,7 +105,7 @@ def test_a_store_that_takes_nothing_for_now_is_asked_again_after_a_moment() -> N
 
 
 def behind(monkeypatch: pytest.MonkeyPatch, learner: str = "") -> tuple[World, Node, str]:
-    """A leader, and a follower that was away and lacks a hundred messages; from now on each takes long to send."""
+    """Return a leader and a follower that was down and lacks a hundred messages. Each is now slow to send."""
     world = World("abc", settings=replace(SETTINGS, append_bytes_max=10))
     assert world.run(60_000, lambda: world.leader() is not None)
     leader = world.leader()
@@ -116,7 +118,7 @@ def behind(monkeypatch: pytest.MonkeyPatch, learner: str = "") -> tuple[World, N
     away = next(name for name in "abc" if name != leader.name)
     for gone in (away, learner):
         if gone:
-            # The learner, which goes later, lacks less.
+            # The learner goes down later, so it lacks less.
             world.nodes[gone].crash()
         outcomes = [world.propose(leader, b"%9s%d" % (gone.encode(), number)) for number in range(50)]
         assert world.run(60_000, lambda told=outcomes: all(told))
@@ -130,8 +132,8 @@ def behind(monkeypatch: pytest.MonkeyPatch, learner: str = "") -> tuple[World, N
     return world, leader, away
 
 
-def test_a_leader_sends_for_so_long_at_most_before_others_have_their_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However much comes in a turn: a round appends many entries, and a link brings many answers."""
+def test_sending_is_limited_to_a_time_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+    """All events between two ticks share it: a group commit appends many entries, and a link delivers many replies."""
     world, leader, away = behind(monkeypatch)
     world.nodes[away].start()
     assert world.run(60_000, lambda: leader.consensus._raft.replicator.is_out_of_time)
@@ -143,8 +145,8 @@ def test_a_leader_sends_for_so_long_at_most_before_others_have_their_turn(monkey
     assert world.run(60_000, lambda: all(outcomes) and len(world.nodes[away].state) > 100)
 
 
-def test_who_lacks_least_is_served_first_and_a_learner_that_is_behind_last(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is acknowledged before a majority has it, and learners are none of it."""
+def test_the_closest_follower_is_served_first_and_a_lagging_learner_last(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No entry is acknowledged before a quorum has it, and learners are in no quorum."""
     world, leader, away = behind(monkeypatch, learner="d")
     slow, seen = Replicator._send_entries, set()
 

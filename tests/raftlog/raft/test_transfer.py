@@ -1,4 +1,4 @@
-"""Leadership handed over: without an election time-out, without a caller left in doubt, and never by halves."""
+"""Leadership transfer needs no election timeout, leaves no caller in doubt, and either completes or is aborted."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def led() -> tuple[World, Node, list[Refusal | None]]:
     return world, leader, []
 
 
-def test_the_one_meant_leads_at_once_and_no_time_passes() -> None:
+def test_the_target_leads_without_any_time_passing() -> None:
     world, leader, told = led()
     before = world.now
     leader.consensus.transfer("c", told.append)
@@ -35,7 +35,7 @@ def test_the_one_meant_leads_at_once_and_no_time_passes() -> None:
     assert not leader.consensus.is_transferring
 
 
-def test_it_waits_until_the_successor_has_everything_durably_and_every_caller_has_heard() -> None:
+def test_a_transfer_waits_until_the_target_has_synced_and_all_callers_have_outcomes() -> None:
     world, leader, told = led()
     outcomes = world.propose(leader, b"before")
     leader.consensus.transfer("c", told.append)
@@ -46,14 +46,14 @@ def test_it_waits_until_the_successor_has_everything_durably_and_every_caller_ha
         world.deliver()
         leader.sync()
         world.nodes["b"].sync()
-    assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED], "a and b are a majority"
+    assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED], "a and b are a quorum"
     assert not [m for s, t, m in world.sent if isinstance(m, TimeoutNow)], "c has it, but not durably"
     settle(world, 8)
     assert world.nodes["c"].consensus.is_ready
     assert told == [None]
 
 
-def test_what_does_not_come_about_in_time_is_given_up_and_the_leader_goes_on() -> None:
+def test_a_transfer_that_times_out_is_aborted_and_the_leader_resumes() -> None:
     world, leader, told = led()
     world.nodes["c"].alive = False
     leader.consensus.transfer("c", told.append)
@@ -70,7 +70,7 @@ def test_what_does_not_come_about_in_time_is_given_up_and_the_leader_goes_on() -
     assert leader.consensus.term == term
 
 
-def test_a_lost_word_is_said_again() -> None:
+def test_a_lost_timeout_now_is_repeated() -> None:
     world, leader, told = led()
     leader.consensus.transfer("c", told.append)
     world.in_flight.clear()
@@ -82,7 +82,7 @@ def test_a_lost_word_is_said_again() -> None:
 
 
 @pytest.mark.parametrize("to", ["a", "x", ""])
-def test_only_to_another_voter_only_by_the_leader_and_one_at_a_time(to: str) -> None:
+def test_only_the_leader_transfers_only_to_another_voter_and_one_at_a_time(to: str) -> None:
     world, leader, told = led()
     leader.consensus.transfer(to, told.append)
     world.nodes["b"].consensus.transfer("c", told.append)
@@ -94,7 +94,7 @@ def test_only_to_another_voter_only_by_the_leader_and_one_at_a_time(to: str) -> 
     assert told[-1] is Refusal.TRANSFER_IN_PROGRESS
 
 
-def test_a_learner_takes_over_nothing() -> None:
+def test_a_learner_cannot_take_over_leadership() -> None:
     world, leader, told = led()
     node = world.add_node("d")
     leader.consensus.propose_configuration(AddLearner("d", "h", 1), lambda outcome: None)
@@ -109,7 +109,7 @@ def test_a_learner_takes_over_nothing() -> None:
     assert node.consensus.term == leader.consensus.term
 
 
-def test_the_word_counts_only_from_the_leader_of_the_term() -> None:
+def test_timeout_now_is_accepted_only_from_the_terms_leader() -> None:
     world, leader, _ = led()
     node = world.nodes["c"]
     term = leader.consensus.term
@@ -120,7 +120,7 @@ def test_the_word_counts_only_from_the_leader_of_the_term() -> None:
     assert leader.consensus.is_leader
 
 
-def test_the_best_successor_has_most_of_the_log_and_can_be_reached() -> None:
+def test_the_best_target_is_the_reachable_voter_with_the_longest_synced_log() -> None:
     world, leader, _ = led()
     world.nodes["b"].alive = False
     world.propose(leader, b"x")
@@ -132,7 +132,7 @@ def test_the_best_successor_has_most_of_the_log_and_can_be_reached() -> None:
     assert leader.consensus.best_successor == ""
 
 
-def test_a_leader_deposed_meanwhile_has_handed_over_as_far_as_it_can_tell() -> None:
+def test_a_transfer_succeeds_if_the_leader_is_deposed_meanwhile() -> None:
     world, leader, told = led()
     world.nodes["c"].alive = False
     leader.consensus.transfer("c", told.append)

@@ -1,4 +1,4 @@
-"""A leader whose disk has no room for new messages lets one lead that has some, and nothing goes to and fro."""
+"""A leader with a full disk transfers to a voter with free space, and leadership does not flap."""
 
 import random
 from dataclasses import replace
@@ -18,7 +18,7 @@ ELECTION_MS = SETTINGS.election_ms_max
 
 
 def ready(names: str = "abc", seed: int = 1) -> World:
-    """A leader, and followers that have all."""
+    """Return a leader whose followers have the whole log."""
     world = World(names, seed)
     assert world.run(LONG_MS, lambda: world.leader() is not None)
     world.run(ELECTION_MS)
@@ -42,7 +42,7 @@ def set_space(world: World, names: str, space: Space) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_leader_without_room_lets_one_lead_that_has_room(seed: int) -> None:
+def test_a_leader_with_a_full_disk_transfers_to_a_voter_with_space(seed: int) -> None:
     world = ready(seed=seed)
     first = leader_of(world)
     terms = world.nodes[first].consensus.term
@@ -54,12 +54,12 @@ def test_a_leader_without_room_lets_one_lead_that_has_room(seed: int) -> None:
     set_space(world, first, Space.SCARCE)
     assert world.run(ELECTION_MS, lambda: leads(world, other))
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
-    assert world.nodes[other].consensus.term == terms + 1, "it was handed over: nobody had to miss a leader"
+    assert world.nodes[other].consensus.term == terms + 1, "it was a transfer: no election timeout passed"
     world.run(LONG_MS)
     assert (leader_of(world), world.nodes[other].consensus.term) == (other, terms + 1)
 
 
-def test_where_nobody_has_room_the_leader_goes_on() -> None:
+def test_the_leader_stays_if_all_disks_are_full() -> None:
     world = ready()
     first, term = leader_of(world), world.nodes[leader_of(world)].consensus.term
     set_space(world, "".join(set("abc") - {first}), Space.SCARCE)
@@ -74,7 +74,7 @@ def test_where_nobody_has_room_the_leader_goes_on() -> None:
     assert not world.nodes[first].consensus.is_transferring
 
 
-def test_what_has_just_regained_room_keeps_what_it_leads_and_is_handed_nothing() -> None:
+def test_a_node_that_just_regained_space_keeps_its_leadership_and_is_not_offered_more() -> None:
     world = ready()
     first = leader_of(world)
     others = "".join(sorted(set("abc") - {first}))
@@ -91,7 +91,7 @@ def test_what_has_just_regained_room_keeps_what_it_leads_and_is_handed_nothing()
 
 @pytest.mark.parametrize("full", ["b", "bc", "abc"])
 @pytest.mark.parametrize("seed", range(8))
-def test_who_has_no_room_lets_the_others_stand_first_and_then_stands(full: str, seed: int) -> None:
+def test_a_node_with_a_full_disk_lets_the_others_campaign_first(full: str, seed: int) -> None:
     world = World("abc", seed)
     set_space(world, full, Space.SCARCE)
     assert world.run(10 * ELECTION_MS, lambda: world.leader() is not None)
@@ -100,8 +100,8 @@ def test_who_has_no_room_lets_the_others_stand_first_and_then_stands(full: str, 
     assert full == "abc" or asked[0] not in full
 
 
-def test_a_full_node_leads_where_the_others_lack_what_it_has() -> None:
-    """No room is no reason to be without a leader; once another has caught up, that one leads."""
+def test_a_node_with_a_full_disk_leads_if_the_others_lack_its_entries() -> None:
+    """A leader with a full disk is better than none. Once another voter has caught up, that one leads."""
     world = ready()
     first = leader_of(world)
     others = "".join(sorted(set("abc") - {first}))
@@ -119,8 +119,8 @@ def test_a_full_node_leads_where_the_others_lack_what_it_has() -> None:
     assert world.acknowledged
 
 
-def test_a_leader_that_can_store_nothing_any_more_hands_over_all_the_same() -> None:
-    """It has sent what it could not store itself, and a majority has that; its callers hear that this is unknown."""
+def test_a_leader_that_cannot_sync_still_transfers() -> None:
+    """It sent entries that it could not sync itself, and they are committed. Their callers get an unknown outcome."""
     world = World("abc", manual=True)
     leader = world.elect("a")
     for _ in range(4):
@@ -143,7 +143,7 @@ def test_a_leader_that_can_store_nothing_any_more_hands_over_all_the_same() -> N
     assert b"not stored here" in [payload for _, payload in now_leading.state]
 
 
-def test_one_that_stops_hands_over_to_one_with_room_if_it_lacks_no_more_than_a_moment() -> None:
+def test_a_stopping_leader_prefers_a_caught_up_target_with_space() -> None:
     world = ready()
     first = world.nodes[leader_of(world)]
     others = sorted(set("abc") - {first.name})
@@ -155,8 +155,8 @@ def test_one_that_stops_hands_over_to_one_with_room_if_it_lacks_no_more_than_a_m
         assert {copy.member for copy in first.consensus.peer_copies() if copy.lacks_space} == {full}
 
 
-def test_a_reply_of_an_earlier_version_has_room_and_an_earlier_version_reads_ours() -> None:
-    """Decision 0033: the field is added; what does not say it is not taken for a full disk."""
+def test_the_lacks_space_field_is_compatible_with_earlier_versions() -> None:
+    """The field was added later (decision 0033). A reply without it does not mean a full disk."""
     full = AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000, lacks_space=True)
     frame = b"".join(encode_message(1, full))
     assert decode_message(frame) == (1, full)
@@ -164,9 +164,9 @@ def test_a_reply_of_an_earlier_version_has_room_and_an_earlier_version_reads_our
     parsed.append_reply.ClearField("lacks_space")
     plain = AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000)
     earlier = b"".join(encode_message(1, plain))
-    assert parsed.SerializeToString() == earlier[4:], "but for the field, the very bytes that were sent before"
+    assert parsed.SerializeToString() == earlier[4:], "apart from the field, the bytes are those of the earlier version"
     assert decode_message(earlier) == (1, plain)
-    # As one that does not know field 8 sees it: the same message, with something at its end that it passes over.
+    # A version without field 8 sees the same message, and skips the unknown field at its end.
     append_reply, lacks_space = parsed.append_reply.SerializeToString(), b"\x40\x01"
     assert full_reply(frame) == append_reply + lacks_space
 
@@ -177,8 +177,8 @@ def full_reply(frame: bytes) -> bytes:
 
 @pytest.mark.parametrize("by_snapshot", [False, True])
 @pytest.mark.parametrize("awaits_space", [True, False])
-def test_a_new_copy_gets_entries_once_there_is_room_for_it(awaits_space: bool, by_snapshot: bool) -> None:
-    """Whether a snapshot fits its own node says."""
+def test_a_new_replica_gets_entries_once_its_disk_has_space(awaits_space: bool, by_snapshot: bool) -> None:
+    """The replica's own node decides whether a snapshot fits."""
     world = World("abc", manual=True, settings=replace(SETTINGS, awaits_space=awaits_space))
     leader = world.elect("a")
     for number in range(5):
@@ -199,7 +199,7 @@ def test_a_new_copy_gets_entries_once_there_is_room_for_it(awaits_space: bool, b
     node.consensus.set_space(Space.ENOUGH)
     assert has_begun()
     if not by_snapshot:
-        # It may count soon, and others go for its sake.
+        # It may soon be a voter, and other replicas are removed in its favour.
         node.consensus.set_space(Space.SCARCE)
         beat(world, leader)
         world.propose(leader, b"one more")

@@ -1,6 +1,6 @@
-"""What pysyncobj does wrong as shipped, and what ours does in the same place.
+"""Faults of unmodified pysyncobj, each paired with a test of our code in the same situation.
 
-The first test of each pair says that stock still has the fault: if it no longer does, its cure here needs a new reason.
+The first test of a pair shows that stock pysyncobj still has the fault. If it no longer does, review the override.
 """
 
 from dataclasses import replace
@@ -25,7 +25,7 @@ def within(names: str):
 # V1: a repeated AppendEntries
 
 
-def test_stock_forgets_acknowledged_entries_when_a_message_comes_twice(monkeypatch) -> None:
+def test_stock_loses_acknowledged_entries_on_a_duplicated_message(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "abc")
     leader = world.elect("a")
     world.run(0.3)
@@ -42,7 +42,7 @@ def test_stock_forgets_acknowledged_entries_when_a_message_comes_twice(monkeypat
     assert world.log("b")[-1] < end
 
 
-def test_a_message_that_comes_twice_changes_nothing() -> None:
+def test_a_duplicated_message_changes_nothing() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     world.propose(leader, b"first")
@@ -59,10 +59,10 @@ def test_a_message_that_comes_twice_changes_nothing() -> None:
     assert entries(world.nodes["b"]) == before
 
 
-# V5: an answer of an earlier leadership
+# V5: a reply from an earlier term
 
 
-def test_stock_counts_an_answer_of_an_earlier_leadership(monkeypatch) -> None:
+def test_stock_counts_a_reply_from_an_earlier_term(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "abcde")
     leader = world.elect("a")
     world.run(0.3)
@@ -86,7 +86,7 @@ def test_stock_counts_an_answer_of_an_earlier_leadership(monkeypatch) -> None:
     assert holders == ["a", "c"]
 
 
-def test_an_answer_of_an_earlier_leadership_counts_for_nothing() -> None:
+def test_a_reply_from_an_earlier_term_is_ignored() -> None:
     world = World("abcde", manual=True)
     leader = world.elect("a")
     for number in range(10):
@@ -117,7 +117,7 @@ def _elect_among(world: World, name: str, names: str) -> None:
     for _ in range(20):
         world.now += world.settings.election_ms_max + 1
         for other in names:
-            # One that leads and hears from nobody gives up.
+            # Check-quorum makes the isolated leader step down.
             if other == name or world.nodes[other].consensus.is_leader:
                 world.nodes[other].consensus.tick()
         for _ in range(12):
@@ -138,10 +138,10 @@ def _catch_up(world: World, leader: str, names: str) -> None:
             world.nodes[other].sync()
 
 
-# V6: a majority index beyond the log
+# V6: a commit index beyond the log
 
 
-def test_stock_acknowledges_alone_after_its_journal_lost_its_end(monkeypatch, tmp_path) -> None:
+def test_stock_commits_without_a_quorum_after_its_journal_lost_its_tail(monkeypatch, tmp_path) -> None:
     journal = FileJournal(str(tmp_path / "a"))
     journal.add(b"\x01", 1, 0)
     journal.add(b"\x01", 2, 1)
@@ -156,7 +156,7 @@ def test_stock_acknowledges_alone_after_its_journal_lost_its_end(monkeypatch, tm
     assert acknowledged == [0]
 
 
-def test_nobody_acknowledges_alone_whatever_it_had_known_before() -> None:
+def test_no_entry_commits_without_a_quorum_after_a_log_lost_its_tail() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     for number in range(20):
@@ -173,7 +173,7 @@ def test_nobody_acknowledges_alone_whatever_it_had_known_before() -> None:
     assert outcomes == []
 
 
-# V7: a vote that is forgotten
+# V7: a forgotten vote
 
 
 def test_stock_votes_twice_once_its_vote_file_is_lost(monkeypatch, tmp_path) -> None:
@@ -182,7 +182,7 @@ def test_stock_votes_twice_once_its_vote_file_is_lost(monkeypatch, tmp_path) -> 
     world.give("a", "b", request)
     assert [t for s, t, m in world.queue if m["type"] == "response_vote"] == ["a"]
     world.nodes["b"]._SyncObj__raftLog._destroy()
-    # What a power cut leaves of a file that was never synced.
+    # This is what a power failure leaves of a file that was never synced.
     (tmp_path / "b.meta").write_bytes(b"")
     world = StockWorld(monkeypatch, "abc", journals=tmp_path)
     world.give("c", "b", request)
@@ -190,7 +190,7 @@ def test_stock_votes_twice_once_its_vote_file_is_lost(monkeypatch, tmp_path) -> 
 
 
 @pytest.mark.parametrize("synced", [True, False])
-def test_a_vote_leaves_only_once_no_power_cut_can_take_it_back(synced: bool) -> None:
+def test_a_vote_is_sent_only_after_it_is_synced(synced: bool) -> None:
     world = World("abc", manual=True)
     voter = world.nodes["b"]
     voter.consensus.received("a", RequestVote(5, 9, 4))
@@ -204,10 +204,10 @@ def test_a_vote_leaves_only_once_no_power_cut_can_take_it_back(synced: bool) -> 
     assert granted == (["a"] if synced else ["c"])
 
 
-# D5: votes counted by message
+# D5: votes counted per message
 
 
-def test_stock_is_elected_by_one_voter_that_says_so_twice(monkeypatch) -> None:
+def test_stock_is_elected_by_a_duplicated_vote(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "abcde")
     world.candidate_next("a")
     world.now += 0.05
@@ -217,7 +217,7 @@ def test_stock_is_elected_by_one_voter_that_says_so_twice(monkeypatch) -> None:
     assert world.nodes["a"]._isLeader()
 
 
-def test_a_voter_counts_once_however_often_it_says_so() -> None:
+def test_a_duplicated_vote_counts_once() -> None:
     world = World("abcde", manual=True)
     node = world.nodes["a"]
     world.now += 1_000
@@ -236,7 +236,7 @@ def test_a_voter_counts_once_however_often_it_says_so() -> None:
 # L1: the last of several resets
 
 
-def test_stock_never_brings_back_a_follower_with_one_entry_of_its_own(monkeypatch) -> None:
+def test_stock_never_repairs_a_follower_with_one_divergent_entry(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "abc", appendEntriesBatchSizeBytes=64)
     leader = world.elect("b")
     leader.put("only here")
@@ -251,7 +251,7 @@ def test_stock_never_brings_back_a_follower_with_one_entry_of_its_own(monkeypatc
     assert world.log("b")[-1] != world.log("a")[-1]
 
 
-def test_a_follower_with_entries_of_its_own_is_brought_back() -> None:
+def test_a_follower_with_divergent_entries_is_repaired() -> None:
     world = World("abc")
     assert world.run(5_000, lambda: world.leader() is not None)
     old = world.leader()
@@ -270,13 +270,13 @@ def test_a_follower_with_entries_of_its_own_is_brought_back() -> None:
     world.check_all()
 
 
-# L2: a slow link to a follower that is behind
+# L2: a slow link to a lagging follower
 
 
 SLOW_ENTRIES = 120
 
 
-def test_stock_sends_again_and_again_what_is_on_its_way_to_a_slow_follower(monkeypatch) -> None:
+def test_stock_keeps_resending_entries_in_flight_to_a_slow_follower(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "abc", appendEntriesBatchSizeBytes=64)
     leader = world.elect("a", among("ab"), "ab")
     for number in range(SLOW_ENTRIES):
@@ -291,13 +291,13 @@ def test_stock_sends_again_and_again_what_is_on_its_way_to_a_slow_follower(monke
             node.doTick(0)
         sent += sum(len(m.get("entries", ())) for _, target, m in world.queue[before:] if target == "c")
         world.deliver(first_only("c", world.queue))
-    # Each answer, and each refusal, begins the whole series once more; what is on its way already counts for nothing.
+    # Every reply and every rejection restarts the whole series, regardless of what is already in flight.
     assert sent > 8 * SLOW_ENTRIES
     waiting = sum(target == "c" for _, target, _ in world.queue)
-    assert waiting > 3 * SLOW_ENTRIES, "and it goes on: a second's worth of messages waits for half a minute"
+    assert waiting > 3 * SLOW_ENTRIES, "and it continues: one second of messages waits for half a minute"
 
 
-def test_what_is_on_its_way_to_a_slow_follower_is_not_sent_again() -> None:
+def test_entries_in_flight_to_a_slow_follower_are_not_resent() -> None:
     world = World("abc", manual=True, settings=replace(SETTINGS, append_bytes_max=64))
     world.nodes["c"].alive = False
     leader = world.elect("a")
@@ -325,15 +325,15 @@ def test_what_is_on_its_way_to_a_slow_follower_is_not_sent_again() -> None:
 
 
 def first_only(slow: str, waiting):
-    """All messages but those to one node, of which the one that waits longest comes through."""
+    """Deliver all messages, except that one node gets only its oldest."""
     first = next((message for _, target, message in waiting if target == slow), None)
     return lambda source, target, message: target != slow or message is first
 
 
-# Callers of what only one node had
+# Callers of entries that only the leader had
 
 
-def test_a_caller_learns_that_the_outcome_is_not_known_when_its_leader_steps_down() -> None:
+def test_a_caller_gets_an_unknown_outcome_when_its_leader_steps_down() -> None:
     world = World("abc")
     assert world.run(5_000, lambda: world.leader() is not None)
     leader = world.leader()

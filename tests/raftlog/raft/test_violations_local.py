@@ -1,4 +1,4 @@
-"""What pysyncobj does wrong within one node, and what ours does in the same place (see `test_violations.py`)."""
+"""Single-node faults of unmodified pysyncobj, each paired with a test of our code (see `test_violations.py`)."""
 
 import contextlib
 import os
@@ -19,7 +19,7 @@ class CallerMistakeError(Exception):
 # U1: a callback that raises
 
 
-def test_stock_applies_an_entry_again_when_its_caller_raises(monkeypatch) -> None:
+def test_stock_applies_an_entry_again_when_its_callback_raises(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "a")
     node = world.elect("a")
     calls = []
@@ -35,7 +35,7 @@ def test_stock_applies_an_entry_again_when_its_caller_raises(monkeypatch) -> Non
     assert node.seen == ["once"] * 2
 
 
-def test_an_entry_is_applied_once_whatever_its_caller_does() -> None:
+def test_an_entry_is_applied_once_even_if_its_callback_raises() -> None:
     world = World("a", manual=True)
     node = world.elect("a")
 
@@ -50,15 +50,15 @@ def test_an_entry_is_applied_once_whatever_its_caller_does() -> None:
     node.sync()
     assert [payload for _, payload in node.state] == [b"", b"once", b"next"]
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
-    assert noted == [0], "noted as applied before its caller hears of it"
+    assert noted == [0], "it is marked applied before its caller is notified"
     assert node.consensus.callback_failures == 1
     assert node.consensus.health == "ok"
 
 
-# D7: rules that raise
+# D7: a state machine that raises
 
 
-def test_stock_tries_an_entry_that_cannot_be_applied_for_ever(monkeypatch) -> None:
+def test_stock_retries_an_entry_that_cannot_be_applied_forever(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "a")
     node = world.elect("a")
     attempts = []
@@ -123,10 +123,10 @@ def test_an_entry_of_any_size_is_sent_whole(size: int) -> None:
     assert world.run(5_000, lambda: all(node.state[-1][1] == b"z" * size for node in world.nodes.values()))
 
 
-# U12: the pipe that wakes
+# U12: the wake-up pipe
 
 
-def test_stock_raises_after_it_queued_the_call_when_nobody_ticks(monkeypatch) -> None:
+def test_stock_raises_after_queueing_a_call_if_it_is_not_ticked(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "a", commandsQueueSize=1_000_000)
     node = world.elect("a")
     queued = []
@@ -137,7 +137,7 @@ def test_stock_raises_after_it_queued_the_call_when_nobody_ticks(monkeypatch) ->
     assert 60_000 < len(queued) < 70_000
 
 
-def test_proposals_are_bounded_in_bytes_and_each_is_told_what_became_of_it() -> None:
+def test_proposals_are_bounded_in_bytes_and_each_gets_an_outcome() -> None:
     world = World("a", manual=True, settings=replace(SETTINGS, unapplied_bytes_max=700_000))
     node = world.elect("a")
     outcomes = []
@@ -147,29 +147,29 @@ def test_proposals_are_bounded_in_bytes_and_each_is_told_what_became_of_it() -> 
     while node.consensus.applied_index < node.consensus.last_index:
         node.sync()
     assert sum(outcome.kind is ProposalKind.APPLIED for outcome in outcomes) == 70_000
-    later = world.propose(node, b"room again")
+    later = world.propose(node, b"space again")
     node.sync()
     assert [outcome.kind for outcome in later] == [ProposalKind.APPLIED]
 
 
-def test_a_node_holds_no_descriptor_and_no_thread_of_its_own() -> None:
+def test_raft_opens_no_descriptor_and_starts_no_thread() -> None:
     before = set(os.listdir("/proc/self/fd"))
     worlds = [World("abc", manual=True) for _ in range(10)]
     assert len(worlds) == 10
     assert len(set(os.listdir("/proc/self/fd")) - before) <= 1, "one is the listing itself"
 
 
-# D8: a leader that nobody follows
+# D8: a leader without followers
 
 
-def test_stock_calls_itself_leader_for_half_a_minute_after_everyone_left(monkeypatch) -> None:
+def test_stock_stays_leader_for_half_a_minute_without_followers(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "abc")
     leader = world.elect("a")
     world.run(20.0, lambda s, t, m: False, "a")
     assert leader._isLeader()
 
 
-def test_a_leader_that_hears_from_nobody_gives_up_within_an_election_time() -> None:
+def test_an_isolated_leader_steps_down_within_an_election_timeout() -> None:
     world = World("abc")
     assert world.run(5_000, lambda: world.leader() is not None)
     leader = world.leader()
@@ -212,13 +212,13 @@ def test_nothing_is_acknowledged_before_it_is_synced(names: str) -> None:
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
 
 
-# S1: what a peer can make us run
+# S1: code execution by a peer
 
 
 @pytest.mark.parametrize(
     "frame",
     [b"cos\nmkdir\n(S'/proc/never'\ntR.", b"\x80\x02cos\nmkdir\nX\x0b\x00\x00\x00/proc/never\x85R.", b"\x80\x04}\x94."],
 )
-def test_a_pickled_message_is_refused_and_not_looked_into(frame: bytes) -> None:
+def test_a_pickled_message_is_rejected_without_being_unpickled(frame: bytes) -> None:
     with pytest.raises(DecodeError):
         decode_message(frame)

@@ -1,4 +1,4 @@
-"""What pysyncobj does wrong with snapshots, journals and members, and what ours does in the same place."""
+"""Snapshot, journal and membership faults of unmodified pysyncobj, each paired with a test of our code."""
 
 import os
 import shutil
@@ -23,7 +23,7 @@ from tests.support.memory_disk import MemoryDisk
 
 
 class Killed(BaseException):
-    """Stands for kill -9."""
+    """Simulates kill -9."""
 
 
 def flushed(node: Node) -> None:
@@ -33,7 +33,7 @@ def flushed(node: Node) -> None:
 # V2: a deposed leader rejoins through a snapshot
 
 
-def test_stock_acknowledges_what_exists_nowhere_when_it_comes_back_through_a_snapshot(monkeypatch) -> None:
+def test_stock_acknowledges_lost_entries_after_returning_through_a_snapshot(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "abc", logCompactionMinEntries=20, logCompactionBatchSize=2048)
     old = world.elect("a")
     for number in range(3):
@@ -61,7 +61,7 @@ def test_stock_acknowledges_what_exists_nowhere_when_it_comes_back_through_a_sna
         world.now += 0.05
         for node in world.nodes.values():
             node.doTick(0)
-        # Two messages a tick reach the old leader, as with any snapshot that takes more than one read.
+        # The old leader gets two messages per tick, as with any snapshot that takes more than one read.
         given, waiting = 0, []
         while world.queue:
             source, target, message = world.queue.pop(0)
@@ -75,7 +75,7 @@ def test_stock_acknowledges_what_exists_nowhere_when_it_comes_back_through_a_sna
     assert not [value for value in new.seen if str(value).startswith("lost")]
 
 
-def test_a_deposed_leader_that_comes_back_through_a_snapshot_acknowledges_nothing() -> None:
+def test_a_deposed_leader_that_returns_through_a_snapshot_acknowledges_nothing() -> None:
     world = World("abc", seed=3)
     assert world.run(5_000, lambda: world.leader() is not None)
     old = world.leader()
@@ -100,10 +100,10 @@ def test_a_deposed_leader_that_comes_back_through_a_snapshot_acknowledges_nothin
     world.check_all()
 
 
-# V3: all are killed while a dump runs
+# V3: all nodes are killed during a dump
 
 
-def test_stock_loses_acknowledged_entries_when_it_is_killed_while_a_dump_runs(monkeypatch, tmp_path) -> None:
+def test_stock_loses_acknowledged_entries_when_killed_during_a_dump(monkeypatch, tmp_path) -> None:
     options = {"fullDumpFile": str(tmp_path / "dump"), "useFork": False}
     world = StockWorld(monkeypatch, "a", journals=tmp_path, **options)
     node = world.elect("a")
@@ -112,7 +112,7 @@ def test_stock_loses_acknowledged_entries_when_it_is_killed_while_a_dump_runs(mo
     world.run(0.3)
     node.forceLogCompaction()
     node._SyncObj__tryLogCompaction()
-    # The child that writes the dump is not done yet, as far as the parent knows.
+    # As far as the parent knows, the child that writes the dump has not finished.
     monkeypatch.setattr(node._SyncObj__serializer, "checkSerializing", lambda: (SERIALIZER_STATE.SERIALIZING, None))
     acknowledged = []
     for number in range(100):
@@ -127,7 +127,7 @@ def test_stock_loses_acknowledged_entries_when_it_is_killed_while_a_dump_runs(mo
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_all_killed_while_snapshots_and_prefixes_are_under_way_lose_nothing(seed: int) -> None:
+def test_killing_all_nodes_during_snapshots_and_compaction_loses_nothing(seed: int) -> None:
     world = World("abc", seed=seed)
     chance = Random(seed)
     for number in range(12):
@@ -155,7 +155,7 @@ def test_all_killed_while_snapshots_and_prefixes_are_under_way_lose_nothing(seed
         assert [node.state[index - 1][1] for index in world.acknowledged] == list(world.acknowledged.values())
 
 
-# V4: a kill inside the rewrite of the journal
+# V4: a kill during a journal rewrite
 
 
 def stock_journal(path: Path, count: int, size: int = 100) -> None:
@@ -166,7 +166,7 @@ def stock_journal(path: Path, count: int, size: int = 100) -> None:
 
 
 @pytest.mark.parametrize("writes", [2, 40, 150])
-def test_stock_loses_the_end_of_its_journal_when_killed_inside_a_rewrite(tmp_path, writes: int) -> None:
+def test_stock_loses_its_journal_tail_when_killed_during_a_rewrite(tmp_path, writes: int) -> None:
     stock_journal(tmp_path / "journal", 200)
     journal = FileJournal(str(tmp_path / "journal"))
     file, left = journal._FileJournal__journalFile, [writes]
@@ -186,7 +186,7 @@ def test_stock_loses_the_end_of_its_journal_when_killed_inside_a_rewrite(tmp_pat
     assert len(found) == 0 or found[-1][1] < 200
 
 
-def test_a_prefix_that_goes_takes_nothing_behind_it_along() -> None:
+def test_dropping_a_prefix_loses_no_later_entry() -> None:
     for seed in range(20):
         disk, store = MemoryDisk(), MemoryStore()
         log = open_log(disk, store)
@@ -211,7 +211,7 @@ def test_a_prefix_that_goes_takes_nothing_behind_it_along() -> None:
 # U4: torn pages
 
 
-def test_stock_takes_a_torn_page_for_entries_or_does_not_start(tmp_path) -> None:
+def test_stock_reads_a_torn_page_as_entries_or_fails_to_start(tmp_path) -> None:
     stock_journal(tmp_path / "torn", 5, 8000)
     data = bytearray((tmp_path / "torn").read_bytes())
     data[4096 * 2 : 4096 * 3] = bytes(4096)
@@ -224,7 +224,7 @@ def test_stock_takes_a_torn_page_for_entries_or_does_not_start(tmp_path) -> None
         FileJournal(str(tmp_path / "torn"))
 
 
-def test_a_torn_end_is_cut_and_never_taken_for_entries() -> None:
+def test_a_torn_tail_is_truncated_and_never_read_as_entries() -> None:
     cut = set()
     for seed in range(60):
         disk, store = MemoryDisk(), MemoryStore()
@@ -241,13 +241,13 @@ def test_a_torn_end_is_cut_and_never_taken_for_entries() -> None:
         for index in range(1, last + 1):
             assert found.read_entry(SHARD, index) == bytes([64 + index]) * 8000
         cut.add(last)
-    assert {5, 10} <= cut, "some lost all that was not synced, some nothing"
+    assert {5, 10} <= cut, "some runs lost all unsynced entries, and some lost none"
 
 
 # U5: four gigabytes
 
 
-def test_stock_holds_an_entry_it_could_not_write_once_its_journal_has_four_gigabytes(tmp_path) -> None:
+def test_stock_keeps_an_entry_it_could_not_write_once_its_journal_has_four_gigabytes(tmp_path) -> None:
     journal = FileJournal(str(tmp_path / "big"))
     journal.add(b"\x00a", 1, 1)
     journal._FileJournal__currentOffset = 2**32 - 100
@@ -259,7 +259,7 @@ def test_stock_holds_an_entry_it_could_not_write_once_its_journal_has_four_gigab
     assert len(journal) == 2
 
 
-def test_a_place_in_the_log_has_no_limit_of_four_gigabytes() -> None:
+def test_log_positions_are_not_limited_to_four_gigabytes() -> None:
     far = Position(1 << 33, 1 << 40)
     start = SegmentStart(1, far.segment, far, 1 << 40, far)
     assert decode_segment(encode_segment(start)) == start
@@ -271,10 +271,10 @@ def test_a_place_in_the_log_has_no_limit_of_four_gigabytes() -> None:
     assert tuple(shard.location_of(1) or ())[:2] == far
 
 
-# V8: two changes of the members at once
+# V8: two concurrent membership changes
 
 
-def test_stock_lets_two_changes_of_the_members_run_at_once(monkeypatch) -> None:
+def test_stock_allows_two_concurrent_membership_changes(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "abc", dynamicMembershipChange=True)
     leader = world.elect("a")
     world.run(0.3)
@@ -282,11 +282,11 @@ def test_stock_lets_two_changes_of_the_members_run_at_once(monkeypatch) -> None:
     leader.addNodeToCluster(StockNode("d"))
     leader.addNodeToCluster(StockNode("e"))
     leader.doTick(0)
-    assert leader._SyncObj__raftCommitIndex == end, "neither is on a majority"
+    assert leader._SyncObj__raftCommitIndex == end, "neither is committed"
     assert {node.id for node in leader._SyncObj__otherNodes} == {"b", "c", "d", "e"}
 
 
-def test_two_changes_of_the_members_are_never_under_way_at_once() -> None:
+def test_two_membership_changes_are_never_in_progress_at_once() -> None:
     world = World("abc", manual=True)
     leader = world.elect("a")
     told = []

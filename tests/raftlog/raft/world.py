@@ -1,4 +1,4 @@
-"""A few nodes, a network and disks under virtual time. One seed is one history, to the last message."""
+"""A few nodes, a network and disks under virtual time. A seed determines the whole history."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ SETTINGS = ConsensusSettings(heartbeat_ms=100, election_ms_min=400, election_ms_
 
 
 @dataclass
-class Copy:
-    """A node's copy as a removal sees it."""
+class LocalReplica:
+    """A node's replica, with the interface that `Removal` needs."""
 
     log: MemoryLog
     place: Consensus
@@ -38,7 +38,7 @@ class Copy:
 
 
 class Node:
-    """One machine: a disk that survives, a process that may not."""
+    """One machine. Its disk survives a crash and its process does not."""
 
     def __init__(self, world: World, name: str) -> None:
         self.world = world
@@ -46,10 +46,10 @@ class Node:
         self.log = MemoryLog()
         self.state: list[tuple[int, bytes]] = []
         self.flushed = 0
-        # States of snapshots that are stored, by generation; the log says which one counts.
+        # Stored snapshot states by generation. The log determines which one is in use.
         self.staged: dict[int, list[tuple[int, bytes]]] = {}
         self.generation = 0
-        # What a store does not have: configurations that are known from a snapshot's base only.
+        # Configurations known only from a snapshot's base, which a store does not hold.
         self.based_anew = 0
         self.behind: list[str] = []
         self.alive = False
@@ -86,20 +86,20 @@ class Node:
                 if payload.startswith(MARK) and index > self.based_anew
             ],
         )
-        self.removal = Removal(cast(Parts, Copy(self.log, self.consensus, self)))
+        self.removal = Removal(cast(Parts, LocalReplica(self.log, self.consensus, self)))
         for peer in [*self.world.names, *self.world.late]:
             if peer != self.name:
                 self.consensus.connected(peer)
 
     def crash(self, *, chance: random.Random | None = None) -> None:
-        """Power cut: what was not synced is gone, but for what `chance` leaves of it."""
+        """Cut the power. Unsynced writes are lost, except for a random prefix."""
         self.alive = False
         self.log = self.log.cut(chance)
         kept = chance.randint(self.flushed, len(self.state)) if chance else self.flushed
-        # A flush never gets ahead of the log that it came from: entries are applied only once synced.
+        # A flush never gets ahead of the log, because entries are applied only once synced.
         del self.state[kept:]
 
-    # What a removal needs of the state and of its store
+    # The state and store interface that `Removal` needs
 
     def flush_writes(self) -> bool:
         return True
@@ -116,7 +116,7 @@ class Node:
         return self.removal.is_under_way
 
     def _switch_state(self) -> bool:
-        """Take over the state of the generation that the log names; whether that is another one than before."""
+        """Switch to the state generation that the log names, and return whether it changed."""
         generation = self.log.shard_state(SHARD).generation
         if generation == self.generation:
             return False
@@ -124,14 +124,14 @@ class Node:
         self.flushed = self.based_anew = len(self.state)
         return True
 
-    # Snapshots and prefixes
+    # Snapshots and compaction
 
     def on_behind(self, peer: str) -> None:
         self.behind.append(peer)
         self.world.wanted_snapshot(self, peer)
 
     def install(self, source: str, term: int, history: list[tuple[int, bytes]], base: tuple[int, bytes]) -> bool:
-        """A whole snapshot has come: stage it and begin the log behind it; `_synced` switches."""
+        """Stage a complete snapshot and append its base. `_synced` switches to it."""
         if self.leaving:
             return False
         if not self.consensus.heard_leader(source, term) or not self.consensus.may_restore(len(history)):
@@ -143,14 +143,14 @@ class Node:
         return True
 
     def give_up(self) -> None:
-        """Let go of the copy of a shard that was taken away; `_use_synced` goes on without it."""
+        """Give up the replica of a shard that this node was removed from. `_use_synced` continues without it."""
         state = self.log.shard_state(SHARD)
         self.world.forgotten[self.name].append(list(self.log.durable(SHARD).entries))
         self.staged = {state.generation + 2: []}
         self.removal.begin()
 
     def drop_prefix(self, index: int, configuration: bytes = b"") -> None:
-        """Forget the entries up to `index`, which must be flushed."""
+        """Drop the entries up to `index`, which must be flushed."""
         assert index <= self.flushed
         self.log.drop_prefix(SHARD, index, self.state[index - 1][0], configuration)
         self.consensus.rebase()
@@ -164,11 +164,11 @@ class Node:
 
     def send(self, peer: str, message: Message) -> None:
         self.world.check_sent(self, member_and_memory(peer)[0], message)
-        # As a link knows who speaks, where the frame does not say.
+        # A real link knows the sender's name even if the frame has no member ID.
         self.world.carry(self.consensus.member or self.name, peer, message)
 
     def turn(self) -> None:
-        """What a host does after each event: hand the round to the disk, unless a sync is under way."""
+        """Start a group commit unless a sync is in flight, as a host does after each event."""
         if not self.alive or self.syncing or self.world.manual_sync:
             return
         is_switching = self.log.shard_state(SHARD).generation != self.generation
@@ -186,7 +186,7 @@ class Node:
             self._use_synced()
 
     def sync(self) -> None:
-        """Make all that was appended durable, at once."""
+        """Make everything that was appended durable at once."""
         self.log.sync_all()
         self._use_synced()
 
@@ -200,7 +200,7 @@ class Node:
 
 
 class World(Checks):
-    """Nodes by name, messages as bytes on their way, and what must always hold."""
+    """The nodes by name, the encoded messages in flight, and the invariant checks."""
 
     def __init__(
         self,
@@ -210,17 +210,17 @@ class World(Checks):
         manual: bool = False,
     ) -> None:
         self.names = list(names)
-        # Nodes that are there and no members from the start.
+        # Nodes that exist from the start but are not members.
         self.late: list[str] = []
         self.seed = seed
         self.settings = settings
         self.manual_sync = manual
         self.manual_network = manual
-        # Whether a node that is out gives its copy up, as where each shard lives on some of the nodes.
+        # Whether a removed node gives up its replica, as it does when shards are on a subset of the nodes.
         self.copies_go = False
-        # Off where a test plays the part of peers that are not there.
-        self.majority_checked = True
-        # What nodes truly said to be durable before they lost their memory: others rest on it, and they are down since.
+        # Off when a test plays the part of absent peers.
+        self.quorum_checked = True
+        # What nodes had reported durable before they lost state. Commits rely on it, and those members count as down.
         self.forgotten: dict[str, list[list[tuple[int, bytes]]]] = defaultdict(list)
         self.now = 1_000
         self.chance = random.Random(seed)
@@ -249,7 +249,7 @@ class World(Checks):
         return 400 if self.chance.random() < self.slow_sync else self.chance.randint(1, 15)
 
     def run(self, duration_ms: int, until: Callable[[], bool] = lambda: False) -> bool:
-        """Let time pass, from one event to the next; True as soon as `until` is."""
+        """Advance time from event to event. Return True as soon as `until` holds."""
         end = self.now + duration_ms
         while not until():
             deadline = min((n.consensus.next_deadline_ms for n in self.nodes.values() if n.alive), default=end)
@@ -276,7 +276,7 @@ class World(Checks):
                 self._check_leader(node)
 
     def add_node(self, name: str) -> Node:
-        """A machine that is no member yet."""
+        """Add a machine that is not a member yet."""
         self.late.append(name)
         node = self.nodes[name] = Node(self, name)
         for other in self.nodes.values():
@@ -308,7 +308,10 @@ class World(Checks):
         self.nodes[node_of(target)].consensus.received(source, message, target)
 
     def deliver(self, wanted: Callable[[str, str, Message], bool] = lambda s, t, m: True, rounds: int = 50) -> None:
-        """Manual network: deliver what is wanted, and what comes of it, in order; leave the rest on its way."""
+        """On a manual network.
+
+        Deliver the selected messages and their consequences in order, and leave the rest in flight.
+        """
         for _ in range(rounds):
             now, self.in_flight = self.in_flight, []
             kept = [item for item in now if not wanted(*item)]
@@ -321,7 +324,7 @@ class World(Checks):
                 return
 
     def block(self, names: str, *, one_way: bool = False) -> None:
-        """Cut these nodes off from the others."""
+        """Partition these nodes from the others."""
         for inside in names:
             for outside in self.nodes:
                 if outside not in names:
@@ -339,7 +342,7 @@ class World(Checks):
                         node.consensus.connected(peer)
 
     def wanted_snapshot(self, leader: Node, peer: str) -> None:
-        """A leader is told that a peer is behind its log: carry its state there, as slowly as such things are."""
+        """Handle `on_behind`: copy the leader's state to the peer, after a realistic delay."""
         if not self.manual_network:
             delay_ms = self.chance.randint(20, 200)
             members = leader.consensus.configuration_at(len(leader.state))
@@ -371,7 +374,7 @@ class World(Checks):
         return max(leading, key=lambda n: n.consensus.term, default=None)
 
     def elect(self, name: str) -> Node:
-        """Manual world: make this node the leader, whatever it takes."""
+        """In a manual world: run until this node is the leader."""
         node = self.nodes[name]
         for _ in range(20):
             self.now += self.settings.election_ms_max + 1
