@@ -311,11 +311,6 @@ class Consensus:
         """On the leader: the best target for a leadership transfer, or "" if no voter is reachable."""
         return self._raft.transfer.best_target()
 
-    def lag_entries(self, member: str) -> int | None:
-        """On the leader: return how many entries `member` has not synced, or None if that is unknown."""
-        progress = self._raft.tracker.progress.get(member)
-        return None if progress is None else self._raft.journal.last_index - progress.synced_index
-
     def has_caught_up(self, member: str) -> bool:
         """On the leader: return whether a learner may be promoted."""
         return self._raft.tracker.has_caught_up(member)
@@ -370,11 +365,6 @@ class Consensus:
             )
             for peer, item in sorted(self._raft.tracker.progress.items())
         )
-
-    @property
-    def callback_failures(self) -> int:
-        """The number of `done` callbacks that raised."""
-        return self._raft.pending.callback_failures
 
     def clocks_ms(self) -> list[int]:
         """On the leader: return this node's wall clock and the estimated clocks of the followers that have replied."""

@@ -100,7 +100,7 @@ def test_a_learner_that_lacks_the_log_is_not_promoted() -> None:
         world.propose(leader, b"%d" % number)
         leader.sync()
     settle(world)
-    assert leader.consensus.lag_entries(member) >= 1_025
+    assert leader.consensus.last_index - leader.consensus._raft.tracker.progress[member].synced_index >= 1_025
     assert refusal(world, leader, Promote(member)) is Refusal.NOT_CAUGHT_UP
     node.alive = True
     leader.consensus.disconnected("d")

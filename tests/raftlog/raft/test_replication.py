@@ -178,7 +178,7 @@ def test_a_follower_whose_disk_lost_synced_entries_gets_them_again_from_the_same
     assert sum(target == "b" for _, target, _ in world.sent) < 8
     follower.sync()
     world.deliver()
-    assert leader.consensus.lag_entries("b") == 0
+    assert leader.consensus._raft.tracker.progress["b"].synced_index == leader.consensus.last_index
     assert [record.getMessage()[:18] for record in caplog.records] == ["b lost log entries"]
 
 

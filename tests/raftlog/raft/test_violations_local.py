@@ -51,7 +51,7 @@ def test_an_entry_is_applied_once_even_if_its_callback_raises() -> None:
     assert [payload for _, payload in node.state] == [b"", b"once", b"next"]
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
     assert noted == [0], "it is marked applied before its caller is notified"
-    assert node.consensus.callback_failures == 1
+    assert node.consensus._raft.pending.callback_failures == 1
     assert node.consensus.health == "ok"
 
 
