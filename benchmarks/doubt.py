@@ -42,11 +42,11 @@ LOOK_S, TELL_LOOKS, RESOLVE_S_MAX = 0.5, 120, 3_600.0
 GROWN_MB_MAX = 150.0
 SHARE_MIN = 0.7
 ROUND_S, STEADY_S = 10.0, 20.0
-"""After UNKNOWN a half batch is asked about again within 10 s (`txn/checking.py`): one round, then it is measured."""
+"""After UNKNOWN a half batch is asked about again within 10 s (`check_backoff`): one round, then it is measured."""
 STORM = 3.0
 """So many times the median of a second is a storm. The wait after UNKNOWN is drawn evenly from 5 to 10 s: even what was
 asked about in one and the same second comes back over 5 s, at 1.5 times the pace of its mean, 7.5 s. Where more is in
-doubt than the producer can answer meanwhile, its answers set the pace (`service/shard_checks.py` asks as it has room),
+doubt than the producer can answer meanwhile, its answers set the pace (`shard_checks` asks as it has room),
 and every second is alike. As much again is for a machine that others use as well."""
 
 

@@ -24,7 +24,7 @@ from benchmarks.measure import Figures, generator, limit_s, medians, run_load
 from benchmarks.runs import BALANCE_MS, NODES
 from benchmarks.works import SMALL
 from tallymq.raftlog.membership import NODES_MAX
-from tallymq.service.machine import SHARDS_EACH
+from tallymq.service.server.local_cluster import SHARDS_EACH
 from tests.support.machine import Machine, machine, typed
 from tests.support.ports import free_port_before
 

@@ -22,9 +22,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from benchmarks.latency import percentile
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.snapshot import Snapshots
-from tests.raftlog.host.test_three_nodes import Cluster, a_cluster
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.snapshot.shard_snapshots import Snapshots
+from tests.raftlog.node.test_three_nodes import Cluster, a_cluster
 from tests.raftlog.snapshot.test_three_nodes_snapshot import forget
 from tests.support.waiting import until
 

@@ -10,18 +10,18 @@ from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
-from tallymq import _flows
-from tallymq._batcher import HalfHandle
-from tallymq._claims import Claim
-from tallymq._compression import Compression
-from tallymq._flows import Ask, Flow, Work
-from tallymq._host import watch_fork
-from tallymq._records import outgoing, published
-from tallymq._registry import Registry
-from tallymq._runtime import Runtime
-from tallymq._settings import settings_of
-from tallymq._signals import on_sigterm
-from tallymq._transactions import BaseHalf, BaseTransaction
+from tallymq._base.compression import Compression
+from tallymq._base.records import outgoing, published
+from tallymq._base.settings import settings_of
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.claims import Claim
+from tallymq._runtime.host import watch_fork
+from tallymq._runtime.registry import Registry
+from tallymq._runtime.runtime import Runtime
+from tallymq._runtime.signals import on_sigterm
+from tallymq._transactions import flows
+from tallymq._transactions.flows import Ask, Flow, Work
+from tallymq._transactions.handles import BaseHalf, BaseTransaction
 from tallymq.databases.stack import stack_of
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.types import Body, Encoder, MessageOptions, Receipt, Tls
@@ -116,7 +116,7 @@ class AsyncTally(Registry):
         session, topic, body = published(arguments, options)
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         if session is None:
-            return self._drive(_flows.publish(sent, self._timeout(timeout_s)))
+            return self._drive(flows.publish(sent, self._timeout(timeout_s)))
         from tallymq.databases.binding import add
 
         add(self, self._bound, session, sent, self._timeout(timeout_s))
@@ -129,7 +129,7 @@ class AsyncTally(Registry):
         self._need_group("prepare()")
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         claim = Claim()
-        return AsyncHalf(self, await self._drive(_flows.prepare(sent, self._timeout(timeout_s), claim)), claim)
+        return AsyncHalf(self, await self._drive(flows.prepare(sent, self._timeout(timeout_s), claim)), claim)
 
     def transaction(self, connection: object, *, timeout_s: float | None = None) -> AsyncTransaction:
         """Open a database transaction whose messages become visible if, and only if, it commits.
@@ -270,7 +270,7 @@ class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransa
     async def __aenter__(self) -> Self:
         self._enter()
         try:
-            await self._tally._drive(_flows.begin(self._work))
+            await self._tally._drive(flows.begin(self._work))
         except BaseException:
             self._open = False
             raise
@@ -281,7 +281,7 @@ class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransa
     ) -> None:
         self._check_process()
         self._open = False
-        end = _flows.finish(self._work) if error is None else _flows.abandon(self._work)
+        end = flows.finish(self._work) if error is None else flows.abandon(self._work)
         await self._tally._drive(end, begun=True)
 
 

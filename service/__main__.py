@@ -17,21 +17,21 @@ import structlog
 
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.settings import SettingsRefused
-from tallymq.service import logs
-from tallymq.service.config import SettingsError, load
-from tallymq.service.config_text import plain_key, trimmed
-from tallymq.service.config_values import BadValue, read_path
-from tallymq.service.greeting import greet
-from tallymq.service.joining import Wish, check_join, join, read_wish
-from tallymq.service.joining_calls import ClientFiles, JoinFailed
-from tallymq.service.joining_files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
-from tallymq.service.machine import check_of_one_node
-from tallymq.service.node import LAST_S, Node, StartFailedError, host_settings, refuse_unusable_address
-from tallymq.service.preflight import certificate_warnings, check_host_names, check_settings, check_writable
-from tallymq.service.program import FAILURE, OK, USAGE, complain, end_by_signals, note_unsaid, say
-from tallymq.service.reaching import wildcard_warnings
-from tallymq.service.settings import SETTINGS, ServerSettings
-from tallymq.service.supervisor import supervise
+from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
+from tallymq.service.bootstrap.files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
+from tallymq.service.bootstrap.joining import Wish, check_join, join, read_wish
+from tallymq.service.config.addresses import wildcard_warnings
+from tallymq.service.config.loading import SettingsError, load
+from tallymq.service.config.preflight import certificate_warnings, check_host_names, check_settings, check_writable
+from tallymq.service.config.settings import SETTINGS, ServerSettings
+from tallymq.service.config.text import plain_key, trimmed
+from tallymq.service.config.values import BadValue, read_path
+from tallymq.service.observability import logs
+from tallymq.service.server.announcements import greet
+from tallymq.service.server.local_cluster import check_of_one_node
+from tallymq.service.server.node import LAST_S, Node, StartFailedError, host_settings, refuse_unusable_address
+from tallymq.service.server.program import FAILURE, OK, USAGE, complain, end_by_signals, note_unsaid, say
+from tallymq.service.server.supervisor import supervise
 
 DATA_DEFAULT = next(str(setting.default) for setting in SETTINGS if setting.key == "data")
 OPTION_KEYS = ("node", "data", "listen", "listen_peers", "listen_metrics", "insecure", "processes")

@@ -14,7 +14,7 @@ import sys
 import threading
 
 from tallymq.service.__main__ import main
-from tallymq.service.program import DRAINED, FAILURE, say
+from tallymq.service.server.program import DRAINED, FAILURE, say
 
 STANDARD_INPUT = 0
 

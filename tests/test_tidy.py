@@ -4,7 +4,6 @@ import ast
 import io
 import re
 import tokenize
-import tomllib
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from pathlib import Path
@@ -217,15 +216,7 @@ def test_no_file_of_the_client_hides_a_room() -> None:
     assert not inside & set(ROOMS)
 
 
-def test_the_package_list_names_every_folder_of_code() -> None:
-    setuptools = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["tool"]["setuptools"]
-    folders = set()
-    for room in ROOMS:
-        inits = [path.parent for path in (ROOT / room).rglob("__init__.py")]
-        for folder in inits:
-            parts = folder.relative_to(ROOT).parts
-            folders.add(".".join(("tallymq", *(parts[1:] if room == "sdk" else parts))))
-    assert set(setuptools["packages"]) == folders
+def test_every_folder_of_code_is_a_package() -> None:
     holding = {path.parent for path in files(*ROOMS)}
     assert all((folder / "__init__.py").exists() for folder in holding), "a folder with code and no __init__.py"
 

@@ -5,45 +5,43 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from tallymq.txn import (
-    acknowledgement,
-    asking,
-    coordinator,
-    dead_letter,
-    departure,
-    group,
-    lease,
-    node,
-    operation,
-    ownership,
-    participant,
-    publication,
-    rules,
-    timer,
-    topic,
-    transaction,
-    trimming,
-)
-from tallymq.txn.commands import (
+from tallymq.txn.consumption import acknowledgement, dead_letter, group, group_deletion, lease
+from tallymq.txn.maintenance import ownership, timer, trimming
+from tallymq.txn.messages import check_schedule, coordinator, participant, publication, transaction
+from tallymq.txn.metadata import node, operation, topic, versioning
+from tallymq.txn.model.commands import (
     Acknowledge,
     Barrier,
+    BeginAdd,
+    BeginRemove,
+    BeginReplace,
+    CancelOperation,
     Confirm,
     ConfirmDelete,
     CreateTopic,
     Decide,
+    DeleteGroup,
     DeleteTopic,
+    DropDeadLetters,
+    DropGroup,
     DropQueue,
+    EndOperation,
     EnsureQueue,
     Entry,
     Expire,
     Extend,
     Inquire,
+    Join,
+    JoinGroup,
     Lease,
     NegativeAcknowledge,
     Prepare,
     PrepareCoordinator,
     PrepareParticipant,
     Publish,
+    PutGroup,
+    PutNode,
+    PutTopicPolicy,
     RaiseRules,
     RecordChecks,
     Release,
@@ -52,11 +50,9 @@ from tallymq.txn.commands import (
     TrimQueue,
     UndeleteTopic,
 )
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, JoinGroup, PutGroup, PutTopicPolicy
-from tallymq.txn.commands_nodes import BeginAdd, BeginRemove, BeginReplace, CancelOperation, EndOperation, Join, PutNode
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Done, Refusal, Result
-from tallymq.txn.types import Effect, View
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done, Refusal, Result
+from tallymq.txn.model.types import Effect, View
 
 
 def _barrier(draft: Draft, command: Barrier) -> Done:
@@ -77,11 +73,11 @@ _FRAMES: dict[type[Any], Callable[[Draft, Any, int], Result]] = {
 _COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     Barrier: _barrier,
     Decide: transaction.decide,
-    RecordChecks: asking.record_checks,
+    RecordChecks: check_schedule.record_checks,
     Inquire: coordinator.inquire,
     Resolve: participant.resolve,
     Confirm: coordinator.confirm,
-    RaiseRules: rules.raise_rules,
+    RaiseRules: versioning.raise_rules,
     Lease: lease.lease,
     Acknowledge: acknowledgement.acknowledge,
     NegativeAcknowledge: acknowledgement.negative_acknowledge,
@@ -92,7 +88,7 @@ _COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     EnsureQueue: ownership.ensure,
     DropQueue: ownership.drop,
     PutGroup: group.put_group,
-    DropGroup: departure.drop,
+    DropGroup: group_deletion.drop,
     DropDeadLetters: dead_letter.drop,
     TrimQueue: trimming.trim,
 }
@@ -103,7 +99,7 @@ _METADATA_COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     UndeleteTopic: topic.undelete,
     ConfirmDelete: topic.confirm,
     RemoveTopic: topic.remove,
-    DeleteGroup: departure.delete,
+    DeleteGroup: group_deletion.delete,
     PutTopicPolicy: group.put_topic_policy,
     PutNode: node.put,
     BeginAdd: operation.begin_add,

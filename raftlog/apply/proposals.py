@@ -15,8 +15,8 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from tallymq.txn.commands import Command, Decide, Prepare, Publish, records_of
-from tallymq.txn.queries_effort import EFFORT_MAX
+from tallymq.txn.model.commands import Command, Decide, Prepare, Publish, records_of
+from tallymq.txn.queries.apply_cost import EFFORT_MAX
 
 Body = bytes | memoryview
 

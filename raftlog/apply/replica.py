@@ -15,9 +15,12 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from tallymq.raftlog.codec import decode_entry
-from tallymq.raftlog.gaps import Gaps
-from tallymq.raftlog.keys import (
+from tallymq.raftlog.apply.state_format import MORE_NODES_FORMAT, REFUNDS_FORMAT, raised_to
+from tallymq.raftlog.membership import is_configuration
+from tallymq.raftlog.raft.messages import Payload
+from tallymq.raftlog.settings import METADATA_SHARD
+from tallymq.raftlog.storage.empty_ranges import Gaps
+from tallymq.raftlog.storage.keys import (
     INDEX_MAX,
     applied_key,
     configuration_index,
@@ -27,18 +30,14 @@ from tallymq.raftlog.keys import (
     encode_applied,
     state_key,
 )
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.membership import is_configuration
-from tallymq.raftlog.raft.messages import Payload
-from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.raftlog.state_format import MORE_NODES_FORMAT, REFUNDS_FORMAT, raised_to
-from tallymq.raftlog.store import Pair, Store
+from tallymq.raftlog.storage.store import Pair, Store
+from tallymq.raftlog.transport.codec import decode_entry
+from tallymq.raftlog.wal.log import NodeLog
 from tallymq.txn import machine
-from tallymq.txn.commands import RaiseRules
-from tallymq.txn.commands_nodes import needs_more_nodes
-from tallymq.txn.keys import SEARCHED
-from tallymq.txn.outcomes import Result
-from tallymq.txn.types import REFUNDS_VERSION, Delete, Effect, Put
+from tallymq.txn.model.commands import RaiseRules, needs_more_nodes
+from tallymq.txn.model.keys import SEARCHED
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import REFUNDS_VERSION, Delete, Effect, Put
 
 PENDING_BYTES_MAX = 32 << 20
 """Of effects on top of a stalled store: some rounds, so that a stall of seconds is not felt."""

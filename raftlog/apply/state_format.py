@@ -36,11 +36,11 @@ import struct
 from collections.abc import Sequence
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown, LogDamaged, StoreFailed
-from tallymq.raftlog.keys import applied_generation, applied_range, log_mark_key, state_format_key, state_key
-from tallymq.raftlog.log_mark import decode_mark, encode_mark
-from tallymq.raftlog.store import Pair, Store
-from tallymq.txn.asking import lines_of
-from tallymq.txn.body import count_all
+from tallymq.raftlog.storage.keys import applied_generation, applied_range, log_mark_key, state_format_key, state_key
+from tallymq.raftlog.storage.store import Pair, Store
+from tallymq.raftlog.wal.checkpoint import decode_mark, encode_mark
+from tallymq.txn.messages.body import count_all
+from tallymq.txn.messages.check_schedule import lines_of
 
 STATE_FORMAT = 7
 MORE_NODES_FORMAT = 8

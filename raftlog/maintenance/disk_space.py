@@ -11,14 +11,14 @@ Rule 4. A node that has data starts on a full disk, for only then can it give ro
 
 from __future__ import annotations
 
-from tallymq.raftlog.disk import Disk
 from tallymq.raftlog.errors import DiskFull, Taken
-from tallymq.raftlog.payloads import decode_round
 from tallymq.raftlog.raft.consensus import Space
-from tallymq.raftlog.records import BLOCK_BYTES, HEADER_BYTES, Kind, peek_header, plausible, round_up, verify
-from tallymq.raftlog.recovery import NO_ROOM
-from tallymq.raftlog.segments import Segments
 from tallymq.raftlog.settings import HostSettings
+from tallymq.raftlog.storage.disk import Disk
+from tallymq.raftlog.wal.payloads import decode_round
+from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, peek_header, plausible, round_up, verify
+from tallymq.raftlog.wal.recovery import NO_ROOM
+from tallymq.raftlog.wal.segments import Segments
 
 BALLAST = "ballast"
 READ_BYTES = 1 << 20

@@ -14,7 +14,7 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from tallymq.raftlog.keys import (
+from tallymq.raftlog.storage.keys import (
     INDEX_MAX,
     applied_key,
     decode_applied,
@@ -24,11 +24,11 @@ from tallymq.raftlog.keys import (
     location_index,
     location_range,
 )
-from tallymq.raftlog.locations import Location, decode_location
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.store import Store, StoreReader
-from tallymq.txn import queries
-from tallymq.txn.types import View
+from tallymq.raftlog.storage.locations import Location, decode_location
+from tallymq.raftlog.storage.store import Store, StoreReader
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.txn.model.types import View
+from tallymq.txn.queries import lookup
 
 PAGE = 256
 """Places in one page at most: about a millisecond."""
@@ -61,7 +61,7 @@ def look(store: Store, view: View, shard: int, after: int, last: int) -> Page:
     found = store.range(*location_range(shard, after + 1, until), PAGE)
     if len(found) == PAGE:
         until = location_index(found[-1][0])
-    needed = queries.needed_bodies(view, after, PAGE, until)
+    needed = lookup.needed_bodies(view, after, PAGE, until)
     if len(needed) == PAGE:
         # A needed body may have no place here (a snapshot whose sender could not read it): then these reach less far.
         until = needed[-1]
@@ -79,7 +79,7 @@ def about_bytes(store: StoreReader, view: View, shard: int, first: int, last: in
     while until >= first:
         stride = min(max((last - until) // PART, PROBED), until + 1 - first)
         start = until + 1 - min(stride, PROBED)
-        needed = set(queries.needed_bodies(view, start - 1, PROBED, until))
+        needed = set(lookup.needed_bodies(view, start - 1, PROBED, until))
         places = store.range(*location_range(shard, start, until), PROBED)
         probed_bytes = sum(decode_location(value).length for key, value in places if location_index(key) in needed)
         yield probed_bytes * stride // (until + 1 - start)

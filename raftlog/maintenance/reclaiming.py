@@ -25,14 +25,14 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.keys import INDEX_MAX, location_key
-from tallymq.raftlog.locations import Location, decode_location
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.log_bodies import BodyCopy
-from tallymq.raftlog.places import first_place, last_place, look, note_first_place, stored_applied
-from tallymq.raftlog.store import Pair, Store
-from tallymq.txn import queries
-from tallymq.txn.types import View
+from tallymq.raftlog.maintenance.entry_locations import first_place, last_place, look, note_first_place, stored_applied
+from tallymq.raftlog.storage.keys import INDEX_MAX, location_key
+from tallymq.raftlog.storage.locations import Location, decode_location
+from tallymq.raftlog.storage.store import Pair, Store
+from tallymq.raftlog.wal.bodies import BodyCopy
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.txn.model.types import View
+from tallymq.txn.queries import lookup
 
 READ_BYTES = 256 * 1024
 """Of a body read in one slice."""
@@ -298,7 +298,7 @@ class Reclaiming:
         copied_bytes = 0
         for shard, index, location in entries:
             state = yield from self._state(shard)
-            if not queries.is_body_needed(state.view, index):
+            if not lookup.is_body_needed(state.view, index):
                 # Since the look at it; the store has the state that says so.
                 gone = [(location_key(shard, index), None)]
                 while self._is_at(shard, index, location) and not self._store.write(gone):

@@ -14,16 +14,16 @@ import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from tallymq.raftlog.disk import LOST, Disk, DiskFile
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.keys import scrub_key
-from tallymq.raftlog.locations import Location
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.log_bodies import BodyReader
-from tallymq.raftlog.places import first_place, last_place, look
-from tallymq.raftlog.reclaiming import State
-from tallymq.raftlog.segments import segment_name
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.maintenance.entry_locations import first_place, last_place, look
+from tallymq.raftlog.maintenance.reclaiming import State
+from tallymq.raftlog.storage.disk import LOST, Disk, DiskFile
+from tallymq.raftlog.storage.keys import scrub_key
+from tallymq.raftlog.storage.locations import Location
+from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.wal.bodies import BodyReader
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.segments import segment_name
 
 WINDOW_BYTES = 128 << 10
 """Read at once: small records lie beside each other."""

@@ -3,29 +3,31 @@
 from __future__ import annotations
 
 from tallymq.raftlog.errors import Taken
-from tallymq.txn.commands import (
+from tallymq.txn.model.commands import (
     Acknowledge,
-    Command,
-    ConfirmDelete,
-    CreateTopic,
-    DeleteTopic,
-    DropQueue,
-    EnsureQueue,
-    Prepare,
-    Publish,
-    RemoveTopic,
-    TrimQueue,
-    UndeleteTopic,
-)
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, PutGroup, PutTopicPolicy
-from tallymq.txn.commands_nodes import (
     BeginAdd,
     BeginRemove,
     BeginReplace,
     CancelOperation,
+    Command,
+    ConfirmDelete,
+    CreateTopic,
+    DeleteGroup,
+    DeleteTopic,
+    DropDeadLetters,
+    DropGroup,
+    DropQueue,
     EndOperation,
+    EnsureQueue,
     Join,
+    Prepare,
+    Publish,
+    PutGroup,
     PutNode,
+    PutTopicPolicy,
+    RemoveTopic,
+    TrimQueue,
+    UndeleteTopic,
 )
 
 _DELETING = (DeleteTopic, UndeleteTopic, ConfirmDelete, DropQueue, RemoveTopic, DeleteGroup, DropGroup)

@@ -18,8 +18,8 @@ import hashlib
 import logging
 from collections.abc import Callable, Collection
 
-from tallymq.raftlog.links_hello import ID_BYTES_MAX, Greeting
 from tallymq.raftlog.settings import HostSettings
+from tallymq.raftlog.transport.handshake import ID_BYTES_MAX, Greeting
 
 LOG = logging.getLogger(__name__)
 

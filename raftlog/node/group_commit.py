@@ -15,12 +15,12 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from tallymq.raftlog.company import BUSY, CLOCK_S, Company
 from tallymq.raftlog.errors import LogFull, RaftLogError
-from tallymq.raftlog.host_worker import Worker
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.processor import Processor
+from tallymq.raftlog.node.cpu import Processor
+from tallymq.raftlog.node.linger import BUSY, CLOCK_S, Company
+from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.raft.consensus import Consensus
+from tallymq.raftlog.wal.log import NodeLog
 
 LOG = logging.getLogger(__name__)
 

@@ -12,27 +12,27 @@ import logging
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from tallymq.raftlog.codec import DecodeError, decode_addressed, encode_message
 from tallymq.raftlog.errors import DiskFull, RaftLogError, ShardStopped
-from tallymq.raftlog.framing import KIND_SERVICE, KIND_SNAPSHOT, Frame
-from tallymq.raftlog.host_listener import HostListener, pass_on
-from tallymq.raftlog.host_members import HostMembers
-from tallymq.raftlog.host_opening import Opened, close, identity_of, open_node
-from tallymq.raftlog.host_reclaiming import HostReclaiming
-from tallymq.raftlog.host_rounds import Rounds
-from tallymq.raftlog.host_scrubbing import HostScrubbing
-from tallymq.raftlog.host_shard import OK, ShardHandle
-from tallymq.raftlog.host_shards import make_shards, now_ms
-from tallymq.raftlog.host_snapshots import HostSnapshots
-from tallymq.raftlog.host_space import Room, Settling
-from tallymq.raftlog.host_stopping import drain, hand_over
-from tallymq.raftlog.host_upkeep import Upkeep
-from tallymq.raftlog.host_worker import Worker
-from tallymq.raftlog.links import Links
+from tallymq.raftlog.maintenance.disk_space import Room, Settling
 from tallymq.raftlog.membership import Membership, node_of
+from tallymq.raftlog.node.group_commit import Rounds
+from tallymq.raftlog.node.listener import HostListener, pass_on
+from tallymq.raftlog.node.members import HostMembers
+from tallymq.raftlog.node.opening import Opened, close, identity_of, open_node
+from tallymq.raftlog.node.reclaimer import HostReclaiming
+from tallymq.raftlog.node.scrubber import HostScrubbing
+from tallymq.raftlog.node.shard import OK, ShardHandle
+from tallymq.raftlog.node.shard_builder import make_shards, now_ms
+from tallymq.raftlog.node.snapshots import HostSnapshots
+from tallymq.raftlog.node.stopping import drain, hand_over
+from tallymq.raftlog.node.upkeep import Upkeep
+from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.raft.messages import AppendEntries, Message
 from tallymq.raftlog.settings import HostSettings, Member
-from tallymq.txn.types import Effect
+from tallymq.raftlog.transport.codec import DecodeError, decode_addressed, encode_message
+from tallymq.raftlog.transport.framing import KIND_SERVICE, KIND_SNAPSHOT, Frame
+from tallymq.raftlog.transport.links import Links
+from tallymq.txn.model.types import Effect
 
 __all__ = ["Host", "HostListener", "HostSettings", "ShardHandle"]
 

@@ -6,9 +6,9 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import ParamSpec, Protocol
 
-from tallymq.txn.types import Effect
+from tallymq.txn.model.types import Effect
 
-LOG = logging.getLogger("tallymq.raftlog.host")
+LOG = logging.getLogger("tallymq.raftlog.node.host")
 
 What = ParamSpec("What")
 

@@ -25,10 +25,6 @@ from typing import Protocol
 
 from tallymq.proto.hello_pb2 import TurnedAway
 from tallymq.raftlog.errors import DirectoryRefused, how_to_replace
-from tallymq.raftlog.host_founding import Founding
-from tallymq.raftlog.links import Roster
-from tallymq.raftlog.links_dialler import Addresses
-from tallymq.raftlog.links_hello import Greeting
 from tallymq.raftlog.membership import (
     LEARNERS_MAX,
     VOTERS_MAX,
@@ -38,9 +34,13 @@ from tallymq.raftlog.membership import (
     member_and_memory,
     node_of,
 )
+from tallymq.raftlog.node.bootstrap import Founding
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member
-from tallymq.raftlog.starts import note_other_copy, why_other_copy
+from tallymq.raftlog.storage.starts import note_other_copy, why_other_copy
+from tallymq.raftlog.transport.dialer import Addresses
+from tallymq.raftlog.transport.handshake import Greeting
+from tallymq.raftlog.transport.links import Roster
 
 LOG = logging.getLogger(__name__)
 

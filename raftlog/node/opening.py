@@ -7,21 +7,21 @@ import secrets
 from dataclasses import dataclass
 from functools import partial
 
-from tallymq.raftlog.data_directory import DataDirectory
-from tallymq.raftlog.disk import Disk, RealDisk
+from tallymq.raftlog.apply.state_format import MORE_NODES_FORMAT, STATE_FORMAT, bring_up_to_date
 from tallymq.raftlog.errors import DirectoryDamaged, LogDamaged, RaftLogError, StoreFailed, how_to_replace
-from tallymq.raftlog.host_founding import digest_of_founders
-from tallymq.raftlog.host_space import Ballast, make_way
-from tallymq.raftlog.keys import GENERATION_MAX, INDEX_MAX, configuration_key
-from tallymq.raftlog.links_hello import Identity
-from tallymq.raftlog.log import LogSettings, NodeLog
+from tallymq.raftlog.maintenance.disk_space import Ballast, make_way
 from tallymq.raftlog.membership import NODES_MAX, VOTERS_MAX, decode_configuration, nodes_max
-from tallymq.raftlog.recovery import SMALL_SHARE
-from tallymq.raftlog.rocks import RocksStore
+from tallymq.raftlog.node.bootstrap import digest_of_founders
 from tallymq.raftlog.settings import HostSettings, SettingsRefused
-from tallymq.raftlog.starts import Start, check_only_copy, count_start
-from tallymq.raftlog.state_format import MORE_NODES_FORMAT, STATE_FORMAT, bring_up_to_date
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.storage.data_directory import DataDirectory
+from tallymq.raftlog.storage.disk import Disk, RealDisk
+from tallymq.raftlog.storage.keys import GENERATION_MAX, INDEX_MAX, configuration_key
+from tallymq.raftlog.storage.rocks import RocksStore
+from tallymq.raftlog.storage.starts import Start, check_only_copy, count_start
+from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.transport.handshake import Identity
+from tallymq.raftlog.wal.log import LogSettings, NodeLog
+from tallymq.raftlog.wal.recovery import SMALL_SHARE
 
 LOG = logging.getLogger(__name__)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from tallymq.txn.outcomes import Result
+from tallymq.txn.model.outcomes import Result
 
 
 class Answer(asyncio.Future[Result]):

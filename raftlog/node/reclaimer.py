@@ -6,15 +6,15 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
-from tallymq.raftlog.disk import total_bytes
+from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.errors import RaftLogError
-from tallymq.raftlog.host_upkeep import Upkeep
-from tallymq.raftlog.log import NodeLog
+from tallymq.raftlog.maintenance.reclaiming import Reclaiming
+from tallymq.raftlog.node.upkeep import Upkeep
 from tallymq.raftlog.raft.consensus import Consensus
-from tallymq.raftlog.reclaiming import Reclaiming
-from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.settings import HostSettings
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.storage.disk import total_bytes
+from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.wal.log import NodeLog
 
 LOG = logging.getLogger(__name__)
 

@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from tallymq.raftlog.errors import RaftLogError
-from tallymq.raftlog.host_opening import Opened
-from tallymq.raftlog.host_shards import Shard
-from tallymq.raftlog.host_snapshots import HostSnapshots
-from tallymq.raftlog.host_worker import Worker
-from tallymq.raftlog.scrubbing import Item, Scrubbing
+from tallymq.raftlog.maintenance.scrubbing import Item, Scrubbing
+from tallymq.raftlog.node.opening import Opened
+from tallymq.raftlog.node.shard_builder import Shard
+from tallymq.raftlog.node.snapshots import HostSnapshots
+from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.settings import HostSettings
 
 LOG = logging.getLogger(__name__)

@@ -10,8 +10,9 @@ from typing import Protocol, cast
 
 import google_crc32c
 
-from tallymq.raftlog.answer import Answer
-from tallymq.raftlog.codec import encode_entry
+from tallymq.raftlog.apply.proposals import Body, Proposal, Proposals, proposal_bytes
+from tallymq.raftlog.apply.replica import Replica
+from tallymq.raftlog.apply.timestamps import Stamps
 from tallymq.raftlog.errors import (
     BodyDamaged,
     DiskFull,
@@ -21,21 +22,20 @@ from tallymq.raftlog.errors import (
     RaftLogError,
     ShardStopped,
 )
-from tallymq.raftlog.host_changes import MemberChanges
-from tallymq.raftlog.host_taken import is_taken
-from tallymq.raftlog.host_told import ToldLeader
-from tallymq.raftlog.log import NodeLog
 from tallymq.raftlog.membership import AddLearner, Change, Configuration, Refusal, node_of
-from tallymq.raftlog.proposals import Body, Proposal, Proposals, proposal_bytes
+from tallymq.raftlog.node.admission import is_taken
+from tallymq.raftlog.node.config_changes import MemberChanges
+from tallymq.raftlog.node.leader_hints import ToldLeader
+from tallymq.raftlog.node.proposal_future import Answer
 from tallymq.raftlog.raft.consensus import Consensus, ProposalKind, ProposalOutcome, ReadKind
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.settings import METADATA_SHARD, PAYLOAD_BYTES_MAX
-from tallymq.raftlog.stamps import Stamps
-from tallymq.txn.commands import Acknowledge, Command, Decide, Lease, Prepare, Publish
-from tallymq.txn.outcomes import Result
-from tallymq.txn.queries_effort import effort
-from tallymq.txn.types import Batch, Reference, View
+from tallymq.raftlog.transport.codec import encode_entry
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.txn.model.commands import Acknowledge, Command, Decide, Lease, Prepare, Publish
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import Batch, Reference, View
+from tallymq.txn.queries.apply_cost import effort
 
 ROUND_BYTES_MAX = 4 * 1024 * 1024
 """What one shard appends in one round: enough to keep a disk busy, little enough to leave the loop to others."""

@@ -9,21 +9,21 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
+from tallymq.raftlog.apply.proposals import Proposals
+from tallymq.raftlog.apply.replica import Replica
+from tallymq.raftlog.apply.timestamps import Stamps
 from tallymq.raftlog.errors import RaftLogError, StoreFailed, StoreFull
-from tallymq.raftlog.gaps import Gaps
-from tallymq.raftlog.host_opening import Opened
-from tallymq.raftlog.host_shard import Caller, ShardHandle
 from tallymq.raftlog.membership import Place
-from tallymq.raftlog.placement import NodePlace, Wished, wished_members
-from tallymq.raftlog.proposals import Proposals
+from tallymq.raftlog.node.opening import Opened
+from tallymq.raftlog.node.placement import NodePlace, Wished, wished_members
+from tallymq.raftlog.node.shard import Caller, ShardHandle
 from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message, Payload
-from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings
-from tallymq.raftlog.stamps import Stamps
-from tallymq.txn.outcomes import Result
-from tallymq.txn.types import Effect
+from tallymq.raftlog.storage.empty_ranges import Gaps
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import Effect
 
 IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
 APPLY_MS_MAX = 50

@@ -13,20 +13,20 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
-from tallymq.raftlog.codec import DecodeError
-from tallymq.raftlog.disk import total_bytes
 from tallymq.raftlog.errors import DiskFull, RaftLogError, Taken
-from tallymq.raftlog.framing import KIND_SNAPSHOT, Bytes, Frame
-from tallymq.raftlog.host_opening import Opened
-from tallymq.raftlog.host_shards import Shard, now_ms
 from tallymq.raftlog.membership import node_of
+from tallymq.raftlog.node.opening import Opened
+from tallymq.raftlog.node.shard_builder import Shard, now_ms
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings
-from tallymq.raftlog.snapshot import Parts, Rate, Slots, Snapshots, SnapshotSettings
-from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot
-from tallymq.raftlog.snapshot_intake import Intake
-from tallymq.raftlog.snapshot_messages import Envelope
-from tallymq.raftlog.snapshot_settings import Flushes
-from tallymq.txn.types import Effect, MetadataChanged, Reference
+from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
+from tallymq.raftlog.snapshot.messages import Envelope
+from tallymq.raftlog.snapshot.settings import Flushes
+from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapshots, SnapshotSettings
+from tallymq.raftlog.storage.disk import total_bytes
+from tallymq.raftlog.transport.codec import DecodeError
+from tallymq.raftlog.transport.framing import KIND_SNAPSHOT, Bytes, Frame
+from tallymq.txn.model.types import Effect, MetadataChanged, Reference
 
 LOG = logging.getLogger(__name__)
 

@@ -6,9 +6,9 @@ import asyncio
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
-from tallymq.raftlog.host_rounds import Rounds
-from tallymq.raftlog.host_shard import ShardHandle
-from tallymq.raftlog.placement import successors
+from tallymq.raftlog.node.group_commit import Rounds
+from tallymq.raftlog.node.placement import successors
+from tallymq.raftlog.node.shard import ShardHandle
 from tallymq.raftlog.raft.progress import PeerCopy
 
 

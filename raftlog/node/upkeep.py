@@ -7,13 +7,13 @@ import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 
+from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.errors import StoreFull
-from tallymq.raftlog.host_space import Ballast
-from tallymq.raftlog.host_worker import Worker
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.replica import Replica
+from tallymq.raftlog.maintenance.disk_space import Ballast
+from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.settings import HostSettings
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.wal.log import NodeLog
 
 LOG = logging.getLogger(__name__)
 

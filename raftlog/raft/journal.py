@@ -15,11 +15,11 @@ from bisect import bisect_left
 from collections.abc import Sequence
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.log_shard import ShardLogState
 from tallymq.raftlog.membership import MARK, is_configuration
-from tallymq.raftlog.payloads import Base
 from tallymq.raftlog.raft.messages import Payload
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.payloads import Base
+from tallymq.raftlog.wal.shard_log import ShardLogState
 
 EntryHead = tuple[bytes, int, int]
 """An entry as pysyncobj's stock methods expect it: command (always empty), index, term."""

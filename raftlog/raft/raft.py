@@ -56,7 +56,6 @@ from tallymq.raftlog.membership import (
     is_configuration,
     node_of,
 )
-from tallymq.raftlog.payloads import GIVEN_UP
 from tallymq.raftlog.raft.adapter import SyncObjAdapter
 from tallymq.raftlog.raft.admission import Admission
 from tallymq.raftlog.raft.configuration import ConfigurationHistory, check_change
@@ -90,6 +89,7 @@ from tallymq.raftlog.raft.state import (
     Space,
 )
 from tallymq.raftlog.raft.transfer import LeadershipTransfer, TransferDone
+from tallymq.raftlog.wal.payloads import GIVEN_UP
 
 TERMS_AHEAD_MAX = 1 << 32
 """More elections than a node can have missed. Terms are finite, so one bad message could otherwise exhaust them."""

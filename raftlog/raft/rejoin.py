@@ -34,11 +34,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from tallymq.raftlog.membership import member_and_memory, node_of
-from tallymq.raftlog.payloads import GIVEN_UP, has_lost
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import AppendReply, Message
 from tallymq.raftlog.raft.state import LEADER, NEVER_MS, ConsensusSettings, RaftView
+from tallymq.raftlog.wal.payloads import GIVEN_UP, has_lost
 
 LOST = "this node's copy was damaged: it is rebuilt from the others, and does not count until then"
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tallymq.raftlog.repair import Repair
+from tallymq.raftlog.snapshot.repair import Repair
 
 WAIT_MS_MAX = 5_000
 """With one view of the state, whatever number of bodies is damaged: other followers wait."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 import google_crc32c
 import msgspec
 
-from tallymq.raftlog.log_bodies import BodyCopy
-from tallymq.raftlog.snapshot_messages import BodyPiece
-from tallymq.raftlog.snapshot_stage import Stage
+from tallymq.raftlog.snapshot.messages import BodyPiece
+from tallymq.raftlog.snapshot.stage import Stage
+from tallymq.raftlog.wal.bodies import BodyCopy
 
 
 class VoidSnapshot(Exception):

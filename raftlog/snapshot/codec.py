@@ -14,11 +14,10 @@ import google_crc32c
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from tallymq.proto import snapshot_pb2
-from tallymq.raftlog.codec import NUMBER_MAX, DecodeError
 from tallymq.raftlog.membership import CONFIGURATION_BYTES_MAX
 from tallymq.raftlog.raft.messages import Payload
 from tallymq.raftlog.settings import FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX, SHARDS_MAX
-from tallymq.raftlog.snapshot_messages import (
+from tallymq.raftlog.snapshot.messages import (
     Ack,
     BodyFound,
     BodyPiece,
@@ -32,6 +31,7 @@ from tallymq.raftlog.snapshot_messages import (
     SnapshotMessage,
     Want,
 )
+from tallymq.raftlog.transport.codec import NUMBER_MAX, DecodeError
 
 FORMAT_VERSION = 1
 HEADER_BYTES_MAX = 1 << 20

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from tallymq.raftlog.apply.state_format import STATE_FORMAT
 from tallymq.raftlog.raft.messages import Struct
-from tallymq.raftlog.state_format import STATE_FORMAT
 
 
 class Offer(Struct, frozen=True):

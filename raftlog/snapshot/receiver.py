@@ -18,11 +18,9 @@ from enum import Enum
 
 from msgspec.structs import replace
 
-from tallymq.raftlog.keys import applied_key, encode_applied, stage_key, state_key
-from tallymq.raftlog.payloads import Base
-from tallymq.raftlog.repair import Repair
-from tallymq.raftlog.snapshot_bodies import Assembly, Landing, VoidSnapshot
-from tallymq.raftlog.snapshot_messages import (
+from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX, STATE_FORMAT_MIN, raised_to
+from tallymq.raftlog.snapshot.bodies import Assembly, Landing, VoidSnapshot
+from tallymq.raftlog.snapshot.messages import (
     Ack,
     Ending,
     Envelope,
@@ -34,11 +32,13 @@ from tallymq.raftlog.snapshot_messages import (
     Want,
     size_bytes,
 )
-from tallymq.raftlog.snapshot_settings import NEVER_MS, Parts, SnapshotSettings
-from tallymq.raftlog.snapshot_source import PAIRS_MAX, PAIRS_READ, Digest, SnapshotView
-from tallymq.raftlog.snapshot_stage import Stage, encode_stage, load_stage, sweep
-from tallymq.raftlog.state_format import STATE_FORMAT_MAX, STATE_FORMAT_MIN, raised_to
-from tallymq.raftlog.store import Pair
+from tallymq.raftlog.snapshot.repair import Repair
+from tallymq.raftlog.snapshot.settings import NEVER_MS, Parts, SnapshotSettings
+from tallymq.raftlog.snapshot.source import PAIRS_MAX, PAIRS_READ, Digest, SnapshotView
+from tallymq.raftlog.snapshot.stage import Stage, encode_stage, load_stage, sweep
+from tallymq.raftlog.storage.keys import applied_key, encode_applied, stage_key, state_key
+from tallymq.raftlog.storage.store import Pair
+from tallymq.raftlog.wal.payloads import Base
 
 STALLED_RETRY_MS = 20
 WAITING_MAX = 64

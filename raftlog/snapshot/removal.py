@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 
-from tallymq.raftlog.snapshot_settings import Parts
+from tallymq.raftlog.snapshot.settings import Parts
 
 LOG = logging.getLogger(__name__)
 

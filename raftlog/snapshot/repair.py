@@ -20,13 +20,13 @@ from dataclasses import dataclass, field
 import google_crc32c
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.keys import location_key
-from tallymq.raftlog.locations import Location, decode_location
-from tallymq.raftlog.log_bodies import BodyCopy
-from tallymq.raftlog.snapshot_messages import BodyFound, BodyWanted, Envelope, SnapshotMessage
-from tallymq.raftlog.snapshot_settings import NEVER_MS, Parts, Rate, SnapshotSettings
-from tallymq.txn.queries import is_body_needed
-from tallymq.txn.types import Reference
+from tallymq.raftlog.snapshot.messages import BodyFound, BodyWanted, Envelope, SnapshotMessage
+from tallymq.raftlog.snapshot.settings import NEVER_MS, Parts, Rate, SnapshotSettings
+from tallymq.raftlog.storage.keys import location_key
+from tallymq.raftlog.storage.locations import Location, decode_location
+from tallymq.raftlog.wal.bodies import BodyCopy
+from tallymq.txn.model.types import Reference
+from tallymq.txn.queries.lookup import is_body_needed
 
 LOG = logging.getLogger(__name__)
 

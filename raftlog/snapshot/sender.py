@@ -20,10 +20,10 @@ import logging
 from collections import deque
 from dataclasses import dataclass, field
 
+from tallymq.raftlog.apply.state_format import format_of
 from tallymq.raftlog.errors import TooManyTombstones
 from tallymq.raftlog.membership import node_of
-from tallymq.raftlog.repair import Repair
-from tallymq.raftlog.snapshot_messages import (
+from tallymq.raftlog.snapshot.messages import (
     Ack,
     Ending,
     Envelope,
@@ -35,10 +35,10 @@ from tallymq.raftlog.snapshot_messages import (
     Want,
     size_bytes,
 )
-from tallymq.raftlog.snapshot_settings import NEVER_MS, Parts, Rate, Slots, SnapshotSettings
-from tallymq.raftlog.snapshot_source import PAIRS_MAX, PAIRS_MS_MAX, Source
-from tallymq.raftlog.snapshot_tombstones import KEYS_READ, TOMBSTONES_MAX, TombstoneSweep
-from tallymq.raftlog.state_format import format_of
+from tallymq.raftlog.snapshot.repair import Repair
+from tallymq.raftlog.snapshot.settings import NEVER_MS, Parts, Rate, Slots, SnapshotSettings
+from tallymq.raftlog.snapshot.source import PAIRS_MAX, PAIRS_MS_MAX, Source
+from tallymq.raftlog.snapshot.tombstones import KEYS_READ, TOMBSTONES_MAX, TombstoneSweep
 
 LOG = logging.getLogger(__name__)
 

@@ -7,13 +7,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from tallymq.raftlog.log import NodeLog
+from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.raftlog.replica import Replica
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.raftlog.snapshot_intake import Intake
-from tallymq.raftlog.snapshot_messages import Envelope
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.messages import Envelope
+from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.wal.log import NodeLog
 
 NEVER_MS = 1 << 62
 

@@ -19,13 +19,13 @@ This is override O5, snapshots (decision 0003).
 
 from __future__ import annotations
 
-from tallymq.raftlog.removal import Removal
-from tallymq.raftlog.repair import Repair
-from tallymq.raftlog.snapshot_messages import BodyFound, BodyWanted, Ending, Envelope, Offer, Pieces
-from tallymq.raftlog.snapshot_receiver import Phase, Receiver
-from tallymq.raftlog.snapshot_sender import Sender
-from tallymq.raftlog.snapshot_settings import NEVER_MS, Parts, Rate, Slots, SnapshotSettings
-from tallymq.txn.types import Reference
+from tallymq.raftlog.snapshot.messages import BodyFound, BodyWanted, Ending, Envelope, Offer, Pieces
+from tallymq.raftlog.snapshot.receiver import Phase, Receiver
+from tallymq.raftlog.snapshot.removal import Removal
+from tallymq.raftlog.snapshot.repair import Repair
+from tallymq.raftlog.snapshot.sender import Sender
+from tallymq.raftlog.snapshot.settings import NEVER_MS, Parts, Rate, Slots, SnapshotSettings
+from tallymq.txn.model.types import Reference
 
 __all__ = ["Parts", "Rate", "Slots", "SnapshotSettings", "Snapshots"]
 

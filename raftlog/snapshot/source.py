@@ -19,16 +19,16 @@ from itertools import islice
 import google_crc32c
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.keys import applied_key, decode_applied, decode_stamped, state_key, state_range_end
-from tallymq.raftlog.log_bodies import BodyReader
-from tallymq.raftlog.log_flushes import Pin
-from tallymq.raftlog.places import SPAN, about_bytes, first_place
-from tallymq.raftlog.repair import Repair
-from tallymq.raftlog.snapshot_awaited import Awaited
-from tallymq.raftlog.snapshot_messages import BodyPiece
-from tallymq.raftlog.snapshot_settings import Parts
-from tallymq.raftlog.store import StoreReader
-from tallymq.txn.queries import is_body_needed, needed_bodies
+from tallymq.raftlog.maintenance.entry_locations import SPAN, about_bytes, first_place
+from tallymq.raftlog.snapshot.awaited import Awaited
+from tallymq.raftlog.snapshot.messages import BodyPiece
+from tallymq.raftlog.snapshot.repair import Repair
+from tallymq.raftlog.snapshot.settings import Parts
+from tallymq.raftlog.storage.keys import applied_key, decode_applied, decode_stamped, state_key, state_range_end
+from tallymq.raftlog.storage.store import StoreReader
+from tallymq.raftlog.wal.bodies import BodyReader
+from tallymq.raftlog.wal.flushes import Pin
+from tallymq.txn.queries.lookup import is_body_needed, needed_bodies
 
 PAIRS_READ = 8
 """At once: few, so that one read of large values stays small, or of some between which much was deleted."""

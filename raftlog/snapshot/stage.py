@@ -10,14 +10,14 @@ import struct
 
 import msgspec
 
-from tallymq.raftlog.keys import (
+from tallymq.raftlog.storage.keys import (
     GENERATION_MAX,
     applied_key,
     location_range,
     stage_key,
     state_range,
 )
-from tallymq.raftlog.store import Pair, Store
+from tallymq.raftlog.storage.store import Pair, Store
 
 _VERSION = 1
 _HEAD = struct.Struct(">IQQIQqII")

@@ -10,7 +10,7 @@ Rule 2: only what was found empty in the same step is marked: nothing can have b
 from __future__ import annotations
 
 from tallymq.raftlog.errors import TooManyTombstones
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.storage.store import Store
 
 TOMBSTONES_MAX = 3_072
 """So many in a row are passed over at once, one that was merged with nothing yet counts twice: 0.5 ms."""

@@ -18,8 +18,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tallymq.raftlog import system_calls
-from tallymq.raftlog.disk import free_bytes, synchronize_folder
 from tallymq.raftlog.errors import (
     DirectoryDamaged,
     DirectoryFormatUnknown,
@@ -29,6 +27,8 @@ from tallymq.raftlog.errors import (
     DirectoryRefused,
 )
 from tallymq.raftlog.membership import VOTERS_MAX
+from tallymq.raftlog.storage import system_calls
+from tallymq.raftlog.storage.disk import free_bytes, synchronize_folder
 
 FORMAT_VERSION = 1
 SPREAD_FORMAT_VERSION = 2

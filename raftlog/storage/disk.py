@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
-from tallymq.raftlog import system_calls
+from tallymq.raftlog.storage import system_calls
 
 # IOV_MAX of Linux and macOS: more pieces than this in one call are refused by the kernel.
 PIECES_MAX = 1024

@@ -13,7 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 
-from tallymq.txn.keys import section_end
+from tallymq.txn.model.keys import section_end
 
 GAPS_MAX = 16_384
 """Some five megabytes, however many shards a node has. Then the one that was of no use for longest is forgotten, and

@@ -50,7 +50,7 @@ def applied_range() -> tuple[bytes, bytes]:
 
 
 def location_key(shard: int, index: int) -> bytes:
-    """Return the key under which the log finds the entry of a shard; see `tallymq.raftlog.locations`."""
+    """Return the key under which the log finds the entry of a shard; see `tallymq.raftlog.storage.locations`."""
     return _LOCATION + _SHARD_INDEX.pack(shard, index)
 
 
@@ -69,12 +69,12 @@ def location_index(key: bytes) -> int:
 
 
 def first_place_key(shard: int) -> bytes:
-    """Return the key of the entry before which a shard has no places any more; see `tallymq.raftlog.places`."""
+    """Return the key of the entry before which a shard has no places any more; see `entry_locations`."""
     return _FIRST_PLACE + shard.to_bytes(2, "big")
 
 
 def scrub_key() -> bytes:
-    """Return the key of how far the scrub of the log has come; see `tallymq.raftlog.scrubbing`."""
+    """Return the key of how far the scrub of the log has come; see `tallymq.raftlog.maintenance.scrubbing`."""
     return _SCRUB
 
 

@@ -25,10 +25,10 @@ from rocksdict import (
     WriteOptions,
 )
 
-from tallymq.raftlog import system_calls
-from tallymq.raftlog.disk import synchronize_folder
 from tallymq.raftlog.errors import StoreFailed, StoreFull, TooManyTombstones
-from tallymq.raftlog.store import Pair, StoreReader
+from tallymq.raftlog.storage import system_calls
+from tallymq.raftlog.storage.disk import synchronize_folder
+from tallymq.raftlog.storage.store import Pair, StoreReader
 
 _MIB = 1 << 20
 _METADATA_BLOCK_BYTES = 4096

@@ -14,9 +14,9 @@ import secrets
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tallymq.raftlog import system_calls
-from tallymq.raftlog.disk import synchronize_folder
 from tallymq.raftlog.errors import DirectoryDamaged, DirectoryRefused, how_to_replace
+from tallymq.raftlog.storage import system_calls
+from tallymq.raftlog.storage.disk import synchronize_folder
 
 STARTS_FILE = "starts.json"
 ID_BYTES = 16

@@ -32,8 +32,8 @@ from tallymq.raftlog.raft.messages import (
     VoteReply,
 )
 from tallymq.raftlog.settings import FRAME_BYTES_MAX
-from tallymq.txn import commands
-from tallymq.txn.types import RULES_VERSION
+from tallymq.txn.model import commands
+from tallymq.txn.model.types import RULES_VERSION
 
 FORMAT_VERSION = 1
 """Of messages and entries. Written into each; a greater one is refused."""

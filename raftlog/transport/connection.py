@@ -7,7 +7,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Protocol, cast
 
-from tallymq.raftlog.framing import (
+from tallymq.raftlog.settings import FRAME_BYTES_MAX
+from tallymq.raftlog.transport.acceptor import address_text
+from tallymq.raftlog.transport.framing import (
     KIND_HELLO,
     KIND_MESSAGE,
     KIND_PING,
@@ -19,8 +21,7 @@ from tallymq.raftlog.framing import (
     FrameRefused,
     SendQueue,
 )
-from tallymq.raftlog.links_acceptor import address_text
-from tallymq.raftlog.links_hello import (
+from tallymq.raftlog.transport.handshake import (
     HELLO_BYTES_MAX,
     Greeting,
     HelloRefused,
@@ -29,8 +30,7 @@ from tallymq.raftlog.links_hello import (
     encode_turned_away,
     reason_of,
 )
-from tallymq.raftlog.settings import FRAME_BYTES_MAX
-from tallymq.raftlog.tls import common_name, is_of_node, why
+from tallymq.raftlog.transport.tls import common_name, is_of_node, why
 
 WRITE_BYTES = 1024 * 1024
 """How much is handed to the transport at once; the rest stays in our queue, where urgent frames overtake it."""

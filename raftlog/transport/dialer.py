@@ -10,10 +10,10 @@ import random
 import ssl
 from collections.abc import Callable, Mapping
 
-from tallymq.raftlog.links_connection import PeerConnection
-from tallymq.raftlog.links_refusals import Refusals
 from tallymq.raftlog.settings import Member
-from tallymq.raftlog.tls import HUNG_UP, why
+from tallymq.raftlog.transport.connection import PeerConnection
+from tallymq.raftlog.transport.failure_log import Refusals
+from tallymq.raftlog.transport.tls import HUNG_UP, why
 
 BACKOFF_S_MIN = 0.05
 BACKOFF_S_MAX = 2.0

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from tallymq.raftlog.links_hello import Greeting, HelloRefused, OtherCopy
+from tallymq.raftlog.transport.handshake import Greeting, HelloRefused, OtherCopy
 
 
 class Copies:

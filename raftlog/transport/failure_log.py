@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-LOG = logging.getLogger("tallymq.raftlog.links")
+LOG = logging.getLogger("tallymq.raftlog.transport.links")
 
 REPEATED_S = 60.0
 STRANGERS_MAX = 256

@@ -9,8 +9,8 @@ from google.protobuf.message import DecodeError
 
 from tallymq.proto.hello_pb2 import Hello, TurnedAway
 from tallymq.raftlog.membership import VOTERS_MAX
-from tallymq.raftlog.starts import EARLIER_RUNS_MAX
-from tallymq.txn.types import RULES_VERSION
+from tallymq.raftlog.storage.starts import EARLIER_RUNS_MAX
+from tallymq.txn.model.types import RULES_VERSION
 
 FORMAT_VERSION = 1
 """Version of the frames between nodes."""

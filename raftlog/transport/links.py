@@ -18,12 +18,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from tallymq.raftlog.framing import KIND_MESSAGE, Bytes, Frame
-from tallymq.raftlog.links_acceptor import Acceptor, first_of_busiest
-from tallymq.raftlog.links_connection import PeerConnection
-from tallymq.raftlog.links_copies import Copies
-from tallymq.raftlog.links_dialler import Addresses, Dialler
-from tallymq.raftlog.links_hello import (
+from tallymq.raftlog.settings import HostSettings
+from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
+from tallymq.raftlog.transport.connection import PeerConnection
+from tallymq.raftlog.transport.dialer import Addresses, Dialler
+from tallymq.raftlog.transport.duplicates import Copies
+from tallymq.raftlog.transport.failure_log import Refusals
+from tallymq.raftlog.transport.framing import KIND_MESSAGE, Bytes, Frame
+from tallymq.raftlog.transport.handshake import (
     Greeting,
     HelloRefused,
     Identity,
@@ -32,9 +34,7 @@ from tallymq.raftlog.links_hello import (
     TurnedDown,
     stranger,
 )
-from tallymq.raftlog.links_refusals import Refusals
-from tallymq.raftlog.settings import HostSettings
-from tallymq.raftlog.tls import HUNG_UP, accepting_context, check_own, dialling_context, shared_authority, why
+from tallymq.raftlog.transport.tls import HUNG_UP, accepting_context, check_own, dialling_context, shared_authority, why
 
 LOG = logging.getLogger(__name__)
 

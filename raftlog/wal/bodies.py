@@ -8,10 +8,10 @@ from typing import Protocol
 import google_crc32c
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.keys import location_key
-from tallymq.raftlog.locations import COPY_START, Location, encode_location
-from tallymq.raftlog.payloads import Position
-from tallymq.raftlog.records import HEADER_BYTES, Kind, peek_header, plausible
+from tallymq.raftlog.storage.keys import location_key
+from tallymq.raftlog.storage.locations import COPY_START, Location, encode_location
+from tallymq.raftlog.wal.payloads import Position
+from tallymq.raftlog.wal.records import HEADER_BYTES, Kind, peek_header, plausible
 
 _CRC_BYTES = 4
 _LOW = 0xFFFF_FFFF

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown
-from tallymq.raftlog.payloads import GIVEN_UP, NOWHERE, Base, Position
+from tallymq.raftlog.wal.payloads import GIVEN_UP, NOWHERE, Base, Position
 
 _VERSION = 2
 _VERSION_LOSS = 3

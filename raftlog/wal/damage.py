@@ -13,11 +13,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from tallymq.raftlog.log_mark import LogMark
-from tallymq.raftlog.log_reader import Found, LogReader
-from tallymq.raftlog.payloads import Position, RoundStart, decode_round
-from tallymq.raftlog.records import BLOCK_BYTES, HEADER_BYTES, RAFT_KINDS, Kind, Record, peek_header, round_up
-from tallymq.raftlog.segments import Segments
+from tallymq.raftlog.wal.checkpoint import LogMark
+from tallymq.raftlog.wal.payloads import Position, RoundStart, decode_round
+from tallymq.raftlog.wal.reader import Found, LogReader
+from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, RAFT_KINDS, Kind, Record, peek_header, round_up
+from tallymq.raftlog.wal.segments import Segments
 
 
 class _UntoldError(Exception):

@@ -12,15 +12,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from tallymq.raftlog.disk import Disk
-from tallymq.raftlog.keys import log_mark_key
-from tallymq.raftlog.log_mark import LogMark, ShardMark, encode_mark
-from tallymq.raftlog.log_rounds import RoundPlace, Rounds
-from tallymq.raftlog.log_writer import RoundWriter
-from tallymq.raftlog.payloads import Position
-from tallymq.raftlog.records import round_up
-from tallymq.raftlog.recovery import Recovered
-from tallymq.raftlog.segments import Segments
+from tallymq.raftlog.storage.disk import Disk
+from tallymq.raftlog.storage.keys import log_mark_key
+from tallymq.raftlog.wal.checkpoint import LogMark, ShardMark, encode_mark
+from tallymq.raftlog.wal.group_commits import RoundPlace, Rounds
+from tallymq.raftlog.wal.payloads import Position
+from tallymq.raftlog.wal.records import round_up
+from tallymq.raftlog.wal.recovery import Recovered
+from tallymq.raftlog.wal.segments import Segments
+from tallymq.raftlog.wal.writer import RoundWriter
 
 
 class Pin:

@@ -6,7 +6,7 @@ from array import array
 
 import msgspec
 
-from tallymq.raftlog.payloads import Position
+from tallymq.raftlog.wal.payloads import Position
 
 
 class RoundPlace(msgspec.Struct, frozen=True):

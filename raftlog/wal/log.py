@@ -10,22 +10,22 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 
-from tallymq.raftlog.disk import Disk
 from tallymq.raftlog.errors import BodyDamaged, LogFull
-from tallymq.raftlog.keys import location_key
-from tallymq.raftlog.locations import Location, decode_location, encode_location
-from tallymq.raftlog.log_bodies import BodyCopy, BodyReader, copy_pieces
-from tallymq.raftlog.log_flushes import Flushes, Pin
-from tallymq.raftlog.log_mark import ShardMark
-from tallymq.raftlog.log_scan_start import ScanStart
-from tallymq.raftlog.log_settings import LogSettings
-from tallymq.raftlog.log_shard import Known, ShardLog, ShardLogState
-from tallymq.raftlog.log_writer import Draft, RoundWriter
-from tallymq.raftlog.payloads import Base, encode_base, encode_loss, has_lost
-from tallymq.raftlog.records import HEADER_BYTES, PAYLOAD_BYTES_MAX, Kind
-from tallymq.raftlog.recovery import recover
-from tallymq.raftlog.segments import Segments
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.storage.disk import Disk
+from tallymq.raftlog.storage.keys import location_key
+from tallymq.raftlog.storage.locations import Location, decode_location, encode_location
+from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.wal.bodies import BodyCopy, BodyReader, copy_pieces
+from tallymq.raftlog.wal.checkpoint import ShardMark
+from tallymq.raftlog.wal.flushes import Flushes, Pin
+from tallymq.raftlog.wal.payloads import Base, encode_base, encode_loss, has_lost
+from tallymq.raftlog.wal.records import HEADER_BYTES, PAYLOAD_BYTES_MAX, Kind
+from tallymq.raftlog.wal.recovery import recover
+from tallymq.raftlog.wal.scan_start import ScanStart
+from tallymq.raftlog.wal.segments import Segments
+from tallymq.raftlog.wal.settings import LogSettings
+from tallymq.raftlog.wal.shard_log import Known, ShardLog, ShardLogState
+from tallymq.raftlog.wal.writer import Draft, RoundWriter
 
 __all__ = ["LogSettings", "NodeLog"]
 

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown
-from tallymq.raftlog.log_mark import LogMark
-from tallymq.raftlog.payloads import NOWHERE, Position, SegmentStart, decode_round, decode_segment
-from tallymq.raftlog.records import (
+from tallymq.raftlog.wal.checkpoint import LogMark
+from tallymq.raftlog.wal.payloads import NOWHERE, Position, SegmentStart, decode_round, decode_segment
+from tallymq.raftlog.wal.records import (
     BLOCK_BYTES,
     FORMAT_VERSION,
     HEADER_BYTES,
@@ -26,7 +26,7 @@ from tallymq.raftlog.records import (
     verify,
     verify_next,
 )
-from tallymq.raftlog.segments import Segments
+from tallymq.raftlog.wal.segments import Segments
 
 _READ_BYTES = 1 << 20
 

@@ -10,19 +10,19 @@ import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from tallymq.raftlog.disk import Disk, DiskFile
 from tallymq.raftlog.errors import LogDamaged, LogFull
-from tallymq.raftlog.keys import log_mark_key
-from tallymq.raftlog.log_damage import DamagedLogReader
-from tallymq.raftlog.log_mark import BEGINNING, LogMark, decode_mark
-from tallymq.raftlog.log_reader import LogReader
-from tallymq.raftlog.log_replay import Replay
-from tallymq.raftlog.log_rounds import Rounds
-from tallymq.raftlog.log_shard import ShardLog
-from tallymq.raftlog.payloads import Base, Position, SegmentStart, encode_segment
-from tallymq.raftlog.records import BLOCK_BYTES, FORMAT_VERSION, Kind, encode_header, round_up
-from tallymq.raftlog.segments import Segments
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.storage.disk import Disk, DiskFile
+from tallymq.raftlog.storage.keys import log_mark_key
+from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.wal.checkpoint import BEGINNING, LogMark, decode_mark
+from tallymq.raftlog.wal.damage import DamagedLogReader
+from tallymq.raftlog.wal.group_commits import Rounds
+from tallymq.raftlog.wal.payloads import Base, Position, SegmentStart, encode_segment
+from tallymq.raftlog.wal.reader import LogReader
+from tallymq.raftlog.wal.records import BLOCK_BYTES, FORMAT_VERSION, Kind, encode_header, round_up
+from tallymq.raftlog.wal.replay import Replay
+from tallymq.raftlog.wal.segments import Segments
+from tallymq.raftlog.wal.shard_log import ShardLog
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 ROOMY_FILES = 4

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown, LogDamaged
-from tallymq.raftlog.keys import (
+from tallymq.raftlog.storage.keys import (
     GENERATION_MAX,
     applied_key,
     applied_range,
@@ -19,14 +19,14 @@ from tallymq.raftlog.keys import (
     decode_applied,
     location_key,
 )
-from tallymq.raftlog.locations import Location, decode_location
-from tallymq.raftlog.log_mark import LogMark
-from tallymq.raftlog.log_reader import Found
-from tallymq.raftlog.log_rounds import RoundPlace, Rounds
-from tallymq.raftlog.log_shard import ShardLog
-from tallymq.raftlog.payloads import Base, Position, decode_base, decode_loss
-from tallymq.raftlog.records import RAFT_KINDS, Kind, Record
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.storage.locations import Location, decode_location
+from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.wal.checkpoint import LogMark
+from tallymq.raftlog.wal.group_commits import RoundPlace, Rounds
+from tallymq.raftlog.wal.payloads import Base, Position, decode_base, decode_loss
+from tallymq.raftlog.wal.reader import Found
+from tallymq.raftlog.wal.records import RAFT_KINDS, Kind, Record
+from tallymq.raftlog.wal.shard_log import ShardLog
 
 
 class Replay:

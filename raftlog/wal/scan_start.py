@@ -14,11 +14,11 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.log_shard import ShardLog
-from tallymq.raftlog.log_writer import Draft
-from tallymq.raftlog.payloads import COUNTED_MAX, Position
-from tallymq.raftlog.records import Kind
-from tallymq.raftlog.segments import Segments
+from tallymq.raftlog.wal.payloads import COUNTED_MAX, Position
+from tallymq.raftlog.wal.records import Kind
+from tallymq.raftlog.wal.segments import Segments
+from tallymq.raftlog.wal.shard_log import ShardLog
+from tallymq.raftlog.wal.writer import Draft
 
 REPEATED_MAX = 16_384
 """Entries written again in one round: all shards wait for it, and what is not in memory is read here."""

@@ -10,9 +10,9 @@ import re
 from collections import OrderedDict
 from collections.abc import Iterator
 
-from tallymq.raftlog.disk import LOST, Disk, DiskFile
 from tallymq.raftlog.errors import LogDamaged
-from tallymq.raftlog.records import BLOCK_BYTES, HEADER_BYTES, Kind, Record, peek_header, verify
+from tallymq.raftlog.storage.disk import LOST, Disk, DiskFile
+from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, Record, peek_header, verify
 
 _NAME = re.compile(r"log-([0-9a-f]{16})-([0-9a-f]{16})\.segment")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from tallymq.raftlog.records import BLOCK_BYTES
+from tallymq.raftlog.wal.records import BLOCK_BYTES
 
 
 @dataclass(frozen=True, kw_only=True)

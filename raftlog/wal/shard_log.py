@@ -10,8 +10,8 @@ from array import array
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from tallymq.raftlog.locations import Location
-from tallymq.raftlog.payloads import Base, Position
+from tallymq.raftlog.storage.locations import Location
+from tallymq.raftlog.wal.payloads import Base, Position
 
 # Applied entries whose place stays in memory: consumers read mostly what is new, and so need no look-up in the store.
 _APPLIED_KEPT = 1024

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 import msgspec
 
-from tallymq.raftlog.disk import Disk, DiskFile
 from tallymq.raftlog.errors import LogFull, LogWriteFailed, SyncFailed
-from tallymq.raftlog.log_rounds import RoundPlace, Rounds
-from tallymq.raftlog.payloads import (
+from tallymq.raftlog.storage.disk import Disk, DiskFile
+from tallymq.raftlog.wal.group_commits import RoundPlace, Rounds
+from tallymq.raftlog.wal.payloads import (
     COUNTS_NOT_TOLD,
     ROUND_PAYLOAD_BYTES,
     SEGMENT_PAYLOAD_BYTES,
@@ -20,7 +20,7 @@ from tallymq.raftlog.payloads import (
     encode_counts,
     encode_round,
 )
-from tallymq.raftlog.records import (
+from tallymq.raftlog.wal.records import (
     BLOCK_BYTES,
     FORMAT_VERSION,
     HEADER_BYTES,
@@ -29,8 +29,8 @@ from tallymq.raftlog.records import (
     encode_header,
     round_up,
 )
-from tallymq.raftlog.recovery import NO_ROOM, Recovered, create_segment, first_record
-from tallymq.raftlog.segments import Segments
+from tallymq.raftlog.wal.recovery import NO_ROOM, Recovered, create_segment, first_record
+from tallymq.raftlog.wal.segments import Segments
 
 UNCACHED_BYTES_MIN = 64 << 10
 """Less is not worth the system calls that keep it out of the cache."""

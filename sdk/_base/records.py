@@ -16,8 +16,8 @@ from typing import Any
 
 import xxhash
 
-from tallymq._compression import compress
-from tallymq._encoding import encode_body
+from tallymq._base.compression import compress
+from tallymq._base.encoding import encode_body
 from tallymq.exceptions import refusal_error
 from tallymq.proto import messaging_pb2
 from tallymq.types import CONTENT_TYPE, Body, Encoder, Headers, utc_time

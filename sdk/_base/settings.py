@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from numbers import Real
 from typing import TYPE_CHECKING
 
-from tallymq._compression import Compression, check_compression
-from tallymq._records import check_name
+from tallymq._base.compression import Compression, check_compression
+from tallymq._base.records import check_name
 from tallymq.exceptions import ConfigurationError, Refused
 from tallymq.types import Encoder, Tls
 

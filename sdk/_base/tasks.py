@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection
 from typing import Any
 
-from tallymq._settings import SETTLE_S_MIN
+from tallymq._base.settings import SETTLE_S_MIN
 
 
 async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:

@@ -7,19 +7,19 @@ import logging
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 
-from tallymq._credit import Credit, Prefetch
-from tallymq._engine import Engine
-from tallymq._failures import Failures
-from tallymq._groups import join_group
-from tallymq._handlers import ConsumerSpec, Worker, described
-from tallymq._isolation import Isolation, Slot
-from tallymq._leases import LOST_HINT, LeaseCalls, Leased, LeaseLane, Negative, cut_reason
-from tallymq._reach import LetGo, Reach
-from tallymq._received import Work, credit_bytes, message_of
-from tallymq._settings import SETTLE_S_MIN
-from tallymq._subscription import Subscription
-from tallymq._tasks import end_tasks
-from tallymq._work_queue import WorkQueue
+from tallymq._base.settings import SETTLE_S_MIN
+from tallymq._base.tasks import end_tasks
+from tallymq._consume.credit import Credit, Prefetch
+from tallymq._consume.failures import Failures
+from tallymq._consume.groups import join_group
+from tallymq._consume.handlers import ConsumerSpec, Worker, described
+from tallymq._consume.inbox_outage import LetGo, Reach
+from tallymq._consume.isolation import Isolation, Slot
+from tallymq._consume.leases import LOST_HINT, LeaseCalls, Leased, LeaseLane, Negative, cut_reason
+from tallymq._consume.received import Work, credit_bytes, message_of
+from tallymq._consume.subscription import Subscription
+from tallymq._consume.work_queue import WorkQueue
+from tallymq._produce.engine import Engine
 from tallymq.databases.tables import probe
 from tallymq.exceptions import StaleAttempt, TallyError
 from tallymq.proto import messaging_pb2

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from tallymq._channel import OpenStream
-from tallymq._handlers import ConsumerSpec
+from tallymq._consume.handlers import ConsumerSpec
+from tallymq._transport.channel import OpenStream
 from tallymq.proto import messaging_pb2
 
 CREDIT_BYTES = 16 * 1024 * 1024

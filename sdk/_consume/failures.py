@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq._leases import Leased
+from tallymq._consume.leases import Leased
 
 
 class Failures:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
-from tallymq._channel import ADMIN
-from tallymq._engine import Engine
-from tallymq._handlers import ConsumerSpec
-from tallymq._leases import LeaseCalls, is_unimplemented
+from tallymq._consume.handlers import ConsumerSpec
+from tallymq._consume.leases import LeaseCalls, is_unimplemented
+from tallymq._produce.engine import Engine
+from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.types import Retry

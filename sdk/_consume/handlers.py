@@ -16,10 +16,10 @@ from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from typing import Literal, TypeVar
 
-from tallymq._callables import finish, is_async, name_of, reject_generator
-from tallymq._inbox import Inbox
-from tallymq._tasks import raise_if_cancelled
-from tallymq._threads import DaemonThreads
+from tallymq._base.callables import finish, is_async, name_of, reject_generator
+from tallymq._base.tasks import raise_if_cancelled
+from tallymq._base.threads import DaemonThreads
+from tallymq._consume.inbox import Inbox
 from tallymq.databases import steps
 from tallymq.databases.sources import Source
 from tallymq.databases.steps import Plain

@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any
 
-from tallymq._turns import NotTogether, Turns
+from tallymq._consume.key_locks import NotTogether, Turns
 from tallymq.databases import errors, steps
 from tallymq.databases.sources import Source
 from tallymq.databases.stack import Stack, drive, drive_async

@@ -6,8 +6,8 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
-from tallymq._handlers import ConsumerSpec, Worker, described
-from tallymq._turns import NotTogether
+from tallymq._consume.handlers import ConsumerSpec, Worker, described
+from tallymq._consume.key_locks import NotTogether
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message, jitter
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._channel import MESSAGING, Channels, Reply
-from tallymq._routes import Routes
+from tallymq._transport.channel import MESSAGING, Channels, Reply
+from tallymq._transport.routes import Routes
 from tallymq.exceptions import Refused, TallyError, Unavailable
 from tallymq.proto import messaging_pb2
 from tallymq.types import jitter

@@ -9,10 +9,10 @@ from typing import Any
 
 import xxhash
 
-from tallymq._compression import plain_body
-from tallymq._credit import Credit
-from tallymq._leases import Leased
-from tallymq._records import message_id, outbox_id, readable
+from tallymq._base.compression import plain_body
+from tallymq._base.records import message_id, outbox_id, readable
+from tallymq._consume.credit import Credit
+from tallymq._consume.leases import Leased
 from tallymq.proto import messaging_pb2
 from tallymq.types import Message, utc_time
 

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
-from tallymq._channel import BROKEN, MESSAGING, OpenStream
-from tallymq._credit import KEY_RECORDS_MAX, Credit, Prefetch
-from tallymq._engine import Engine
-from tallymq._handlers import ConsumerSpec
-from tallymq._nodes import PerNode
+from tallymq._consume.credit import KEY_RECORDS_MAX, Credit, Prefetch
+from tallymq._consume.handlers import ConsumerSpec
+from tallymq._produce.engine import Engine
+from tallymq._transport.channel import BROKEN, MESSAGING, OpenStream
+from tallymq._transport.nodes import PerNode
 from tallymq.exceptions import TallyError, UnknownTopic
 from tallymq.proto import messaging_pb2
 from tallymq.types import jitter

@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 
-from tallymq._received import Work
+from tallymq._consume.received import Work
 
 
 class WorkQueue:

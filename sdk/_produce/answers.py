@@ -6,8 +6,8 @@ import asyncio
 import logging
 from typing import Any
 
-from tallymq._batcher import Frame, HalfHandle, Item
-from tallymq._records import message_id
+from tallymq._base.records import message_id
+from tallymq._produce.batcher import Frame, HalfHandle, Item
 from tallymq.exceptions import (
     AlreadyCommitted,
     AlreadyRolledBack,

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol
 
-from tallymq._records import Outgoing, bits_of, message_id
+from tallymq._base.records import Outgoing, bits_of, message_id
 from tallymq.exceptions import TallyError
 from tallymq.proto import frames_pb2, messaging_pb2
 

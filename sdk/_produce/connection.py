@@ -7,8 +7,8 @@ import logging
 from collections import deque
 from collections.abc import Callable
 
-from tallymq._batcher import Frame
-from tallymq._channel import BROKEN, MESSAGING, NodeChannel, OpenStream, Unreachable
+from tallymq._produce.batcher import Frame
+from tallymq._transport.channel import BROKEN, MESSAGING, NodeChannel, OpenStream, Unreachable
 from tallymq.exceptions import TallyError, Unavailable
 from tallymq.proto import messaging_pb2
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from tallymq import _answers
-from tallymq._batcher import Frame
-from tallymq._channel import Channels
-from tallymq._connection import ProduceLink
-from tallymq._routes import Routes
+from tallymq._produce import answers
+from tallymq._produce.batcher import Frame
+from tallymq._produce.connection import ProduceLink
+from tallymq._transport.channel import Channels
+from tallymq._transport.routes import Routes
 from tallymq.exceptions import OutcomeUnknown, TallyError, Unavailable, UnknownTopic, error_of_refusal, refusal_error
 from tallymq.proto import messaging_pb2
 from tallymq.types import jitter
@@ -76,7 +76,7 @@ class Dispatcher:
         problem = no_leader(frame.lane.shard, self._routes.trouble)
         if self._is_leaderless(frame):
             doubt = OutcomeUnknown(f"It may have been stored before its shard lost its leader. {problem.message}")
-            _answers.fail(frame.items, doubt if frame.doubtful else problem)
+            answers.fail(frame.items, doubt if frame.doubtful else problem)
             self._finish(frame)
             return
         # Perhaps somebody leads it, and a topic of the frame was made anew on another one.
@@ -123,7 +123,7 @@ class Dispatcher:
         if reply.WhichOneof("reply") == "refusal":
             self._refused(frame, reply.refusal)
             return
-        _answers.settle(frame, reply)
+        answers.settle(frame, reply)
         self._finish(frame)
 
     def _finish(self, frame: Frame) -> None:
@@ -142,7 +142,7 @@ class Dispatcher:
             self._routes.refresh_soon()
             self._retry_later(frame, error)
         elif frame.doubtful:
-            _answers.fail(frame.items, OutcomeUnknown(f"It may have been stored before it was refused: {error}"))
+            answers.fail(frame.items, OutcomeUnknown(f"It may have been stored before it was refused: {error}"))
             self._finish(frame)
         elif (
             frame.kind != "decide"
@@ -158,7 +158,7 @@ class Dispatcher:
             self._finish(frame)
             self._place_anew(frame, refusal.name, error)
         else:
-            _answers.fail(frame.items, error)
+            answers.fail(frame.items, error)
             self._finish(frame)
 
     def _refused_for_topic(self, frame: Frame, name: str, error: TallyError) -> None:
@@ -181,8 +181,8 @@ class Dispatcher:
                 await self._routes.queue_shards(topic, frame.deadline)
             except UnknownTopic as problem:
                 doubt = OutcomeUnknown(f"It may have been stored before it was refused: {problem}")
-                _answers.fail(frame.items, doubt if frame.doubtful else problem)
-                _answers.fail(frame.lane.take_topic(topic), problem)
+                answers.fail(frame.items, doubt if frame.doubtful else problem)
+                answers.fail(frame.lane.take_topic(topic), problem)
                 self._finish(frame)
                 return
             except TallyError:
@@ -219,7 +219,7 @@ class Dispatcher:
         self._finish(frame)
         if frame.joint is not None:
             # Placed anew as a whole, by whoever sent it.
-            _answers.fail(frame.items, error)
+            answers.fail(frame.items, error)
             return
         topics = frame.topics
         # Not past others that are under way. Of several topics each is sent alone first, and its messages wait behind.
@@ -233,7 +233,7 @@ class Dispatcher:
             late = [item for item in frame.items if item.deadline <= now]
             left = [item.deadline for item in frame.items if item.deadline > now]
             # The frame goes on for the others, always the same bytes: what is late may still be stored with them.
-            _answers.fail(late, OutcomeUnknown("No answer came in time.") if left else self._late_error(frame))
+            answers.fail(late, OutcomeUnknown("No answer came in time.") if left else self._late_error(frame))
             if not left:
                 self._forget(frame)
                 return

@@ -16,14 +16,24 @@ from typing import Any
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq import _answers
-from tallymq._batcher import Frame, HalfHandle, Item, Joint, Kind, Lane, OpenIds, encode_decisions, encode_messages
-from tallymq._channel import Channels, Reply
-from tallymq._claims import Claim, Claimed
-from tallymq._dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, late_error
-from tallymq._records import Outgoing, queue_of_key
-from tallymq._routes import Routes
-from tallymq._settings import Settings
+from tallymq._base.records import Outgoing, queue_of_key
+from tallymq._base.settings import Settings
+from tallymq._produce import answers
+from tallymq._produce.batcher import (
+    Frame,
+    HalfHandle,
+    Item,
+    Joint,
+    Kind,
+    Lane,
+    OpenIds,
+    encode_decisions,
+    encode_messages,
+)
+from tallymq._produce.claims import Claim, Claimed
+from tallymq._produce.dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, late_error
+from tallymq._transport.channel import Channels, Reply
+from tallymq._transport.routes import Routes
 from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
 from tallymq.types import Receipt, jitter
 
@@ -101,7 +111,7 @@ class Engine:
         futures = []
         for handle in handles:
             future = self._decision(handle, commit, deadline)
-            future.add_done_callback(lambda done, handle=handle: _answers.log_decision(handle, done))  # type: ignore[misc]
+            future.add_done_callback(lambda done, handle=handle: answers.log_decision(handle, done))  # type: ignore[misc]
             futures.append(future)
         return futures
 
@@ -295,7 +305,7 @@ class Engine:
         try:
             shards = await self.routes.queue_shards(items[0].outgoing.topic, deadline)
         except TallyError as problem:
-            _answers.fail(items, problem)
+            answers.fail(items, problem)
             return
         if len(shards) == items[0].queue_count:
             # The node asked is behind the one that refused; without a pause the two would play ball.
@@ -303,17 +313,17 @@ class Engine:
             await asyncio.sleep(jitter(0.1))
         for item in items:
             if self.loop.time() >= item.deadline:
-                _answers.fail([item], error)
+                answers.fail([item], error)
             elif not item.future.done():
                 self._place(kind, item, self.routes.topics.get(item.outgoing.topic, shards))
 
     def _placed(self, items: list[Item], task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if task.cancelled():
-            _answers.fail(items, ClosedError("The client was closed before this was sent."))
+            answers.fail(items, ClosedError("The client was closed before this was sent."))
         elif task.exception() is not None:
             # They are in no lane, where their time would end.
-            _answers.fail(items, Unavailable(f"Its topic's place was not found: {task.exception()!r}"))
+            answers.fail(items, Unavailable(f"Its topic's place was not found: {task.exception()!r}"))
 
     def _sweep_once(self) -> None:
         """Give up those whose time is over, and look after frames that wait too long for an answer."""
@@ -322,7 +332,7 @@ class Engine:
         for lane in self._lanes.values():
             if late := lane.take_late(now):
                 message = f"It was not sent in time: the service is slow or cannot be reached.{self.routes.trouble}"
-                _answers.fail(late, Unavailable(message))
+                answers.fail(late, Unavailable(message))
             for frame in list(lane.under_way):
                 self._dispatcher.look_after(frame, now)
             busy = busy or bool(lane) or bool(lane.under_way)
@@ -382,9 +392,9 @@ class Engine:
         if self._sweep is not None:
             self._sweep.cancel()
         for lane in self._lanes.values():
-            _answers.fail(lane.take_all(), ClosedError("The client was closed before this was sent."))
+            answers.fail(lane.take_all(), ClosedError("The client was closed before this was sent."))
             for frame in list(lane.under_way):
-                _answers.fail(frame.items, late_error(frame))
+                answers.fail(frame.items, late_error(frame))
         while self._waiting:
             self._let_in()
         for task in self._tasks:

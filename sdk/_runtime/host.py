@@ -14,14 +14,14 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError, Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from tallymq._registry import Registry
-from tallymq._runtime import Runtime
-from tallymq._tasks import end_tasks
-from tallymq._threads import are_greenlets
+from tallymq._base.tasks import end_tasks
+from tallymq._base.threads import are_greenlets
+from tallymq._runtime.registry import Registry
+from tallymq._runtime.runtime import Runtime
 from tallymq.exceptions import ClosedError, ConfigurationError
 
 if TYPE_CHECKING:
-    from tallymq._gevent import GreenletLoop
+    from tallymq._base.gevent import GreenletLoop
 
 log = logging.getLogger("tallymq")
 
@@ -172,7 +172,7 @@ def _new_greenlet_loop() -> GreenletLoop | None:
     """Return a loop for a greenlet if gevent has turned threads into greenlets."""
     if not are_greenlets():
         return None
-    from tallymq._gevent import GreenletLoop
+    from tallymq._base.gevent import GreenletLoop
 
     return GreenletLoop()
 

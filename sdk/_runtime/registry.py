@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from tallymq._callables import check_function, name_of
-from tallymq._checks import CheckFunction
-from tallymq._handlers import ConsumerSpec, Handler, Ordered, wants_database
-from tallymq._records import check_name
-from tallymq._settings import Settings, check_seconds
+from tallymq._base.callables import check_function, name_of
+from tallymq._base.records import check_name
+from tallymq._base.settings import Settings, check_seconds
+from tallymq._consume.handlers import ConsumerSpec, Handler, Ordered, wants_database
+from tallymq._transactions.checks import CheckFunction
 from tallymq.databases.sources import Source, source_of
 from tallymq.databases.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq.exceptions import ConfigurationError

@@ -8,23 +8,23 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from tallymq._batcher import HalfHandle
-from tallymq._callables import wraps_async
-from tallymq._checks import Checks
-from tallymq._claims import Claim
-from tallymq._consumer import Consumer
-from tallymq._engine import Engine
-from tallymq._handlers import ConsumerSpec, Worker
-from tallymq._isolation import Isolation
-from tallymq._joint import JointPreparing
-from tallymq._markers import MarkerCleaner
-from tallymq._outbox import Outbox
-from tallymq._records import Outgoing, relayed
-from tallymq._registry import Registry
-from tallymq._relay import Relay
-from tallymq._sessions import Sessions
-from tallymq._settings import SETTLE_S_MIN
-from tallymq._threads import DaemonThreads
+from tallymq._base.callables import wraps_async
+from tallymq._base.records import Outgoing, relayed
+from tallymq._base.settings import SETTLE_S_MIN
+from tallymq._base.threads import DaemonThreads
+from tallymq._consume.consumer import Consumer
+from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.isolation import Isolation
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.claims import Claim
+from tallymq._produce.engine import Engine
+from tallymq._runtime.registry import Registry
+from tallymq._transactions.checks import Checks
+from tallymq._transactions.cross_shard import JointPreparing
+from tallymq._transactions.markers import MarkerCleaner
+from tallymq._transactions.outbox import Outbox
+from tallymq._transactions.relay import Relay
+from tallymq._transactions.sessions import Sessions
 from tallymq.databases.checker import HANGING_MAX, Checker
 from tallymq.databases.outbox import probe_outbox
 from tallymq.databases.sources import Source

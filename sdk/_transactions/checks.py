@@ -13,13 +13,21 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
 from typing import Any
 
-from tallymq._batcher import HalfHandle
-from tallymq._callables import finish, is_async
-from tallymq._compression import plain_body
-from tallymq._engine import Engine
-from tallymq._markers import MarkerCleaner
-from tallymq._records import PG_XACT_HEADER, RELAYED_HEADER, bit_positions, bits_of, header_of, message_id, readable
-from tallymq._tasks import raise_if_cancelled
+from tallymq._base.callables import finish, is_async
+from tallymq._base.compression import plain_body
+from tallymq._base.records import (
+    PG_XACT_HEADER,
+    RELAYED_HEADER,
+    bit_positions,
+    bits_of,
+    header_of,
+    message_id,
+    readable,
+)
+from tallymq._base.tasks import raise_if_cancelled
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.engine import Engine
+from tallymq._transactions.markers import MarkerCleaner
 from tallymq.databases.checker import Checker
 from tallymq.databases.status import StatusChecker
 from tallymq.proto import messaging_pb2

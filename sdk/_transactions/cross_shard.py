@@ -11,10 +11,10 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from tallymq._batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, HalfHandle, Item, Joint
-from tallymq._dispatch import RESIZED
-from tallymq._engine import Engine
-from tallymq._records import Outgoing
+from tallymq._base.records import Outgoing
+from tallymq._produce.batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, HalfHandle, Item, Joint
+from tallymq._produce.dispatch import RESIZED
+from tallymq._produce.engine import Engine
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.proto import messaging_pb2
 from tallymq.types import jitter

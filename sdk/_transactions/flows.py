@@ -16,11 +16,11 @@ from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from tallymq._batcher import HalfHandle
-from tallymq._claims import Claim
-from tallymq._outbox import Deferred
-from tallymq._records import PG_XACT_HEADER, Outgoing, numbered, with_header
-from tallymq._runtime import Runtime
+from tallymq._base.records import PG_XACT_HEADER, Outgoing, numbered, with_header
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.claims import Claim
+from tallymq._runtime.runtime import Runtime
+from tallymq._transactions.outbox import Deferred
 from tallymq.databases import outbox, status, steps, undone
 from tallymq.databases.stack import Noticing, Stack, begin_async, drive, drive_async
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from typing import Unpack
 
-from tallymq._batcher import HalfHandle
-from tallymq._claims import Claim
-from tallymq._flows import Flow, Work, decide
-from tallymq._records import outgoing
-from tallymq._settings import Settings
+from tallymq._base.records import outgoing
+from tallymq._base.settings import Settings
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.claims import Claim
+from tallymq._transactions.flows import Flow, Work, decide
 from tallymq.exceptions import AlreadyDecided, ConfigurationError, ForkedHandleError, HandleExpired
 from tallymq.types import Body, MessageOptions, Way
 

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from tallymq._batcher import HalfHandle
-from tallymq._channel import ADMIN
-from tallymq._engine import Engine
-from tallymq._records import message_id_bytes
+from tallymq._base.records import message_id_bytes
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.engine import Engine
+from tallymq._transport.channel import ADMIN
 from tallymq.databases import steps
 from tallymq.databases.checker import Checker
 from tallymq.databases.schema import IDS_MAX

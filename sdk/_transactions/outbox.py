@@ -14,7 +14,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
-from tallymq._records import Outgoing
+from tallymq._base.records import Outgoing
 from tallymq.databases import outbox
 from tallymq.databases.checker import Checker
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError

@@ -17,13 +17,13 @@ import secrets
 from collections.abc import Awaitable, Mapping, Sequence
 from typing import Protocol
 
-from tallymq._batcher import HalfHandle
-from tallymq._channel import ADMIN
-from tallymq._engine import Engine
-from tallymq._joint import JointPreparing
-from tallymq._markers import MarkerCleaner, handle_of
-from tallymq._outbox import Outbox
-from tallymq._records import is_relayed, message_id_bytes, queue_of_key, relayed
+from tallymq._base.records import is_relayed, message_id_bytes, queue_of_key, relayed
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.engine import Engine
+from tallymq._transactions.cross_shard import JointPreparing
+from tallymq._transactions.markers import MarkerCleaner, handle_of
+from tallymq._transactions.outbox import Outbox
+from tallymq._transport.channel import ADMIN
 from tallymq.databases import outbox as rows
 from tallymq.databases.checker import Checker
 from tallymq.databases.outbox import Row, Turn

@@ -7,12 +7,12 @@ import contextlib
 import logging
 from collections.abc import Callable
 
-from tallymq._channel import BROKEN, MESSAGING, OpenStream
-from tallymq._checks import Checks
-from tallymq._engine import Engine
-from tallymq._nodes import PerNode
-from tallymq._records import bits_of
-from tallymq._tasks import end_tasks
+from tallymq._base.records import bits_of
+from tallymq._base.tasks import end_tasks
+from tallymq._produce.engine import Engine
+from tallymq._transactions.checks import Checks
+from tallymq._transport.channel import BROKEN, MESSAGING, OpenStream
+from tallymq._transport.nodes import PerNode
 from tallymq.proto import messaging_pb2
 
 log = logging.getLogger("tallymq")

@@ -31,8 +31,8 @@ from h2.events import RemoteSettingsChanged
 from h2.exceptions import NoAvailableStreamIDError
 from h2.exceptions import ProtocolError as Http2Error
 
-from tallymq._dial import ADVERTISE_HINT, Resolver, connect_first, split_address
-from tallymq._keepalive import Keepalive
+from tallymq._transport.dial import ADVERTISE_HINT, Resolver, connect_first, split_address
+from tallymq._transport.keepalive import Keepalive
 from tallymq.exceptions import (
     OVERSIZE,
     ConfigurationError,

@@ -6,8 +6,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from tallymq._channel import BROKEN, Unreachable
-from tallymq._routes import FRESH_S, Routes
+from tallymq._transport.channel import BROKEN, Unreachable
+from tallymq._transport.routes import FRESH_S, Routes
 from tallymq.exceptions import TallyError
 from tallymq.types import jitter
 

@@ -7,9 +7,9 @@ import logging
 import random
 from collections.abc import Iterable
 
-from tallymq._channel import MESSAGING, Channels
-from tallymq._clock import ServiceClock
-from tallymq._dial import without_wildcard
+from tallymq._transport.channel import MESSAGING, Channels
+from tallymq._transport.clock import ServiceClock
+from tallymq._transport.dial import without_wildcard
 from tallymq.exceptions import ClosedError, Refused, TallyError, Unavailable, refusal_error
 from tallymq.proto import messaging_pb2
 from tallymq.types import jitter

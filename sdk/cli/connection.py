@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 import grpc
 
-from tallymq._dial import ADVERTISE_HINT, Resolver, connect_first, split_address, without_wildcard
+from tallymq._transport.dial import ADVERTISE_HINT, Resolver, connect_first, split_address, without_wildcard
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, failure_of_call
 from tallymq.proto import CLUSTER_KEY

@@ -10,8 +10,8 @@ from typing import IO
 
 import click
 
-from tallymq._compression import plain_body
-from tallymq._records import message_id, queue_of_key
+from tallymq._base.compression import plain_body
+from tallymq._base.records import message_id, queue_of_key
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here

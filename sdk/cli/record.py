@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import base64
 
-from tallymq._compression import NAMES, plain_body
-from tallymq._records import message_id
+from tallymq._base.compression import NAMES, plain_body
+from tallymq._base.records import message_id
 from tallymq.cli.printer import Item
 from tallymq.cli.values import plain_text, time_text
 from tallymq.exceptions import DecodeError

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from tallymq._dial import ADVERTISE_HINT, without_wildcard
+from tallymq._transport.dial import ADVERTISE_HINT, without_wildcard
 from tallymq.cli.command import PAGE, Run
 from tallymq.cli.connection import Connection, resolve
 from tallymq.cli.exits import Exit

@@ -6,7 +6,7 @@ import re
 
 import click
 
-from tallymq._settings import check_cluster
+from tallymq._base.settings import check_cluster
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import utc_time
 

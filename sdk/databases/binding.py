@@ -16,9 +16,9 @@ from sqlalchemy.engine import Connection, Engine, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
 from sqlalchemy.util import await_only
 
-from tallymq import _flows
-from tallymq._flows import Ask, Flow, Work
-from tallymq._records import Outgoing
+from tallymq._base.records import Outgoing
+from tallymq._transactions import flows
+from tallymq._transactions.flows import Ask, Flow, Work
 from tallymq.databases.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
 from tallymq.databases.sqlalchemy import (
     has_changes,
@@ -32,7 +32,7 @@ from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import Way
 
 if TYPE_CHECKING:
-    from tallymq._registry import Registry
+    from tallymq._runtime.registry import Registry
     from tallymq.aio import AsyncTally
     from tallymq.client import Tally
 
@@ -152,9 +152,9 @@ class Binding:
         work.outgoing.extend(message.outgoing for message in pending.messages)
         if pending.way is Way.OUTBOX:
             # Nobody else sees the rows of those before yet, so nobody can say that these would overtake them.
-            self._drive(_flows.defer(work, self._owner.settings.group))
+            self._drive(flows.defer(work, self._owner.settings.group))
         else:
-            self._drive(_flows.store(work))
+            self._drive(flows.store(work))
         note_markers(session.connection())
         pending.messages.clear()
         pending.way = work.way
@@ -190,7 +190,7 @@ class Binding:
         pending.has_committed = True
         try:
             while pending.stored:
-                self._drive(_flows.committed(pending.stored.pop(0)))
+                self._drive(flows.committed(pending.stored.pop(0)))
         except SimulatedCrash as crash:
             # Raised once the session has given its connection back: losing that is no part of what the test asked for.
             pending.crash = crash
@@ -213,7 +213,7 @@ class Binding:
             raise pending.crash
         for work in pending.stored + pending.within_savepoints:
             # Stored, and then something failed, perhaps the commit itself and perhaps only its answer was lost.
-            self._drive(_flows.left_to_check(work))
+            self._drive(flows.left_to_check(work))
 
 
 def _is_for_markers(session: Session, connection: Connection) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Generator, Sequence
 from concurrent.futures import Executor
 from typing import Any, TypeVar
 
-from tallymq._threads import DaemonThreads
+from tallymq._base.threads import DaemonThreads
 from tallymq.databases import schema, steps
 from tallymq.databases.sources import Source
 from tallymq.databases.stack import drive, drive_async, stack_of

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 import xxhash
 
-from tallymq._records import Outgoing
+from tallymq._base.records import Outgoing
 from tallymq.databases import schema
 from tallymq.databases.steps import Plain, Rows, Statement, begin, now_ms, text, write_markers
 

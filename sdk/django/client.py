@@ -12,8 +12,8 @@ from django.core.signals import setting_changed
 from django.db import close_old_connections
 from django.utils.module_loading import import_string
 
-from tallymq._callables import check_function, is_async
-from tallymq._handlers import Handler, Ordered, wants_database
+from tallymq._base.callables import check_function, is_async
+from tallymq._consume.handlers import Handler, Ordered, wants_database
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import Retry, Tls

@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 from django.db import connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from tallymq import _flows
-from tallymq._batcher import HalfHandle
-from tallymq._claims import Claim
-from tallymq._flows import Ask, Flow, Work
-from tallymq._outbox import Deferred
-from tallymq._records import PG_XACT_HEADER, Outgoing, numbered, outgoing, with_header
+from tallymq._base.records import PG_XACT_HEADER, Outgoing, numbered, outgoing, with_header
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.claims import Claim
+from tallymq._transactions import flows
+from tallymq._transactions.flows import Ask, Flow, Work
+from tallymq._transactions.outbox import Deferred
 from tallymq.databases import outbox, status, steps
 from tallymq.databases.stack import drive, stack_of
 from tallymq.databases.undone import undone
@@ -83,7 +83,7 @@ class _Committed:
     def __call__(self) -> None:
         self.told = True
         self._sent.way = self._work.way
-        self._client._drive(_flows.committed(self._work))
+        self._client._drive(flows.committed(self._work))
 
 
 class _Written(Stored):
@@ -103,7 +103,7 @@ class _Written(Stored):
     def __call__(self) -> None:
         has_committed = self.is_in_outbox or self._has_committed()
         self._claim = None
-        self._client._drive((_flows.committed if has_committed else _flows.left_to_check)(self._work))
+        self._client._drive((flows.committed if has_committed else flows.left_to_check)(self._work))
 
     def _has_committed(self) -> bool:
         """Ask the database: Django takes for a commit what was none.
@@ -192,7 +192,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, noted: list[_Noted])
     work.outgoing.extend(each.sent for each in noted)
     committed = _Committed(client, work, block.sent)
     try:
-        client._drive(_flows.store(work))
+        client._drive(flows.store(work))
         others = [each for each in connection.run_on_commit if not isinstance(each[1], _Noted)]
         # First of all: one of the user's that raises keeps those behind it from being called.
         connection.run_on_commit[:] = [(set(), committed, True), *others]
@@ -203,7 +203,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, noted: list[_Noted])
         block.inner.__exit__(None, None, None)
     except BaseException as error:
         if not committed.told:
-            client._drive((_flows.left_to_check if work.stack.is_ambiguous(error) else _flows.rolled_back)(work))
+            client._drive((flows.left_to_check if work.stack.is_ambiguous(error) else flows.rolled_back)(work))
         raise
 
 
@@ -291,7 +291,7 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
         if not client.by_status:
             drive(work.stack, connection, steps.write_markers([work.opened[0].id]))
     except BaseException:
-        client._drive(_flows.rolled_back(work))
+        client._drive(flows.rolled_back(work))
         raise
     transaction.on_commit(_Written(client, work, claim, told), using=connection.alias, robust=True)
 

@@ -12,21 +12,21 @@ from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Literal, Self
 
-from tallymq._channel import Channels
-from tallymq._compression import plain_body
-from tallymq._received import message_of
-from tallymq._records import check_name, message_id
-from tallymq._registry import Registry
-from tallymq._settings import MEMORY
+from tallymq._base.compression import plain_body
+from tallymq._base.records import check_name, message_id
+from tallymq._base.settings import MEMORY
+from tallymq._consume.received import message_of
+from tallymq._runtime.registry import Registry
+from tallymq._transport.channel import Channels
 from tallymq.exceptions import ConfigurationError, DecodeError, Refused
 from tallymq.memory import faults, words
 from tallymq.memory.channel import MemoryChannels
 from tallymq.memory.core import Core
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.txn import queries
-from tallymq.txn.answers import HalfInfo
-from tallymq.txn.bits import numbers
-from tallymq.txn.types import TransactionState
+from tallymq.txn.model.answers import HalfInfo
+from tallymq.txn.model.bits import numbers
+from tallymq.txn.model.types import TransactionState
+from tallymq.txn.queries import lookup
 from tallymq.types import Message
 
 BYTES_MAX = 64 * 1024 * 1024
@@ -214,7 +214,7 @@ class Broker:
         with self._core.turn():
             for queue in range(self._core.queue_count(topic)):
                 offset = 0
-                while pieces := queries.browse(self._core.shard.view, topic, queue, offset, PAGE):
+                while pieces := lookup.browse(self._core.shard.view, topic, queue, offset, PAGE):
                     offset = pieces[-1].first_offset + pieces[-1].count
                     for piece in pieces:
                         found += _messages(words.delivery(piece, self._core.shard.read(piece.reference)))
@@ -225,7 +225,7 @@ class Broker:
         found: list[KnownTransaction] = []
         after = (0, 0)
         with self._core.turn():
-            while page := queries.halves(self._core.shard.view, after, False, PAGE):
+            while page := lookup.halves(self._core.shard.view, after, False, PAGE):
                 after = (page[-1].index, page[-1].batch)
                 for half in page:
                     # Of one over several messages the first.
@@ -243,7 +243,7 @@ class Broker:
         with self._core.turn():
             for queue in range(self._core.queue_count(topic)):
                 after = -1
-                while letters := queries.dead_letters(view, group, topic, queue, after, PAGE):
+                while letters := lookup.dead_letters(view, group, topic, queue, after, PAGE):
                     after = letters[-1].offset
                     for letter in letters:
                         delivery = words.dead_letter(letter, self._core.shard.read(letter.reference))

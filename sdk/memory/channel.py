@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._channel import Channels, NodeChannel, OpenStream, Reply
+from tallymq._transport.channel import Channels, NodeChannel, OpenStream, Reply
 from tallymq.exceptions import SimulatedCrash
 
 if TYPE_CHECKING:

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 from tallymq.memory import words
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.txn import queries
-from tallymq.txn.answers import HalfInfo
-from tallymq.txn.checking import back_off_ms, unknown_wait_ms
-from tallymq.txn.commands import CheckSent, Decide, Decision, RecordChecks
+from tallymq.txn.messages.check_backoff import back_off_ms, unknown_wait_ms
+from tallymq.txn.model.answers import HalfInfo
+from tallymq.txn.model.commands import CheckSent, Decide, Decision, RecordChecks
+from tallymq.txn.queries import lookup
 
 if TYPE_CHECKING:
     from tallymq.memory.channel import Line
@@ -144,7 +144,7 @@ class Checks:
         # From now on the waits of its group begin anew.
         self._joined_ms[session.hello.producer_group] = self._core.now_ms
         after = (0, 0)
-        while page := queries.halves(self._core.shard.view, after, True, AT_ONCE):
+        while page := lookup.halves(self._core.shard.view, after, True, AT_ONCE):
             after = (page[-1].index, page[-1].batch)
             mine = [half for half in page if half.producer_group == session.hello.producer_group and half.unanswered]
             self._record([self._ask(half) for half in mine])
@@ -159,7 +159,7 @@ class Checks:
 
     def ask_due(self) -> bool:
         """Ask what is due; False if nothing was."""
-        due = queries.checks_due(self._core.shard.view, self._core.now_ms, AT_ONCE)
+        due = lookup.checks_due(self._core.shard.view, self._core.now_ms, AT_ONCE)
         return self._record([self._ask(half) for half in due])
 
     def _record(self, checks: list[CheckSent]) -> bool:

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.memory import groups, words
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.txn import queries
-from tallymq.txn.commands import Lease
-from tallymq.txn.outcomes import Leased
+from tallymq.txn.model.commands import Lease
+from tallymq.txn.model.outcomes import Leased
+from tallymq.txn.queries import lookup
 
 if TYPE_CHECKING:
     from tallymq.memory.channel import Line
@@ -136,6 +136,6 @@ class Consumers:
     def _leased(self, group: str, topic: str) -> int:
         total = 0
         for queue in range(self._core.queue_count(topic)):
-            standing = queries.group_queue(self._core.shard.view, group, topic, queue)
+            standing = lookup.group_queue(self._core.shard.view, group, topic, queue)
             total += 0 if standing is None else standing.leased
         return total

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Protocol
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._channel import ADMIN, MESSAGING
-from tallymq._records import check_name
+from tallymq._base.records import check_name
+from tallymq._transport.channel import ADMIN, MESSAGING
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable, refusal_error
 from tallymq.memory import groups, joint, words
 from tallymq.memory.checks import Checks, Session
@@ -26,8 +26,7 @@ from tallymq.memory.leases import acknowledge, extend, negative_acknowledge, rel
 from tallymq.memory.produce import Producing
 from tallymq.memory.shard import Shard
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.txn import queries
-from tallymq.txn.commands import (
+from tallymq.txn.model.commands import (
     Command,
     ConfirmDelete,
     CreateTopic,
@@ -38,8 +37,9 @@ from tallymq.txn.commands import (
     RaiseRules,
     RemoveTopic,
 )
-from tallymq.txn.outcomes import Expired, QueueDropped, Refusal, Result, TopicMade
-from tallymq.txn.types import RULES_VERSION, QueueGrew
+from tallymq.txn.model.outcomes import Expired, QueueDropped, Refusal, Result, TopicMade
+from tallymq.txn.model.types import RULES_VERSION, QueueGrew
+from tallymq.txn.queries import lookup
 
 if TYPE_CHECKING:
     from tallymq.memory.channel import Line, MemoryChannels
@@ -119,7 +119,7 @@ class Core:
             pass
         self.consumers.deliver()
         view = self.shard.view
-        times = (queries.next_timer_ms(view), queries.next_check_ms(view), joint.next_ms(self))
+        times = (lookup.next_timer_ms(view), lookup.next_check_ms(view), joint.next_ms(self))
         due_ms = min((each for each in times if each), default=0)
         if due_ms and (self._armed_ms == 0 or due_ms < self._armed_ms):
             self._armed_ms = due_ms
@@ -127,7 +127,7 @@ class Core:
                 self._wake(client)
 
     def _expire(self) -> bool:
-        due_ms = queries.next_timer_ms(self.shard.view)
+        due_ms = lookup.next_timer_ms(self.shard.view)
         if due_ms == 0 or due_ms > self.now_ms:
             return False
         result = self.apply(Expire(TIMERS_AT_ONCE))
@@ -249,12 +249,12 @@ class Core:
 
     def queue_count(self, topic: str) -> int:
         """Return how many queues a topic has; 0 if there is none."""
-        info = queries.topic(self.shard.view, topic)
+        info = lookup.topic(self.shard.view, topic)
         return 0 if info is None else len(info.queue_shards)
 
     def is_ordered_by_key(self, topic: str) -> bool:
         """Return whether a topic is there and ordered by key."""
-        info = queries.topic(self.shard.view, topic)
+        info = lookup.topic(self.shard.view, topic)
         return info is not None and info.ordered_by_key
 
     def create_topic(self, name: str, queues: int, *, ordered_by_key: bool = False) -> None:
@@ -272,11 +272,11 @@ class Core:
     def delete_topic(self, name: str) -> None:
         """Delete a topic and end its subscriptions. Raises UnknownTopic, TallyError (TOPIC_IN_DOUBT)."""
         with self.turn():
-            topic = queries.topic(self.shard.view, name)
+            topic = lookup.topic(self.shard.view, name)
             if topic is None:
                 raise refusal_error("UNKNOWN_TOPIC")
             queues = range(len(topic.queue_shards))
-            if any((info := queries.queue(self.shard.view, name, queue)) and info.in_doubt for queue in queues):
+            if any((info := lookup.queue(self.shard.view, name, queue)) and info.in_doubt for queue in queues):
                 raise refusal_error("TOPIC_IN_DOUBT")
             self.apply(DeleteTopic(name))
             self.apply(ConfirmDelete(name, topic.topic_id, self.shard.index))
@@ -292,7 +292,7 @@ class Core:
 
     def has_messages(self, start: messaging_pb2.SubscribeStart, queue: int) -> bool:
         """Return whether a consumer's group would find something in a queue."""
-        return queries.has_something(self.shard.view, start.consumer_group, start.topic, queue, self.now_ms)
+        return lookup.has_something(self.shard.view, start.consumer_group, start.topic, queue, self.now_ms)
 
     # Calls.
 
@@ -309,7 +309,7 @@ def _route(core: Core, raw: bytes) -> messaging_pb2.RouteReply:
     for name in request.topics:
         if core._make_topics and not core.queue_count(name):
             core.create_topic(name, core._queues)
-    found = [queries.topic(core.shard.view, name) for name in request.topics]
+    found = [lookup.topic(core.shard.view, name) for name in request.topics]
     return messaging_pb2.RouteReply(
         cluster=core.node,
         nodes=[messaging_pb2.RouteNode(node=core.node, client_address=core.address)],
@@ -327,7 +327,7 @@ def _route(core: Core, raw: bytes) -> messaging_pb2.RouteReply:
 
 def _get_transaction(core: Core, raw: bytes) -> admin_pb2.GetTransactionReply:
     identity = admin_pb2.GetTransactionRequest.FromString(raw).transaction_id
-    found = queries.transaction(core.shard.view, identity)
+    found = lookup.transaction(core.shard.view, identity)
     if found is None:
         raise refusal_error("UNKNOWN_TRANSACTION")
     return admin_pb2.GetTransactionReply(transaction=words.transaction(*found, identity))

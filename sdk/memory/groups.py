@@ -6,12 +6,11 @@ from typing import TYPE_CHECKING
 
 from tallymq.exceptions import refusal_error
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.txn import queries
-from tallymq.txn.commands import Command
-from tallymq.txn.commands_groups import JoinGroup, PutGroup, PutTopicPolicy
-from tallymq.txn.group import default_group
-from tallymq.txn.outcomes import Refusal
-from tallymq.txn.types import TopicPolicy
+from tallymq.txn.consumption.group import default_group
+from tallymq.txn.model.commands import Command, JoinGroup, PutGroup, PutTopicPolicy
+from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.types import TopicPolicy
+from tallymq.txn.queries import lookup
 
 if TYPE_CHECKING:
     from tallymq.memory.core import Core
@@ -39,7 +38,7 @@ def join_group(core: Core, raw: bytes) -> messaging_pb2.JoinGroupReply:
 
 def join(core: Core, request: messaging_pb2.JoinGroupRequest | messaging_pb2.SubscribeStart) -> None:
     """Create the group if it is new, and give it a position on every queue of the topic. Raises TallyError."""
-    topic = queries.topic(core.shard.view, request.topic)
+    topic = lookup.topic(core.shard.view, request.topic)
     if topic is None:
         raise refusal_error("UNKNOWN_TOPIC")
     core.apply(default_group(request.consumer_group))

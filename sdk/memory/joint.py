@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tallymq.memory import words
-from tallymq.txn import queries_joint
-from tallymq.txn.checking import back_off_ms
-from tallymq.txn.commands import CheckSent, Confirm, Inquire, RecordChecks, Resolve
-from tallymq.txn.outcomes import Answers
+from tallymq.txn.messages.check_backoff import back_off_ms
+from tallymq.txn.model.commands import CheckSent, Confirm, Inquire, RecordChecks, Resolve
+from tallymq.txn.model.outcomes import Answers
+from tallymq.txn.queries import cross_shard
 
 if TYPE_CHECKING:
     from tallymq.memory.core import Core
@@ -19,12 +19,12 @@ NO_JITTER = 1.0
 
 def next_ms(core: Core) -> int:
     """Return when a frame is to ask what became of the one that it is decided with; 0 for never."""
-    return min((line.next_ms for line in queries_joint.inquiry_lines(core.shard.view)), default=0)
+    return min((line.next_ms for line in cross_shard.inquiry_lines(core.shard.view)), default=0)
 
 
 def carry(core: Core) -> bool:
     """Carry decisions to the frames that wait for them, and answers to those that ask; False if nothing was due."""
-    page = queries_joint.tellings(core.shard.view, words.SHARD, words.SHARD, PARTS_MAX)
+    page = cross_shard.tellings(core.shard.view, words.SHARD, words.SHARD, PARTS_MAX)
     if page:
         core.apply(Resolve(tuple(each.resolution for each in page)))
         core.apply(Confirm(tuple(each.confirmation for each in page)))
@@ -32,12 +32,12 @@ def carry(core: Core) -> bool:
 
 
 def _ask(core: Core) -> bool:
-    due = queries_joint.inquiries(core.shard.view, words.SHARD, core.now_ms, PARTS_MAX)
+    due = cross_shard.inquiries(core.shard.view, words.SHARD, core.now_ms, PARTS_MAX)
     if not due:
         return False
-    answers = core.apply(Inquire(tuple(queries_joint.question(half, words.SHARD) for half in due)))
+    answers = core.apply(Inquire(tuple(cross_shard.question(half, words.SHARD) for half in due)))
     assert isinstance(answers, Answers)
-    decided, waiting = queries_joint.sort_answers(due, answers.states)
+    decided, waiting = cross_shard.sort_answers(due, answers.states)
     if decided:
         core.apply(Resolve(decided))
     now_ms = core.now_ms

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from tallymq.exceptions import refusal_error
 from tallymq.memory import faults, words
 from tallymq.proto import messaging_pb2
-from tallymq.txn.commands import Acknowledge, Command, Extend, LeasedRange, NegativeAcknowledge, Release
-from tallymq.txn.outcomes import RangesDone, Refusal
+from tallymq.txn.model.commands import Acknowledge, Command, Extend, LeasedRange, NegativeAcknowledge, Release
+from tallymq.txn.model.outcomes import RangesDone, Refusal
 
 if TYPE_CHECKING:
     from tallymq.memory.core import Core

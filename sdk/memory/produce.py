@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from tallymq.exceptions import TallyError
 from tallymq.memory import words
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.txn.outcomes import Result
+from tallymq.txn.model.outcomes import Result
 
 if TYPE_CHECKING:
     from tallymq.memory.channel import Line

@@ -6,10 +6,11 @@ from bisect import bisect_left, insort
 from collections.abc import Sequence
 
 from tallymq.exceptions import MemoryFull
-from tallymq.txn import machine, queries
-from tallymq.txn.commands import Command, Entry
-from tallymq.txn.outcomes import Prepared, Result, Stored
-from tallymq.txn.types import Delete, Effect, Put, Reference
+from tallymq.txn import machine
+from tallymq.txn.model.commands import Command, Entry
+from tallymq.txn.model.outcomes import Prepared, Result, Stored
+from tallymq.txn.model.types import Delete, Effect, Put, Reference
+from tallymq.txn.queries import lookup
 
 
 class SortedView:
@@ -102,5 +103,5 @@ class Shard:
 
     def _forget_bodies(self) -> None:
         """Let go of what no message refers to any more: the rules count that."""
-        for index in [each for each in self._bodies if not queries.is_body_needed(self.view, each)]:
+        for index in [each for each in self._bodies if not lookup.is_body_needed(self.view, each)]:
             self._bodies_bytes -= sum(map(len, self._bodies.pop(index)))

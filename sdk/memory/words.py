@@ -14,8 +14,8 @@ from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
 from tallymq.proto.key_hashes import KeyMissingError, key_hashes
 from tallymq.proto.refusals import BY_NAME
 from tallymq.proto.slices import are_consecutive, positions_of, visible
-from tallymq.txn.answers import DeadLetterInfo, HalfInfo
-from tallymq.txn.commands import (
+from tallymq.txn.model.answers import DeadLetterInfo, HalfInfo
+from tallymq.txn.model.commands import (
     Decide,
     Decision,
     LeasedRange,
@@ -24,8 +24,8 @@ from tallymq.txn.commands import (
     PrepareParticipant,
     Publish,
 )
-from tallymq.txn.outcomes import Decided, LeasedPiece, Prepared, Refusal, Result, Stored
-from tallymq.txn.types import Batch, Coordinator, Identity, Participant, TransactionState
+from tallymq.txn.model.outcomes import Decided, LeasedPiece, Prepared, Refusal, Result, Stored
+from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant, TransactionState
 
 PRINCIPAL = ""
 """Nobody shows a certificate here."""

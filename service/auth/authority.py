@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from tallymq.proto import certificates
-from tallymq.service.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings
 
 REQUEST_BYTES_MAX = 16 << 10
 """No certificate signing request of an elliptic curve comes near it."""

@@ -9,12 +9,12 @@ import structlog
 from cryptography import x509
 
 from tallymq.proto import admin_pb2
-from tallymq.service.config import SettingsError
-from tallymq.service.settings import ServerSettings
+from tallymq.service.config.loading import SettingsError
+from tallymq.service.config.settings import ServerSettings
 
 TO_PEERS, TO_CLIENTS = "peers", "clients"
 
-log = structlog.get_logger("tallymq.service.certificates")
+log = structlog.get_logger("tallymq.service.auth.certificates")
 
 
 def certificates(settings: ServerSettings) -> tuple[admin_pb2.CertificateStatus, ...]:

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from cryptography import x509
 
-from tallymq.service.authority import fingerprint_of, is_issued_by
-from tallymq.service.settings import ServerSettings
+from tallymq.service.auth.authority import fingerprint_of, is_issued_by
+from tallymq.service.config.settings import ServerSettings
 
 
 @dataclass(frozen=True)

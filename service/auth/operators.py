@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 import structlog
 
-from tallymq.service.config import is_loopback
-from tallymq.service.errors import Refused
-from tallymq.service.settings import ServerSettings
+from tallymq.service.config.loading import is_loopback
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.core.errors import Refused
 
-log = structlog.get_logger("tallymq.service.operators")
+log = structlog.get_logger("tallymq.service.auth.operators")
 
 
 @dataclass(frozen=True)

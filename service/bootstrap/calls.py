@@ -24,10 +24,10 @@ from google.rpc.error_details_pb2 import ErrorInfo
 from google.rpc.status_pb2 import Status
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tallymq.service.authority import find_pinned
-from tallymq.service.errors import DETAILS_KEY
-from tallymq.service.settings import Address
-from tallymq.service.tokens import Token
+from tallymq.service.auth.authority import find_pinned
+from tallymq.service.auth.tokens import Token
+from tallymq.service.config.settings import Address
+from tallymq.service.core.errors import DETAILS_KEY
 
 ASK_S_MAX = 60.0
 """How long to try: elections, and nodes that restart, are over by then."""

@@ -17,11 +17,11 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from tallymq.raftlog import system_calls
-from tallymq.raftlog.data_directory import LOST_AND_FOUND
-from tallymq.raftlog.disk import synchronize_folder
-from tallymq.service.config import read_document
-from tallymq.service.settings import MemberSetting
+from tallymq.raftlog.storage import system_calls
+from tallymq.raftlog.storage.data_directory import LOST_AND_FOUND
+from tallymq.raftlog.storage.disk import synchronize_folder
+from tallymq.service.config.loading import read_document
+from tallymq.service.config.settings import MemberSetting
 
 SETTINGS_FILE = "node.toml"
 FOLDER = "certificates"

@@ -21,17 +21,17 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallymq.proto import admin_pb2, certificates
-from tallymq.raftlog.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
-from tallymq.service.authority import UNREADABLE, find_pinned, is_issued_by
-from tallymq.service.certificates import check_server_certificate
-from tallymq.service.config import SettingsError, is_loopback, load, unreadable
-from tallymq.service.config_text import trimmed
-from tallymq.service.config_values import CLIENT_PORT, SCHEME, BadValue, parse_address, parse_value, read_address
-from tallymq.service.joining_calls import ClientFiles, JoinFailed, ask, check_still_a_node
-from tallymq.service.joining_files import DirectoryUnusable, JoiningFiles
-from tallymq.service.reaching import ANYWHERE
-from tallymq.service.settings import AGREED, SETTINGS, Address, MemberSetting, ServerSettings
-from tallymq.service.tokens import SECRET_BYTES, Token, TokenUnreadable, parse
+from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
+from tallymq.service.auth.authority import UNREADABLE, find_pinned, is_issued_by
+from tallymq.service.auth.certificates import check_server_certificate
+from tallymq.service.auth.tokens import SECRET_BYTES, Token, TokenUnreadable, parse
+from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed, ask, check_still_a_node
+from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
+from tallymq.service.config.addresses import ANYWHERE
+from tallymq.service.config.loading import SettingsError, is_loopback, load, unreadable
+from tallymq.service.config.settings import AGREED, SETTINGS, Address, MemberSetting, ServerSettings
+from tallymq.service.config.text import trimmed
+from tallymq.service.config.values import CLIENT_PORT, SCHEME, BadValue, parse_address, parse_value, read_address
 
 OF_THE_CLUSTER = ("cluster", "members", "joins", "shards", "copies")
 """Settings that the answer brings."""

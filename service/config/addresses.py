@@ -7,9 +7,9 @@ import re
 from collections.abc import Collection
 from typing import NamedTuple
 
-from tallymq.service.config import is_ip, is_loopback
-from tallymq.service.config_values import parse_address
-from tallymq.service.settings import Address, ServerSettings
+from tallymq.service.config.loading import is_ip, is_loopback
+from tallymq.service.config.settings import Address, ServerSettings
+from tallymq.service.config.values import parse_address
 
 ANYWHERE = ("0.0.0.0", "::")  # noqa: S104 - refused, not listened on
 _LABEL = "[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"

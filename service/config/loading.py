@@ -15,9 +15,9 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
-from tallymq.service.config_text import encoding_of, plain_key, plain_toml
-from tallymq.service.config_values import MEMBER_KEYS, BadValue, is_in_use_literally, parse_value
-from tallymq.service.settings import SETTINGS, MemberSetting, ServerSettings, Setting
+from tallymq.service.config.settings import SETTINGS, MemberSetting, ServerSettings, Setting
+from tallymq.service.config.text import encoding_of, plain_key, plain_toml
+from tallymq.service.config.values import MEMBER_KEYS, BadValue, is_in_use_literally, parse_value
 
 PREFIX = "TALLYMQ_"
 FILE_BYTES_MAX = 1 << 20

@@ -6,17 +6,17 @@ import os
 import socket
 from pathlib import Path
 
-from tallymq.raftlog.data_directory import DirectoryIdentity, refuse_foreign
 from tallymq.raftlog.errors import DirectoryFormatUnknown, DirectoryOfAnotherNode
-from tallymq.raftlog.host_opening import check_founder_count
+from tallymq.raftlog.node.opening import check_founder_count
 from tallymq.raftlog.settings import SettingsRefused
-from tallymq.raftlog.tls import check_own
-from tallymq.service.authority import AuthorityUnusable, open_authority
-from tallymq.service.certificates import check_server_certificate, ends_ms
-from tallymq.service.config import SettingsError, is_ip, listening_keys
-from tallymq.service.machine import check_made_so, nodes_of
-from tallymq.service.node import host_settings, now_ms
-from tallymq.service.settings import ServerSettings
+from tallymq.raftlog.storage.data_directory import DirectoryIdentity, refuse_foreign
+from tallymq.raftlog.transport.tls import check_own
+from tallymq.service.auth.authority import AuthorityUnusable, open_authority
+from tallymq.service.auth.certificates import check_server_certificate, ends_ms
+from tallymq.service.config.loading import SettingsError, is_ip, listening_keys
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.server.local_cluster import check_made_so, nodes_of
+from tallymq.service.server.node import host_settings, now_ms
 
 
 def check_settings(settings: ServerSettings) -> None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 
 from tallymq.raftlog.membership import NODES_MAX
-from tallymq.raftlog.placement import COPIES_MIN
+from tallymq.raftlog.node.placement import COPIES_MIN
 from tallymq.raftlog.settings import HEARTBEAT_MS
 
 

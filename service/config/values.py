@@ -12,8 +12,8 @@ from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
-from tallymq.service.config_text import trimmed
-from tallymq.service.settings import Address, MemberSetting, Setting
+from tallymq.service.config.settings import Address, MemberSetting, Setting
+from tallymq.service.config.text import trimmed
 
 NAME_MAX = 64
 """Characters that the common name of a certificate may have."""

@@ -15,12 +15,12 @@ from random import Random
 
 import structlog
 
-from tallymq.service.alarm import Alarm
-from tallymq.service.cluster import Cluster
-from tallymq.service.host import Shard
-from tallymq.service.watching import comes_true
-from tallymq.txn import queries
-from tallymq.txn.types import NodeStage
+from tallymq.service.controllers.watching import comes_true
+from tallymq.service.core.alarm import Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
+from tallymq.txn.model.types import NodeStage
+from tallymq.txn.queries import lookup
 
 LEADS_S_MAX = 5.0
 """For a node to say that it leads what it was given: one that the others cannot reach may never."""
@@ -28,7 +28,7 @@ PASSED_LOOKS = 20
 """So many looks pass by a node that did not come to lead, or had no room, and a shard that was handed over: it may be
 back for a reason that nobody here knows, and callers wait for a moment each time."""
 
-log = structlog.get_logger("tallymq.service.balancing")
+log = structlog.get_logger("tallymq.service.controllers.balancing")
 
 
 def heir(able: Collection[str], leading: Mapping[str, int], node: str) -> str:
@@ -81,7 +81,7 @@ class Balancing:
         connected = self._cluster.host.connected_peers()
         steady, self._steady = self._steady & connected, connected
         # One that leaves gives up what it is given.
-        staying = {info.name for info in queries.nodes(self._cluster.metadata.view) if info.stage is NodeStage.JOINED}
+        staying = {info.name for info in lookup.nodes(self._cluster.metadata.view) if info.stage is NodeStage.JOINED}
         await self._share(steady & staying - self._doubted.keys())
 
     async def _share(self, nodes: frozenset[str]) -> None:

@@ -10,21 +10,20 @@ import asyncio
 
 import structlog
 
-from tallymq.service.alarm import Alarm
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import PLACES
-from tallymq.service.host import Shard
-from tallymq.txn import queries
-from tallymq.txn.answers import Seat
-from tallymq.txn.commands import rules_version
-from tallymq.txn.commands_groups import DropDeadLetters
-from tallymq.txn.outcomes import DeadLettersDropped
+from tallymq.service.core.alarm import Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
+from tallymq.service.peers.replica_queries import PLACES
+from tallymq.txn.model.answers import Seat
+from tallymq.txn.model.commands import DropDeadLetters, rules_version
+from tallymq.txn.model.outcomes import DeadLettersDropped
+from tallymq.txn.queries import lookup
 
 LOOK_MS = 300_000
 """Pause between looks: they were kept for days."""
 DROPPED_AT_ONCE = 1_000
 
-log = structlog.get_logger("tallymq.service.dead_letters")
+log = structlog.get_logger("tallymq.service.controllers.dead_letters")
 
 
 class ShardDeadLetters:
@@ -50,7 +49,7 @@ class ShardDeadLetters:
             self._after = after
             async with self._turn:
                 await asyncio.sleep(0)
-                seats, after = queries.dead_letters_past(self._shard.view, until_ms, after, PLACES)
+                seats, after = lookup.dead_letters_past(self._shard.view, until_ms, after, PLACES)
             for seat in seats:
                 await self._drop(seat, until_ms)
         self._after = b""

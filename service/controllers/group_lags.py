@@ -15,13 +15,13 @@ from heapq import nlargest
 
 import structlog
 
-from tallymq.service.alarm import Alarm
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import group_floors, group_lags
-from tallymq.service.errors import Refused
-from tallymq.service.logs import LogThrottle
-from tallymq.txn import queries
-from tallymq.txn.answers import TopicInfo
+from tallymq.service.core.alarm import Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.observability.logs import LogThrottle
+from tallymq.service.peers.replica_queries import group_floors, group_lags
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.queries import lookup
 
 INTERVAL_MS = 15_000
 """Pause between looks: a scrape costs nothing of them."""
@@ -34,7 +34,7 @@ PAGE = 100
 GROUPS_AT_ONCE = 256
 """Looked at on one queue in one turn of the loop: a topic may have one for each process that reads it."""
 
-log = structlog.get_logger("tallymq.service.group_lags")
+log = structlog.get_logger("tallymq.service.controllers.group_lags")
 
 
 @dataclass(frozen=True, order=True)
@@ -75,7 +75,7 @@ class GroupLags:
         after = ""
         metadata = self._cluster.metadata
         began_ms = metadata.clock_ms
-        while metadata.is_leader and (page := queries.topics(metadata.view, after, PAGE)):
+        while metadata.is_leader and (page := lookup.topics(metadata.view, after, PAGE)):
             for topic in page:
                 shown = nlargest(SHOWN_MAX, shown + await self._lags_of(topic))
             after = page[-1].name

@@ -14,18 +14,18 @@ import structlog
 
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.membership import Change, Demote, Refusal, Remove
-from tallymq.raftlog.placement import NodePlace, Wished, is_as_wished, next_change, wished_members
+from tallymq.raftlog.node.placement import NodePlace, Wished, is_as_wished, next_change, wished_members
 from tallymq.raftlog.settings import METADATA_SHARD, Member
-from tallymq.service.alarm import RETRY_MS, Alarm
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import Members, members
-from tallymq.service.errors import shards_text
-from tallymq.service.host import HEALTHY, Shard
-from tallymq.service.leaderless import Absences, leaderless_text
-from tallymq.txn import queries
-from tallymq.txn.answers import NodeInfo, OperationInfo
-from tallymq.txn.commands_nodes import EndOperation
-from tallymq.txn.types import NodeStage, OperationStage
+from tallymq.service.core.alarm import RETRY_MS, Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import shards_text
+from tallymq.service.core.host import HEALTHY, Shard
+from tallymq.service.core.leaderless import Absences, leaderless_text
+from tallymq.service.peers.replica_queries import Members, members
+from tallymq.txn.model.answers import NodeInfo, OperationInfo
+from tallymq.txn.model.commands import EndOperation
+from tallymq.txn.model.types import NodeStage, OperationStage
+from tallymq.txn.queries import lookup
 
 LOOK_MS = 250
 """How soon to look again while something is awaited that comes without a notice: a copy that catches up, a node."""
@@ -38,7 +38,7 @@ SHORT_MS = 120_000
 ASKED_AT_ONCE = 64
 """Shards, of each of which another node may have to be asked."""
 
-log = structlog.get_logger("tallymq.service.placing")
+log = structlog.get_logger("tallymq.service.controllers.placement")
 
 
 def places_of(nodes: Sequence[NodeInfo], *, comes: str = "", goes: str = "", zone: str = "") -> list[NodePlace]:
@@ -65,7 +65,7 @@ def wished_of(cluster: Cluster, shard: int) -> Wished:
 
     One that lost its disk is to have again what it had: until it is back its place stays free, and nothing else moves.
     """
-    nodes = queries.nodes(cluster.metadata.view)
+    nodes = lookup.nodes(cluster.metadata.view)
     return _present(wished_members(places_of(nodes), shard, cluster.copies), nodes)
 
 
@@ -97,7 +97,7 @@ class ShardPlacing:
             await self._ask(None)
             self.alarm.set_due(self._cluster.now_ms() + RETRY_MS)
             return
-        if not queries.operations(view, 0, 1) and not self._are_founders_known():
+        if not lookup.operations(view, 0, 1) and not self._are_founders_known():
             return
         if self._cluster.metadata.health != HEALTHY:
             # What it says of the nodes is old, and nobody knows how old.
@@ -105,7 +105,7 @@ class ShardPlacing:
             return
         # Only the metadata shard says which disk a node is: until then another machine may be connected under its name.
         named = {place.node for each in (shard, self._cluster.metadata) for place in each.configuration.places}
-        registered = queries.nodes(view)
+        registered = lookup.nodes(view)
         nodes = [
             node
             for node in registered
@@ -142,7 +142,7 @@ class ShardPlacing:
         For those that may come soon, and for whom an operation wants until that is cancelled. And for those that lost
         their disks, and have still to join: they can only once no shard names their former selves, to be kept or not.
         """
-        running = queries.running_operation(self._cluster.metadata.view)
+        running = lookup.running_operation(self._cluster.metadata.view)
         wanted = running.wants if running else ""
         lost = {node.name for node in registered if node.stage is NodeStage.WAITING}
         soon = {node for node in wished.voters if node == wanted or self._absences.may_return(node)}
@@ -162,7 +162,7 @@ class ShardPlacing:
         """
         if self._cluster.is_everywhere:
             return False
-        known = {node.name for node in queries.nodes(self._cluster.metadata.view) if node.stage is NodeStage.JOINED}
+        known = {node.name for node in lookup.nodes(self._cluster.metadata.view) if node.stage is NodeStage.JOINED}
         return known >= {*self._cluster.metadata.voters, *self._cluster.metadata.learners}
 
     def _is_left_out(self) -> bool:
@@ -224,7 +224,7 @@ class Placing:
     def metadata_changed(self) -> None:
         """Look at every shard soon if it is the registry that changed: topics and groups come by the thousand."""
         view = self._cluster.metadata.view
-        registry = (queries.nodes(view), queries.running_operation(view))
+        registry = (lookup.nodes(view), lookup.running_operation(view))
         if registry != self._registry:
             self._registry = registry
             self.wake()
@@ -258,12 +258,12 @@ class Placing:
     async def _end(self) -> None:
         """End the operation that is complete, or whose token was not used in time."""
         metadata = self._cluster.metadata
-        running = queries.running_operation(metadata.view)
+        running = lookup.running_operation(metadata.view)
         if running is None or not metadata.is_leader:
             return
         is_lost = self._is_lost(running)
         if running.waits_for:
-            node = queries.node(metadata.view, running.waits_for)
+            node = lookup.node(metadata.view, running.waits_for)
             expires_ms = node.expires_ms if node is not None else 0
             if metadata.clock_ms < expires_ms:
                 self._ending.set_due(expires_ms)

@@ -1,6 +1,6 @@
 """What an operation will do to the shards, step by step, and whether a shard would be lost on the way. Pure.
 
-A plan is for people: each shard's leader finds its own next step (`raftlog/placement.py`), and comes to these.
+A plan is for people: each shard's leader finds its own next step (`raftlog/node/placement.py`), and comes to these.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import VOTERS_MAX
-from tallymq.raftlog.placement import Wished
-from tallymq.service.errors import SHARDS_NAMED_MAX, Refused
+from tallymq.raftlog.node.placement import Wished
+from tallymq.service.core.errors import SHARDS_NAMED_MAX, Refused
 
 Step = admin_pb2.PlanStep
 

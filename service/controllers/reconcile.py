@@ -17,20 +17,19 @@ import structlog
 from msgspec import structs
 
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service import leaderless
-from tallymq.service.alarm import RETRY_MS, Alarm
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import group_pages, group_pages_of, has_left, topic_pages
-from tallymq.service.errors import Refused
-from tallymq.service.groups import is_news, put_group
-from tallymq.service.host import Shard
-from tallymq.service.pace import TURN_S, Turns
-from tallymq.service.removing import Removing
-from tallymq.service.upgrade import enable_refunds
-from tallymq.txn import queries
-from tallymq.txn.answers import GroupCopy, GroupInfo, TopicInfo
-from tallymq.txn.commands import Command, EnsureQueue
-from tallymq.txn.commands_groups import PutGroup
+from tallymq.service.controllers.removal import Removing
+from tallymq.service.core import leaderless
+from tallymq.service.core.alarm import RETRY_MS, Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.groups import is_news, put_group
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.time_slices import TURN_S, Turns
+from tallymq.service.core.upgrade import enable_refunds
+from tallymq.service.peers.replica_queries import group_pages, group_pages_of, has_left, topic_pages
+from tallymq.txn.model.answers import GroupCopy, GroupInfo, TopicInfo
+from tallymq.txn.model.commands import Command, EnsureQueue, PutGroup
+from tallymq.txn.queries import lookup
 
 BEHIND_MS = 50
 """How soon to begin anew where a shard was told of newer metadata meanwhile."""
@@ -38,7 +37,7 @@ SWEEP_MS = 30_000
 """How often everything is compared, and the metadata shard's leader looks for groups first seen on another node."""
 PROPOSED_AT_ONCE = 64
 
-log = structlog.get_logger("tallymq.service.reconcile")
+log = structlog.get_logger("tallymq.service.controllers.reconcile")
 
 
 @dataclass(frozen=True)
@@ -188,18 +187,18 @@ def _differs(shard: Shard, copy: GroupCopy) -> bool:
 
     Not while it has something of one that was deleted; nor where it has heard of a deletion that the copy has not.
     """
-    own = queries.group_copy(shard.view, copy.name)
+    own = lookup.group_copy(shard.view, copy.name)
     return own is None or (own.info != copy.info and own.deletion <= copy.deletion and not has_left(shard, copy))
 
 
 def _copy(shard: Shard, copy: GroupCopy, info: GroupInfo) -> PutGroup:
     """Return the command that copies a group's settings to a shard, and removes outdated topic policies."""
-    command, own = put_group(info, copy.deletion), queries.group(shard.view, copy.name)
+    command, own = put_group(info, copy.deletion), lookup.group(shard.view, copy.name)
     return structs.replace(command, sets_policies=True) if own is not None and own.policies else command
 
 
 def _is_as_wanted(shard: Shard, topic: TopicInfo, queue: int) -> bool:
-    info = queries.queue(shard.view, topic.name, queue)
+    info = lookup.queue(shard.view, topic.name, queue)
     return info is not None and (
         info.topic_id,
         info.queue_count,

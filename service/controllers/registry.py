@@ -9,18 +9,17 @@ import structlog
 
 from tallymq.raftlog.membership import VOTERS_MAX, nodes_max
 from tallymq.raftlog.settings import Member
-from tallymq.service.alarm import Alarm
-from tallymq.service.cluster import Cluster, NodeAddress
-from tallymq.service.config import is_loopback
-from tallymq.service.config_values import parse_address
-from tallymq.service.reaching import Reached, believed, dialable
-from tallymq.service.settings import Address
-from tallymq.txn import queries
-from tallymq.txn.answers import NodeInfo
-from tallymq.txn.commands import rules_version
-from tallymq.txn.commands_nodes import PutNode
-from tallymq.txn.outcomes import Refusal, Result
-from tallymq.txn.types import RULES_VERSION_KEPT, NodeStage
+from tallymq.service.config.addresses import Reached, believed, dialable
+from tallymq.service.config.loading import is_loopback
+from tallymq.service.config.settings import Address
+from tallymq.service.config.values import parse_address
+from tallymq.service.core.alarm import Alarm
+from tallymq.service.core.cluster import Cluster, NodeAddress
+from tallymq.txn.model.answers import NodeInfo
+from tallymq.txn.model.commands import PutNode, rules_version
+from tallymq.txn.model.outcomes import Refusal, Result
+from tallymq.txn.model.types import RULES_VERSION_KEPT, NodeStage
+from tallymq.txn.queries import lookup
 
 MEMBERS = (NodeStage.JOINED, NodeStage.LEAVING)
 """Nodes that hold copies, or are to."""
@@ -33,7 +32,7 @@ ABSENT_S_MAX = 600.0
 """How long a node that is away is waited for: an upgrade is over by then, and the node may be dead for good. One of an
 earlier version that comes back later stops, and says what to install."""
 
-log = structlog.get_logger("tallymq.service.registry")
+log = structlog.get_logger("tallymq.service.controllers.registry")
 
 
 class Registry:
@@ -66,9 +65,9 @@ class Registry:
 
     def refresh(self) -> None:
         """Take over what this node's copy of the registry says."""
-        infos = queries.nodes(self._cluster.metadata.view)
+        infos = lookup.nodes(self._cluster.metadata.view)
         known = {info.name for info in infos}
-        is_founded = bool(queries.operations(self._cluster.metadata.view, 0, 1))
+        is_founded = bool(lookup.operations(self._cluster.metadata.view, 0, 1))
         members = [info for info in infos if info.stage in MEMBERS and info.peer_host]
         nodes = [_address(info) for info in members]
         nodes += [founder for founder in self._founders if founder.node not in known and not is_founded]
@@ -87,7 +86,7 @@ class Registry:
     async def _enter_moved(self) -> None:
         """Enter where a node is reached by now, as it says itself over its own connection; of members alone."""
         metadata, host = self._cluster.metadata, self._cluster.host
-        infos = {info.name: info for info in queries.nodes(metadata.view) if info.stage is not NodeStage.REMOVED}
+        infos = {info.name: info for info in lookup.nodes(metadata.view) if info.stage is not NodeStage.REMOVED}
         for info in infos.values():
             told = Reached(*host.reached(info.name))
             if info.stage not in MEMBERS or told in (Reached(), _reached(info)):
@@ -108,7 +107,7 @@ class Registry:
     async def _enter_founders(self) -> None:
         """Enter the founders that are missing, once every member knows such entries; the first operation ends that."""
         metadata = self._cluster.metadata
-        if not self._has_members or not metadata.is_leader or queries.operations(metadata.view, 0, 1):
+        if not self._has_members or not metadata.is_leader or lookup.operations(metadata.view, 0, 1):
             return
         most = said_nodes_max(self._cluster, len(self._founders))
         entered = [_command(founder, most) for founder in self._founders]
@@ -127,11 +126,11 @@ class Registry:
 
     def _is_missing(self, node: str) -> bool:
         metadata = self._cluster.metadata
-        return node in (*metadata.voters, *metadata.learners) and queries.node(metadata.view, node) is None
+        return node in (*metadata.voters, *metadata.learners) and lookup.node(metadata.view, node) is None
 
     def _moved_to_other_zones(self) -> list[PutNode]:
         """Return what corrects the zones of founders, reached where they are by now: copies are placed by them."""
-        infos = {info.name: info for info in queries.nodes(self._cluster.metadata.view)}
+        infos = {info.name: info for info in lookup.nodes(self._cluster.metadata.view)}
         return [
             PutNode(info.name, info.client_address, info.peer_host, info.peer_port, founder.zone)
             for founder in self._founders

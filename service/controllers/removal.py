@@ -15,15 +15,22 @@ from collections.abc import Awaitable, Callable
 
 import structlog
 
-from tallymq.service.alarm import RETRY_MS, Alarm
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import group_pages, has_left, holds, is_settled, shards_of, standing, topic_pages
-from tallymq.service.errors import Refused
-from tallymq.service.host import Shard
-from tallymq.txn.answers import GroupCopy, TopicInfo
-from tallymq.txn.commands import Command, ConfirmDelete, DropQueue, RemoveTopic, UndeleteTopic
-from tallymq.txn.commands_groups import DropGroup
-from tallymq.txn.outcomes import GroupDropped, QueueDropped, Refusal
+from tallymq.service.core.alarm import RETRY_MS, Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.peers.replica_queries import (
+    group_pages,
+    has_left,
+    holds,
+    is_settled,
+    shards_of,
+    standing,
+    topic_pages,
+)
+from tallymq.txn.model.answers import GroupCopy, TopicInfo
+from tallymq.txn.model.commands import Command, ConfirmDelete, DropGroup, DropQueue, RemoveTopic, UndeleteTopic
+from tallymq.txn.model.outcomes import GroupDropped, QueueDropped, Refusal
 
 REMOVED_AT_ONCE = 1_000
 SWEEP_MS = 30_000
@@ -34,7 +41,7 @@ LOOK_MS = 50
 Each time twice as long, up to `RETRY_MS`, until the metadata changes: a shard without a leader may hold it up for days.
 """
 
-log = structlog.get_logger("tallymq.service.removing")
+log = structlog.get_logger("tallymq.service.controllers.removal")
 
 
 class Removing:

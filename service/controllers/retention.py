@@ -13,15 +13,15 @@ from typing import TypeVar
 
 import structlog
 
-from tallymq.service.alarm import Alarm
-from tallymq.service.cluster import Cluster
-from tallymq.service.host import Shard
-from tallymq.txn import queries
-from tallymq.txn.answers import QueueInfo
-from tallymq.txn.commands import TrimQueue
-from tallymq.txn.outcomes import QueueTrimmed
-from tallymq.txn.queries_effort import EFFORT_MAX
-from tallymq.txn.types import View
+from tallymq.service.core.alarm import Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
+from tallymq.txn.model.answers import QueueInfo
+from tallymq.txn.model.commands import TrimQueue
+from tallymq.txn.model.outcomes import QueueTrimmed
+from tallymq.txn.model.types import View
+from tallymq.txn.queries import lookup
+from tallymq.txn.queries.apply_cost import EFFORT_MAX
 
 PAGE = 100
 """Queues read at once; after each that was looked at others get their turn of the loop."""
@@ -33,7 +33,7 @@ _FIRST = ("", 0)
 
 Answer = TypeVar("Answer")
 
-log = structlog.get_logger("tallymq.service.retention")
+log = structlog.get_logger("tallymq.service.controllers.retention")
 
 
 class ShardRetention:
@@ -65,7 +65,7 @@ class ShardRetention:
 
     async def _look(self) -> None:
         """Look at each queue; where one is refused, the next look goes on behind it, or the last would never go."""
-        while self._shard.is_leader and (page := self._ask(lambda view: queries.queues(view, *self._after, PAGE))):
+        while self._shard.is_leader and (page := self._ask(lambda view: lookup.queues(view, *self._after, PAGE))):
             for info in page:
                 self._after = info.topic, info.queue
                 if not info.dropping:
@@ -88,9 +88,9 @@ class ShardRetention:
         topic, queue, first_offset = info.topic, info.queue, info.first_offset
         while True:
             until = self._ask(
-                lambda view: queries.trim_until(view, topic, queue, self._shard.clock_ms, self._batches_max)
+                lambda view: lookup.trim_until(view, topic, queue, self._shard.clock_ms, self._batches_max)
             )
-            if until <= first_offset or self._ask(lambda view: queries.is_held(view, topic, queue)):
+            if until <= first_offset or self._ask(lambda view: lookup.is_held(view, topic, queue)):
                 return max(until - first_offset, 0)
             command = TrimQueue(topic, info.topic_id, queue, until, self._batches_max)
             result = await self._cluster.require(self._shard, command)

@@ -9,19 +9,19 @@ import asyncio
 
 import structlog
 
-from tallymq.service.alarm import Alarm
-from tallymq.service.cluster import Cluster
-from tallymq.service.host import Shard
-from tallymq.txn import queries
-from tallymq.txn.commands import Expire
-from tallymq.txn.outcomes import Expired
-from tallymq.txn.queries_effort import expiry_limit
+from tallymq.service.core.alarm import Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
+from tallymq.txn.model.commands import Expire
+from tallymq.txn.model.outcomes import Expired
+from tallymq.txn.queries import lookup
+from tallymq.txn.queries.apply_cost import expiry_limit
 
 TIMERS_AT_ONCE = 1_000
 RETRY_MS = 50
 """Pause before asking again when nothing was handled: the log's stamped time may lag behind this node's clock."""
 
-log = structlog.get_logger("tallymq.service.timers")
+log = structlog.get_logger("tallymq.service.controllers.timers")
 
 
 class ShardTimers:
@@ -39,7 +39,7 @@ class ShardTimers:
     async def _expire_due(self) -> None:
         if not self._shard.is_leader:
             return
-        due_ms = queries.next_timer_ms(self._shard.view)
+        due_ms = lookup.next_timer_ms(self._shard.view)
         if due_ms == 0 or due_ms > self._shard.clock_ms:
             self.alarm.set_due(due_ms)
             return

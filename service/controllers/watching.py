@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import applied_index
-from tallymq.service.errors import Refused
-from tallymq.service.host import Shard
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.peers.replica_queries import applied_index
 
 WAIT_S_MAX = 30.0
 WATCH_S = 0.02

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from structlog.typing import FilteringBoundLogger
 
-from tallymq.service.errors import Refused
+from tallymq.service.core.errors import Refused
 
 SLEEP_MS_MAX = 3_600_000
 RETRY_MS = 1_000

@@ -9,18 +9,19 @@ from typing import Any, Protocol, TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
 from tallymq.raftlog import errors as raftlog_errors
-from tallymq.raftlog.answer import outcome_of
 from tallymq.raftlog.membership import VOTERS_MAX
+from tallymq.raftlog.node.proposal_future import outcome_of
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.errors import Refused, from_exception, from_outcome
-from tallymq.service.host import Host, Shard
-from tallymq.service.leaderless import Leaderless
-from tallymq.service.pace import SharedTurns, answer_of
-from tallymq.service.survey import ask_each
-from tallymq.txn import outcomes, queries, queries_joint
-from tallymq.txn.answers import TopicInfo
-from tallymq.txn.commands import Command, rules_version
-from tallymq.txn.outcomes import Result
+from tallymq.service.core.errors import Refused, from_exception, from_outcome
+from tallymq.service.core.host import Host, Shard
+from tallymq.service.core.leaderless import Leaderless
+from tallymq.service.core.survey import ask_each
+from tallymq.service.core.time_slices import SharedTurns, answer_of
+from tallymq.txn.model import outcomes
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.commands import Command, rules_version
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.queries import cross_shard, lookup
 
 Given = TypeVarTuple("Given")
 Answer = TypeVar("Answer")
@@ -184,7 +185,7 @@ class Cluster:
 
     def members_know(self, shard: Shard, version: int) -> bool:
         """Return whether every member of a shard knows these rules: as is kept there, or as all have told this node."""
-        return queries_joint.rules_known(shard.view) >= version or not self.ignorant(shard, version)
+        return cross_shard.rules_known(shard.view) >= version or not self.ignorant(shard, version)
 
     def require_known(self, shard: Shard, command: Command) -> None:
         """Raise Refused UPGRADE_UNFINISHED unless every member of a shard knows the rules that a command is of."""
@@ -302,7 +303,7 @@ class Cluster:
         """Return the topic as this node's copy of the metadata shard has it."""
         found = self._topics.get(name)
         if found is None:
-            found = queries.topic(self.metadata.view, name)
+            found = lookup.topic(self.metadata.view, name)
             if found is not None:
                 if len(self._topics) >= TOPICS_CACHED_MAX:
                     self._topics.clear()

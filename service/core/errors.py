@@ -18,7 +18,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import BY_NAME, REFUSALS, Refusal
 from tallymq.proto.refusals_client import CLIENT
 from tallymq.raftlog import errors as raftlog_errors
-from tallymq.txn import outcomes
+from tallymq.txn.model import outcomes
 
 DETAILS_KEY = "grpc-status-details-bin"
 DOMAIN = "tallymq"

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from tallymq.raftlog.host_told import ToldLeader
 from tallymq.raftlog.membership import Change, Configuration, Membership, Refusal
+from tallymq.raftlog.node.leader_hints import ToldLeader
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.settings import Member
-from tallymq.txn.commands import Command
-from tallymq.txn.outcomes import Result
-from tallymq.txn.types import Reference, View
+from tallymq.txn.model.commands import Command
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import Reference, View
 
 HEALTHY = "ok"
 """What the health of a shard is while its copy here serves."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from tallymq.service.errors import shards_text
+from tallymq.service.core.errors import shards_text
 
 if TYPE_CHECKING:
-    from tallymq.service.cluster import Cluster
-    from tallymq.service.host import Host
+    from tallymq.service.core.cluster import Cluster
+    from tallymq.service.core.host import Host
 
 AWAY_MS = 60_000
 """A node that is not connected, or a shard that nobody leads, for so long is not waited for any more."""

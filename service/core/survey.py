@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service import leaderless
-from tallymq.service.errors import Refused
+from tallymq.service.core import leaderless
+from tallymq.service.core.errors import Refused
 
 if TYPE_CHECKING:
-    from tallymq.service.cluster import Cluster
-    from tallymq.service.host import Shard
+    from tallymq.service.core.cluster import Cluster
+    from tallymq.service.core.host import Shard
 
 Answer = TypeVar("Answer")
 

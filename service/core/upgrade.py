@@ -7,11 +7,11 @@ the shard's members. Once committed, it holds while a node is down, too.
 
 from __future__ import annotations
 
-from tallymq.service.cluster import Cluster
-from tallymq.service.host import Shard
-from tallymq.txn.commands import RaiseRules
-from tallymq.txn.queries_joint import rules_known
-from tallymq.txn.types import REFUNDS_VERSION
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
+from tallymq.txn.model.commands import RaiseRules
+from tallymq.txn.model.types import REFUNDS_VERSION
+from tallymq.txn.queries.cross_shard import rules_known
 
 
 async def enable_refunds(cluster: Cluster, shard: Shard) -> bool:

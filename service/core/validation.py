@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 
 from tallymq.proto import messaging_pb2
-from tallymq.service.errors import Refused
+from tallymq.service.core.errors import Refused
 
 NAME_BYTES_MAX = 255
 PRINCIPAL_BYTES_MAX = 256

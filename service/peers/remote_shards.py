@@ -20,11 +20,11 @@ import structlog
 
 from tallymq.proto import relay_pb2
 from tallymq.proto.refusals import BY_NAME
-from tallymq.service.asking import Asking
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused, from_exception
-from tallymq.service.host import Shard
-from tallymq.service.pace import answer_of
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.host import Shard
+from tallymq.service.core.time_slices import answer_of
+from tallymq.service.peers.rpc import Asking
 
 RETRY_S = 0.1
 """Pause before a connection that was too slow is told the rest."""
@@ -33,7 +33,7 @@ ASKED_MAX = 16
 
 Answer = TypeVar("Answer")
 
-log = structlog.get_logger("tallymq.service.elsewhere")
+log = structlog.get_logger("tallymq.service.peers.remote_shards")
 
 
 class Askable:

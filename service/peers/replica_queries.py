@@ -12,13 +12,14 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from tallymq.service.cluster import Cluster
-from tallymq.service.host import Shard
-from tallymq.service.pace import TURN_S, Turns
-from tallymq.txn import queries, trimming
-from tallymq.txn.answers import DeadLetterInfo, GroupCopy, GroupQueueInfo, QueueInfo, TopicInfo
-from tallymq.txn.draft import reading
-from tallymq.txn.keys import place_of
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
+from tallymq.service.core.time_slices import TURN_S, Turns
+from tallymq.txn.maintenance import trimming
+from tallymq.txn.model.answers import DeadLetterInfo, GroupCopy, GroupQueueInfo, QueueInfo, TopicInfo
+from tallymq.txn.model.draft import reading
+from tallymq.txn.model.keys import place_of
+from tallymq.txn.queries import lookup
 
 PAGE = 1_000
 PLACES = 256
@@ -53,7 +54,7 @@ def topic_pages(metadata: Shard) -> Iterator[tuple[int, list[TopicInfo]]]:
     after = ""
     while True:
         index = metadata.applied_index
-        page = queries.topics(metadata.view, after, PAGE)
+        page = lookup.topics(metadata.view, after, PAGE)
         if not page:
             return
         yield index, page
@@ -87,7 +88,7 @@ def _own(shard: Shard, topic: TopicInfo) -> list[int]:
 
 def _queue(shard: Shard, topic: TopicInfo, queue: int) -> QueueInfo | None:
     """Return a queue of this topic, not of one that had its name before or has it since."""
-    info = queries.queue(shard.view, topic.name, queue)
+    info = lookup.queue(shard.view, topic.name, queue)
     return info if info is not None and info.topic_id == topic.topic_id else None
 
 
@@ -104,7 +105,7 @@ def holds_in_doubt(shard: Shard, topic: TopicInfo, queue: int) -> bool:
 
 def is_settled(shard: Shard, topic: TopicInfo, queue: int) -> bool:
     """Return whether a queue cannot come into use any more while its topic is being deleted."""
-    return queries.is_settled(shard.view, topic.name, topic.topic_id, queue, topic.deletion)
+    return lookup.is_settled(shard.view, topic.name, topic.topic_id, queue, topic.deletion)
 
 
 def is_made(shard: Shard, topic: TopicInfo, queue: int) -> bool:
@@ -115,7 +116,7 @@ def is_made(shard: Shard, topic: TopicInfo, queue: int) -> bool:
 
 def has_left(shard: Shard, copy: GroupCopy) -> bool:
     """Return whether a shard still has something of a group that the metadata shard says is deleted."""
-    own = queries.group_copy(shard.view, copy.name)
+    own = lookup.group_copy(shard.view, copy.name)
     return own is not None and (own.leaving or (own.info is not None and own.deletion < copy.deletion))
 
 
@@ -126,7 +127,7 @@ async def count_dead_letters(shards: Iterable[Shard]) -> Counter[str]:
     for shard in shards:
         after: bytes | None = b""
         while after is not None:
-            counts, after = queries.dead_letter_counts(shard.view, after, PLACES)
+            counts, after = lookup.dead_letter_counts(shard.view, after, PLACES)
             found.update(counts)
             await turns.pause()
     return found
@@ -162,25 +163,25 @@ def topic_queues(shard: Shard, topic: TopicInfo) -> list[QueueInfo]:
 
 def group_copy(shard: Shard, name: str) -> GroupCopy | None:
     """Return what a shard knows of a name of groups."""
-    return queries.group_copy(shard.view, name)
+    return lookup.group_copy(shard.view, name)
 
 
 def group_page(shard: Shard, after: str) -> list[GroupCopy]:
     """Return what a shard knows of groups behind a name, those that were deleted among them; some at a time."""
-    return queries.group_copies(shard.view, after, PAGE)
+    return lookup.group_copies(shard.view, after, PAGE)
 
 
 def group_queues(
     shard: Shard, group: str, after_topic: str, after_queue: int
 ) -> list[tuple[QueueInfo, GroupQueueInfo | None]]:
     """Return the queues of a shard behind one, and where a group stands on each, if it began it; some at a time."""
-    page = queries.queues(shard.view, after_topic, after_queue, PLACES)
-    return [(info, queries.group_queue(shard.view, group, info.topic, info.queue)) for info in page]
+    page = lookup.queues(shard.view, after_topic, after_queue, PLACES)
+    return [(info, lookup.group_queue(shard.view, group, info.topic, info.queue)) for info in page]
 
 
 def dead_letters(shard: Shard, group: str, topic: str, queue: int, limit: int) -> list[DeadLetterInfo]:
     """Return the first dead letters of a group on a queue, not more than a page."""
-    return queries.dead_letters(shard.view, group, topic, queue, -1, min(limit, PAGE))
+    return lookup.dead_letters(shard.view, group, topic, queue, -1, min(limit, PAGE))
 
 
 async def group_floors(shard: Shard, topic: str, queue: int) -> dict[str, int]:
@@ -190,7 +191,7 @@ async def group_floors(shard: Shard, topic: str, queue: int) -> dict[str, int]:
     few of them. Who asks from another node does not wait for long, and turns may be long, too.
     """
     found: dict[str, int] = {}
-    if (info := queries.queue(shard.view, topic, queue)) is not None:
+    if (info := lookup.queue(shard.view, topic, queue)) is not None:
         for group, floor in trimming.floors(reading(shard.view), place_of(info.topic_id, queue)):
             found[group] = floor
             if len(found) % PLACES == 0:
@@ -206,7 +207,7 @@ def group_lags(shard: Shard, topic: TopicInfo, queue: int, floors: dict[str, int
     found = {}
     for group, done_until in floors.items():
         floor = max(done_until, info.first_offset)
-        if oldest := queries.browse(shard.view, topic.name, queue, floor, 1):
+        if oldest := lookup.browse(shard.view, topic.name, queue, floor, 1):
             found[group] = Lag(info.next_offset - floor, oldest[0].visible_ms)
     return found
 

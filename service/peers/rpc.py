@@ -12,7 +12,7 @@ from random import Random
 from typing import Any, Generic, TypeVar
 
 from tallymq.raftlog.membership import NODES_MAX
-from tallymq.service.tasks import Tasks
+from tallymq.service.core.tasks import Tasks
 
 ANSWER_WAIT_S = 5.0
 """A round of heartbeats or one entry, and the way there and back: what takes longer than an election got lost."""

@@ -10,13 +10,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused
-from tallymq.service.host import Shard
-from tallymq.txn import queries, queries_transactions
-from tallymq.txn.answers import DecisionInfo, HalfInfo
-from tallymq.txn.bits import pack, unpack
-from tallymq.txn.queries_transactions import Listed
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.txn.model.answers import DecisionInfo, HalfInfo
+from tallymq.txn.model.bits import pack, unpack
+from tallymq.txn.queries import lookup, transactions
+from tallymq.txn.queries.transactions import Listed
 
 HALVES_AT_ONCE = 500
 """The largest, with the longest names, fit a message between two nodes."""
@@ -44,7 +44,7 @@ async def decisions_of(cluster: Cluster, shard: Shard, index: int, batch: int, f
 
 def totals(shard: Shard) -> tuple[int, int]:
     """Return how many transactions are in doubt, and of how many nobody answers."""
-    return queries.in_doubt_total(shard.view), queries.unanswered_total(shard.view)
+    return lookup.in_doubt_total(shard.view), lookup.unanswered_total(shard.view)
 
 
 def halves(shard: Shard, listed: str, index: int, batch: int) -> list[tuple[HalfInfo, bytes, bytes, bytes]]:
@@ -58,19 +58,19 @@ def halves(shard: Shard, listed: str, index: int, batch: int) -> list[tuple[Half
             pack(half.committed),
             pack(half.rolled_back),
         )
-        for half in queries_transactions.listing(shard.view, Listed[listed], (index, batch), HALVES_AT_ONCE)
+        for half in transactions.listing(shard.view, Listed[listed], (index, batch), HALVES_AT_ONCE)
     ]
 
 
 def decisions(shard: Shard, index: int, batch: int, first: int) -> list[tuple[DecisionInfo, bytes]]:
     """Return decisions of a half batch, each with the records that it is about."""
-    found = queries_transactions.decisions(shard.view, index, batch, first, DECISIONS_AT_ONCE)
+    found = transactions.decisions(shard.view, index, batch, first, DECISIONS_AT_ONCE)
     return [(replace(made, bits=0), pack(made.bits)) for made in found]
 
 
 def knows(shard: Shard, message_id: bytes) -> bool:
     """Return whether a message, or a transaction, of this id is there."""
-    return queries.message(shard.view, message_id, with_decisions=False) is not None
+    return lookup.message(shard.view, message_id, with_decisions=False) is not None
 
 
 QUESTIONS: Sequence[Callable[..., Any]] = (totals, halves, decisions, knows)

@@ -13,7 +13,7 @@ from prometheus_client.core import Metric
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
-from tallymq.service.settings import Address
+from tallymq.service.config.settings import Address
 
 ASK_S_MAX = 3.0
 """How long a node has for an answer: less than whoever asks for the whole page is given."""

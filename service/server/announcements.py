@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 import structlog
 
-from tallymq.service.config_values import parse_address
-from tallymq.service.node import READY_S_MAX, Node
-from tallymq.service.reaching import is_wildcard, reached_at
-from tallymq.service.settings import Address
+from tallymq.service.config.addresses import is_wildcard, reached_at
+from tallymq.service.config.settings import Address
+from tallymq.service.config.values import parse_address
+from tallymq.service.server.node import READY_S_MAX, Node
 
 DEFAULT_SERVER = "127.0.0.1:7070"
 """Where `tallymq` looks for a node unless it is told."""

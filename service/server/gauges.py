@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from tallymq.service.cluster import Cluster
-from tallymq.service.consumers import Consumers
-from tallymq.service.group_lags import GroupLags
-from tallymq.service.metrics import Metrics, Samples
-from tallymq.service.retention import Retention
-from tallymq.service.sessions import Sessions
-from tallymq.txn import queries, queries_joint
+from tallymq.service.controllers.group_lags import GroupLags
+from tallymq.service.controllers.retention import Retention
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.consumers import Consumers
+from tallymq.service.core.transactions.sessions import Sessions
+from tallymq.service.observability.metrics import Metrics, Samples
+from tallymq.txn.queries import cross_shard, lookup
 
 
 def add_gauges(
@@ -30,16 +30,16 @@ def add_gauges(
 
 def _add_shard_gauges(metrics: Metrics, cluster: Cluster, sessions: Sessions, consumers: Consumers) -> None:
     def in_doubt() -> Samples:
-        return [({"shard": str(shard.number)}, queries.in_doubt_total(shard.view)) for shard in cluster.held()]
+        return [({"shard": str(shard.number)}, lookup.in_doubt_total(shard.view)) for shard in cluster.held()]
 
     def unanswered() -> Samples:
         for shard in cluster.held():
-            yield {"shard": str(shard.number)}, queries.unanswered_total(shard.view)
+            yield {"shard": str(shard.number)}, lookup.unanswered_total(shard.view)
 
     def untold() -> Samples:
         # Their leaders tell them: another copy may hear late that it was done.
         for shard in cluster.led():
-            since_ms = queries_joint.untold_since_ms(shard.view)
+            since_ms = cross_shard.untold_since_ms(shard.view)
             yield {"shard": str(shard.number)}, (shard.clock_ms - since_ms) / 1_000 if since_ms else 0
 
     def leads() -> Samples:
@@ -89,7 +89,7 @@ def _add_disk_gauges(metrics: Metrics, cluster: Cluster) -> None:
 def _add_retention_gauges(metrics: Metrics, cluster: Cluster, retention: Retention) -> None:
     def oldest() -> Samples:
         for shard in cluster.held():
-            needed = queries.needed_bodies(shard.view, 0, 1)
+            needed = lookup.needed_bodies(shard.view, 0, 1)
             yield {"shard": str(shard.number)}, needed[0] if needed else 0
 
     def held() -> Samples:

@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Any
 
 from tallymq.raftlog.membership import nodes_max
-from tallymq.service.certificates import ends_ms
-from tallymq.service.config import PREFIX, SettingsError, load, read_document
-from tallymq.service.joining_files import FOLDER, SETTINGS_FILE, settings_text, write
-from tallymq.service.reaching import ANYWHERE
-from tallymq.service.settings import SETTINGS, Address, MemberSetting, ServerSettings
+from tallymq.service.auth.certificates import ends_ms
+from tallymq.service.bootstrap.files import FOLDER, SETTINGS_FILE, settings_text, write
+from tallymq.service.config.addresses import ANYWHERE
+from tallymq.service.config.loading import PREFIX, SettingsError, load, read_document
+from tallymq.service.config.settings import SETTINGS, Address, MemberSetting, ServerSettings
 
 PORTS_APART = 100
 """From each port of a node to the same of the next one."""

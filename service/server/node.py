@@ -18,27 +18,27 @@ import grpc
 import structlog
 from grpc_health.v1 import health_pb2
 
-from tallymq.raftlog.host import Host, HostListener
+from tallymq.raftlog.node.host import Host, HostListener
 from tallymq.raftlog.settings import HostSettings, Member, TlsFiles
-from tallymq.raftlog.tls import check_own
-from tallymq.service import admin, messaging
-from tallymq.service.accepting import make_server
-from tallymq.service.authority import Authority, AuthorityUnusable, open_authority, signs_clients
-from tallymq.service.certificates import check_server_certificate
-from tallymq.service.cluster import Cluster, NodeAddress
-from tallymq.service.config import SettingsError, is_loopback
-from tallymq.service.fields import RECEIVE_BYTES_MAX
-from tallymq.service.gauges import add_log_gauges, add_scrub_gauges
-from tallymq.service.host import HEALTHY, Shard
-from tallymq.service.lag import LoopLag
-from tallymq.service.metrics import Metrics
-from tallymq.service.open_files import make_room_for
-from tallymq.service.pages import Pages
-from tallymq.service.reaching import dialable, reached_at
-from tallymq.service.settings import Address, ServerSettings
-from tallymq.service.standard import Standard
-from tallymq.service.wiring import Parts, put_together
-from tallymq.txn.types import Effect
+from tallymq.raftlog.transport.tls import check_own
+from tallymq.service.auth.authority import Authority, AuthorityUnusable, open_authority, signs_clients
+from tallymq.service.auth.certificates import check_server_certificate
+from tallymq.service.config.addresses import dialable, reached_at
+from tallymq.service.config.loading import SettingsError, is_loopback
+from tallymq.service.config.settings import Address, ServerSettings
+from tallymq.service.core.cluster import Cluster, NodeAddress
+from tallymq.service.core.host import HEALTHY, Shard
+from tallymq.service.fronts.grpc.accepting import make_server
+from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX
+from tallymq.service.fronts.grpc.standard import Standard
+from tallymq.service.fronts.http.pages import Pages
+from tallymq.service.fronts.native import admin, messaging
+from tallymq.service.observability.loop_lag import LoopLag
+from tallymq.service.observability.metrics import Metrics
+from tallymq.service.server.gauges import add_log_gauges, add_scrub_gauges
+from tallymq.service.server.open_files import make_room_for
+from tallymq.service.server.wiring import Parts, put_together
+from tallymq.txn.model.types import Effect
 
 LAST_S = 0.5
 """Time for the last replies to leave after the last call of ours ended."""

@@ -6,13 +6,13 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from tallymq.proto import relay_pb2
-from tallymq.service.elsewhere import Elsewhere
-from tallymq.service.errands import Errands
-from tallymq.service.errors import Refused
-from tallymq.service.fields import RECEIVE_BYTES_MAX, decode
-from tallymq.service.relay import Relay
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.transactions.relay import Relay
+from tallymq.service.core.transactions.resolution_rpc import Errands
+from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode
+from tallymq.service.peers.remote_shards import Elsewhere
 
-log = structlog.get_logger("tallymq.service.hearing")
+log = structlog.get_logger("tallymq.service.server.peer_dispatch")
 
 
 def hear(node: str, payload: bytes | memoryview, relay: Relay, errands: Errands, elsewhere: Elsewhere) -> None:

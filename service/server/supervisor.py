@@ -15,15 +15,15 @@ import structlog
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from tallymq.service.config import SettingsError
-from tallymq.service.gathering import Gathering
-from tallymq.service.joining_files import DirectoryUnusable, held
-from tallymq.service.logs import Relay
-from tallymq.service.machine import environment, nodes_of, prepare
-from tallymq.service.node import StartFailedError, refuse_unusable_address, start_pages
-from tallymq.service.pages import Pages
-from tallymq.service.program import DRAINED, FAILURE, OK, USAGE, complain, end_by_signals, note_unsaid, say
-from tallymq.service.settings import ServerSettings
+from tallymq.service.bootstrap.files import DirectoryUnusable, held
+from tallymq.service.config.loading import SettingsError
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.fronts.http.pages import Pages
+from tallymq.service.observability.logs import Relay
+from tallymq.service.server.aggregation import Gathering
+from tallymq.service.server.local_cluster import environment, nodes_of, prepare
+from tallymq.service.server.node import StartFailedError, refuse_unusable_address, start_pages
+from tallymq.service.server.program import DRAINED, FAILURE, OK, USAGE, complain, end_by_signals, note_unsaid, say
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.5, 30.0
 """Before a node is started again: twice as long each time."""
@@ -37,7 +37,7 @@ LAST_S_MAX = 30.0
 READY, NEXT = " is ready on ", "Type next: "
 """Of the line that a node says to people."""
 
-log = structlog.get_logger("tallymq.service.supervisor")
+log = structlog.get_logger("tallymq.service.server.supervisor")
 
 
 class Pauses:

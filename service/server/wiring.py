@@ -8,48 +8,48 @@ from dataclasses import dataclass
 from random import Random
 
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service import copies, copies_transactions
-from tallymq.service.admin import Admin
-from tallymq.service.admin_groups import AdminGroups
-from tallymq.service.admin_joining import AdminJoining
-from tallymq.service.admin_nodes import AdminNodes
-from tallymq.service.admin_operations import AdminOperations
-from tallymq.service.admin_transactions import AdminTransactions
-from tallymq.service.authority import Authority
-from tallymq.service.balancing import Balancing
-from tallymq.service.calls import Draining, GenericHandler
-from tallymq.service.certificates import certificates
-from tallymq.service.checks import Checks
-from tallymq.service.cluster import Cluster
-from tallymq.service.consumers import Consumers
-from tallymq.service.dead_letters import DeadLetters
-from tallymq.service.delivery import Delivery
-from tallymq.service.elsewhere import Elsewhere
-from tallymq.service.entrance import entrance
-from tallymq.service.errands import Errands
-from tallymq.service.expected import Expected
-from tallymq.service.frames import Frames
-from tallymq.service.gauges import add_gauges
-from tallymq.service.group_lags import GroupLags
-from tallymq.service.hearing import hear
-from tallymq.service.identities import Identities
-from tallymq.service.joint import Joint
-from tallymq.service.leaderless import Absences
-from tallymq.service.leases import Leases
-from tallymq.service.messaging import Messaging
-from tallymq.service.metrics import Metrics
-from tallymq.service.operators import Operators, operators
-from tallymq.service.placing import Placing
-from tallymq.service.producers import Producers
-from tallymq.service.reconcile import Reconcile
-from tallymq.service.registry import Registry
-from tallymq.service.retention import Retention
-from tallymq.service.sessions import Sessions
-from tallymq.service.settings import ServerSettings
-from tallymq.service.timers import Timers
-from tallymq.txn.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, TimersDue
+from tallymq.service.auth.authority import Authority
+from tallymq.service.auth.certificates import certificates
+from tallymq.service.auth.join_identity import entrance
+from tallymq.service.auth.operators import Operators, operators
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.controllers.balancing import Balancing
+from tallymq.service.controllers.dead_letters import DeadLetters
+from tallymq.service.controllers.group_lags import GroupLags
+from tallymq.service.controllers.placement import Placing
+from tallymq.service.controllers.reconcile import Reconcile
+from tallymq.service.controllers.registry import Registry
+from tallymq.service.controllers.retention import Retention
+from tallymq.service.controllers.timers import Timers
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.consumers import Consumers
+from tallymq.service.core.consume.delivery import Delivery
+from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.leaderless import Absences
+from tallymq.service.core.produce.frames import Frames
+from tallymq.service.core.produce.identities import Identities
+from tallymq.service.core.produce.piggyback import Expected
+from tallymq.service.core.transactions.checks import Checks
+from tallymq.service.core.transactions.cross_shard import Joint
+from tallymq.service.core.transactions.producers import Producers
+from tallymq.service.core.transactions.resolution_rpc import Errands
+from tallymq.service.core.transactions.sessions import Sessions
+from tallymq.service.fronts.grpc.calls import Draining, GenericHandler
+from tallymq.service.fronts.native.admin import Admin
+from tallymq.service.fronts.native.admin_groups import AdminGroups
+from tallymq.service.fronts.native.admin_joining import AdminJoining
+from tallymq.service.fronts.native.admin_nodes import AdminNodes
+from tallymq.service.fronts.native.admin_operations import AdminOperations
+from tallymq.service.fronts.native.admin_transactions import AdminTransactions
+from tallymq.service.fronts.native.messaging import Messaging
+from tallymq.service.observability.metrics import Metrics
+from tallymq.service.peers import replica_queries, transaction_queries
+from tallymq.service.peers.remote_shards import Elsewhere
+from tallymq.service.server.gauges import add_gauges
+from tallymq.service.server.peer_dispatch import hear
+from tallymq.txn.model.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, TimersDue
 
-QUESTIONS = (*copies.QUESTIONS, *copies_transactions.QUESTIONS)
+QUESTIONS = (*replica_queries.QUESTIONS, *transaction_queries.QUESTIONS)
 """All that one node may ask another about its copies."""
 
 

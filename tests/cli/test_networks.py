@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from tallymq._dial import split_address
+from tallymq._transport.dial import split_address
 from tallymq.cli import connection
 from tallymq.cli.connection import Connection
 from tallymq.proto import admin_pb2 as admin

@@ -16,7 +16,7 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tallymq.service.tokens import parse
+from tallymq.service.auth.tokens import parse
 from tests.support.nodes import CALL_S, Node
 from tests.support.operating import END_S, TOPIC, Operated, operating
 from tests.support.ports import free_port

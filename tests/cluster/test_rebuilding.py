@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.records import Kind
+from tallymq.raftlog.wal.records import Kind
 from tests.support.damage import flip
 from tests.support.load import MESSAGES, TOPIC, begin, stored
 from tests.support.nodes import Cluster

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import Tally
-from tallymq.raftlog.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, wished_voters
 from tests.support.operating import END_S, TOPIC, Operated, operating
 from tests.support.waiting import wait_for
 

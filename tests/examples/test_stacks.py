@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import tallymq
-from tests.sdk import stacks
-from tests.sdk.stacks import Bank
+from tests.sdk import adapters
+from tests.sdk.adapters import Bank
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import wait_for
@@ -58,11 +58,11 @@ def mariadb() -> Iterator[MariaDb]:
 
 def bank_of(request: pytest.FixtureRequest, dialect: str, path: Path) -> Bank:
     if dialect == "sqlite":
-        bank = stacks.sqlite_bank(path)
+        bank = adapters.sqlite_bank(path)
     elif dialect == "postgresql":
-        bank = stacks.postgres_bank(request.getfixturevalue("postgres"))
+        bank = adapters.postgres_bank(request.getfixturevalue("postgres"))
     else:
-        bank = stacks.mariadb_bank(request.getfixturevalue("mariadb"))
+        bank = adapters.mariadb_bank(request.getfixturevalue("mariadb"))
     bank.prepare()
     connection = bank.connect()
     connection.cursor().execute("DELETE FROM account")
@@ -109,7 +109,7 @@ def test_every_example_is_run() -> None:
 
 
 def test_the_django_project_runs(cluster: Cluster, tmp_path: Path) -> None:
-    bank = stacks.sqlite_bank(tmp_path / "bank.db")
+    bank = adapters.sqlite_bank(tmp_path / "bank.db")
     environment = {"TALLY": cluster.url, "DATABASE": bank.path, "PYTHONDONTWRITEBYTECODE": "1", "PYTHONSAFEPATH": ""}
     project = EXAMPLES / "django"
     manage = [sys.executable, str(project / "manage.py")]

@@ -12,9 +12,9 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
-from tallymq.service import fields
-from tallymq.service.batches import check_frame, hashes_of_keys, to_rules
-from tallymq.service.errors import Refused
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.produce.batches import check_frame, hashes_of_keys, to_rules
+from tallymq.service.fronts.grpc import fields
 
 
 def read_batches(data: bytes) -> None:

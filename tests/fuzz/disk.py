@@ -12,24 +12,24 @@ from pathlib import Path
 
 import msgspec
 
-from tallymq.raftlog import payloads
-from tallymq.raftlog.data_directory import DataDirectory
+from tallymq.raftlog.apply.replica import Replica
+from tallymq.raftlog.apply.state_format import bring_up_to_date
 from tallymq.raftlog.errors import BodyDamaged, DirectoryFormatUnknown, DirectoryRefused, LogDamaged, LogFull
-from tallymq.raftlog.keys import applied_key, encode_applied, encode_index, first_place_key, scrub_key
-from tallymq.raftlog.locations import Location, decode_location, encode_location
-from tallymq.raftlog.log import LogSettings, NodeLog
-from tallymq.raftlog.log_mark import LogMark, ShardMark, decode_mark, encode_mark
-from tallymq.raftlog.payloads import Base, Position, SegmentStart
-from tallymq.raftlog.places import first_place
-from tallymq.raftlog.records import BLOCK_BYTES, HEADER_BYTES, Kind, Record, encode_header, round_up, verify_next
-from tallymq.raftlog.replica import Replica
-from tallymq.raftlog.scrubbing import Scrubbing
-from tallymq.raftlog.segments import segment_name
-from tallymq.raftlog.snapshot_stage import Stage, decode_stage, encode_stage
-from tallymq.raftlog.starts import STARTS_FILE, count_start, note_other_copy
-from tallymq.raftlog.state_format import bring_up_to_date
-from tallymq.raftlog.store import MemoryStore
-from tallymq.txn import draft, state
+from tallymq.raftlog.maintenance.entry_locations import first_place
+from tallymq.raftlog.maintenance.scrubbing import Scrubbing
+from tallymq.raftlog.snapshot.stage import Stage, decode_stage, encode_stage
+from tallymq.raftlog.storage.data_directory import DataDirectory
+from tallymq.raftlog.storage.keys import applied_key, encode_applied, encode_index, first_place_key, scrub_key
+from tallymq.raftlog.storage.locations import Location, decode_location, encode_location
+from tallymq.raftlog.storage.starts import STARTS_FILE, count_start, note_other_copy
+from tallymq.raftlog.storage.store import MemoryStore
+from tallymq.raftlog.wal import payloads
+from tallymq.raftlog.wal.checkpoint import LogMark, ShardMark, decode_mark, encode_mark
+from tallymq.raftlog.wal.log import LogSettings, NodeLog
+from tallymq.raftlog.wal.payloads import Base, Position, SegmentStart
+from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, Record, encode_header, round_up, verify_next
+from tallymq.raftlog.wal.segments import segment_name
+from tallymq.txn.model import draft, state
 from tests.fuzz.samples import sample
 from tests.support.memory_disk import Content, MemoryDisk
 

@@ -11,10 +11,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallymq.proto import admin_pb2, certificates
-from tallymq.service import joining, tokens
-from tallymq.service.authority import RequestUnusable, SigningRequest, fingerprint_of
-from tallymq.service.errors import Refused, to_status
-from tallymq.service.joining_calls import JoinFailed, decode_details
+from tallymq.service.auth import tokens
+from tallymq.service.auth.authority import RequestUnusable, SigningRequest, fingerprint_of
+from tallymq.service.bootstrap import joining
+from tallymq.service.bootstrap.calls import JoinFailed, decode_details
+from tallymq.service.core.errors import Refused, to_status
 
 KEY = ec.derive_private_key(12_345, ec.SECP256R1())
 """Of the machine, and of the cluster's authority: nobody here has a secret."""

@@ -11,19 +11,20 @@ import msgspec
 from structlog.testing import capture_logs
 
 from tallymq.proto import frames_pb2, messaging_pb2, relay_pb2
-from tallymq.service import copies, wiring
-from tallymq.service.calls import Draining
-from tallymq.service.checks import Checks
-from tallymq.service.cluster import Cluster
-from tallymq.service.elsewhere import Askable, Elsewhere
-from tallymq.service.errands import Errands
-from tallymq.service.errors import Refused
-from tallymq.service.hearing import hear
-from tallymq.service.joint_words import DECIDED, Errand, errand_message
-from tallymq.service.metrics import Metrics
-from tallymq.service.producers import Asked, Producers
-from tallymq.service.sessions import Session, Sessions
-from tallymq.txn.commands import (
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.transactions.checks import Checks
+from tallymq.service.core.transactions.producers import Asked, Producers
+from tallymq.service.core.transactions.resolution_codec import DECIDED, Errand, errand_message
+from tallymq.service.core.transactions.resolution_rpc import Errands
+from tallymq.service.core.transactions.sessions import Session, Sessions
+from tallymq.service.fronts.grpc.calls import Draining
+from tallymq.service.observability.metrics import Metrics
+from tallymq.service.peers import replica_queries
+from tallymq.service.peers.remote_shards import Askable, Elsewhere
+from tallymq.service.server import wiring
+from tallymq.service.server.peer_dispatch import hear
+from tallymq.txn.model.commands import (
     EnsureQueue,
     Inquire,
     Prepare,
@@ -33,7 +34,7 @@ from tallymq.txn.commands import (
     Resolution,
     Resolve,
 )
-from tallymq.txn.types import Batch, Coordinator, Identity, Participant, Put
+from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant, Put
 from tests.fuzz.samples import sample
 from tests.support.instant_host import InstantHost
 from tests.support.view import Shard
@@ -110,7 +111,7 @@ class _Node:
     async def _ask(self) -> None:
         """An answer that is none is refused, as one that does not come."""
         with suppress(Refused):
-            await self.elsewhere.ask(copies.members, self._away, ())
+            await self.elsewhere.ask(replica_queries.members, self._away, ())
 
     def hears(self, said: bytes) -> None:
         """Take what the other node says."""

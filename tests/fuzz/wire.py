@@ -8,16 +8,6 @@ from itertools import product
 
 import google_crc32c
 
-from tallymq.raftlog import codec
-from tallymq.raftlog.framing import KIND_HELLO, KIND_MESSAGE, KIND_PING, Frame, FrameReader, FrameRefused, SendQueue
-from tallymq.raftlog.links_hello import (
-    HelloRefused,
-    Identity,
-    OtherDirectory,
-    OtherFounders,
-    encode_turned_away,
-    reason_of,
-)
 from tallymq.raftlog.membership import (
     Configuration,
     ConfigurationDamaged,
@@ -27,8 +17,8 @@ from tallymq.raftlog.membership import (
     founding,
 )
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RequestVote, VoteReply
-from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot
-from tallymq.raftlog.snapshot_messages import (
+from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
+from tallymq.raftlog.snapshot.messages import (
     Ack,
     BodyFound,
     BodyPiece,
@@ -42,9 +32,27 @@ from tallymq.raftlog.snapshot_messages import (
     SnapshotMessage,
     Want,
 )
-from tallymq.txn import commands
-from tallymq.txn.types import Batch
-from tallymq.txn.types import Identity as FrameIdentity
+from tallymq.raftlog.transport import codec
+from tallymq.raftlog.transport.framing import (
+    KIND_HELLO,
+    KIND_MESSAGE,
+    KIND_PING,
+    Frame,
+    FrameReader,
+    FrameRefused,
+    SendQueue,
+)
+from tallymq.raftlog.transport.handshake import (
+    HelloRefused,
+    Identity,
+    OtherDirectory,
+    OtherFounders,
+    encode_turned_away,
+    reason_of,
+)
+from tallymq.txn.model import commands
+from tallymq.txn.model.types import Batch
+from tallymq.txn.model.types import Identity as FrameIdentity
 
 FRAME_PAYLOAD_MAX = 256 * 1024
 IDENTITY = Identity("tests", "node-1", 4, "1", ("node-2", "node-3"))

@@ -5,7 +5,7 @@ import selectors
 from collections.abc import Callable
 from typing import Any
 
-from tallymq.raftlog.host_worker import Done
+from tallymq.raftlog.node.worker import Done
 
 SYNC_S = 0.001
 """What a sync of the disk takes, so that what arrives meanwhile gathers as it does on a real one."""

@@ -9,20 +9,20 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-from tallymq.raftlog import host as host_module
-from tallymq.raftlog import host_rounds, host_shards, host_snapshots
-from tallymq.raftlog.framing import KIND_MESSAGE, Bytes, Frame, FrameReader, SendQueue
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.host_opening import close, open_node
-from tallymq.raftlog.links_connection import WRITE_BYTES
-from tallymq.raftlog.links_dialler import Addresses
-from tallymq.raftlog.links_hello import Greeting, Identity
+from tallymq.raftlog.node import group_commit, shard_builder, snapshots
+from tallymq.raftlog.node import host as host_module
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.node.opening import close, open_node
 from tallymq.raftlog.settings import FRAME_BYTES_MAX, HostSettings, Member
-from tallymq.service.cluster import Cluster, NodeAddress
-from tallymq.service.config import load
-from tallymq.service.metrics import Metrics
-from tallymq.service.wiring import Parts, put_together
-from tallymq.txn.types import Effect
+from tallymq.raftlog.transport.connection import WRITE_BYTES
+from tallymq.raftlog.transport.dialer import Addresses
+from tallymq.raftlog.transport.framing import KIND_MESSAGE, Bytes, Frame, FrameReader, SendQueue
+from tallymq.raftlog.transport.handshake import Greeting, Identity
+from tallymq.service.config.loading import load
+from tallymq.service.core.cluster import Cluster, NodeAddress
+from tallymq.service.observability.metrics import Metrics
+from tallymq.service.server.wiring import Parts, put_together
+from tallymq.txn.model.types import Effect
 from tests.hotpath.loop import CROSSING_S, VirtualProcessor, VirtualWorker
 
 NAMES = ("node-1", "node-2", "node-3")
@@ -172,11 +172,11 @@ def _virtual() -> Iterator[None]:
         (host_module, "Worker", VirtualWorker),
         (host_module, "Links", VirtualLinks),
         (host_module, "now_ms", now_ms),
-        (host_shards, "now_ms", now_ms),
-        (host_snapshots, "now_ms", now_ms),
-        (host_rounds, "Processor", VirtualProcessor),
-        (host_shards, "wall_ms", wall_ms),
-        (host_shards, "random", SimpleNamespace(Random=lambda: chance)),
+        (shard_builder, "now_ms", now_ms),
+        (snapshots, "now_ms", now_ms),
+        (group_commit, "Processor", VirtualProcessor),
+        (shard_builder, "wall_ms", wall_ms),
+        (shard_builder, "random", SimpleNamespace(Random=lambda: chance)),
     ]
     before = [(module, name, getattr(module, name)) for module, name, _ in wanted]
     try:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.host_rounds import Rounds
-from tallymq.txn.commands import Barrier
+from tallymq.raftlog.node.group_commit import Rounds
+from tallymq.txn.model.commands import Barrier
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import HotNode, running
 from tests.hotpath.work import Work, prepared

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.host import Host
 from tallymq.raftlog.membership import DIRECTORY_BYTES
+from tallymq.raftlog.node.host import Host
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import VirtualLinks, running
 from tests.support.waiting import until

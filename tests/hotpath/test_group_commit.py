@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.replica import Replica
-from tallymq.txn.commands import Barrier
+from tallymq.raftlog.apply.replica import Replica
+from tallymq.txn.model.commands import Barrier
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import HotNode, running
 from tests.hotpath.work import Calls, Stream, Work, counted, prepared

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from tallymq.proto import frames_pb2
-from tallymq.raftlog.host_shard import ShardHandle
+from tallymq.raftlog.node.shard import ShardHandle
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.member import Member
-from tallymq.service.unsent import Unsent
-from tallymq.txn.commands import Barrier
+from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.unsent import Unsent
+from tallymq.txn.model.commands import Barrier
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import HotNode, running
 from tests.hotpath.work import TOPIC, Stream, Work, prepared

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.host_rounds import Rounds
-from tallymq.raftlog.log_writer import RoundWriter
-from tallymq.raftlog.replica import Replica
+from tallymq.raftlog.apply.replica import Replica
+from tallymq.raftlog.node.group_commit import Rounds
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.wal.writer import RoundWriter
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import DOER, VirtualLinks, running
 from tests.hotpath.work import Stream, Work, prepared

@@ -16,7 +16,7 @@ import grpc
 
 from benchmarks.frames import FrameMaker
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.calls import Context
+from tallymq.service.fronts.grpc.calls import Context
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import DOER, HotNode, running, wall_ms
 

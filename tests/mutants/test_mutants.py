@@ -21,7 +21,7 @@ HARMLESS = Mutant(
     name="harmless",
     group="queues",
     says="a letter of a docstring is another",
-    file="txn/group.py",
+    file="txn/consumption/group.py",
     find='"""Consumer groups: their settings',
     replace='"""consumer groups: their settings',
     aimed=("tests/txn/test_bits.py",),
@@ -93,7 +93,7 @@ def test_a_mutant_is_what_runs_until_it_is_taken_out_though_its_file_was_compile
     site = Site(tmp_path)
 
     def first_word() -> str:
-        program = "import tallymq.txn.group as group; print(group.__doc__)"
+        program = "import tallymq.txn.consumption.group as group; print(group.__doc__)"
         return site.run(("timeit", "-n1", "-r1", program), 60.0)[1].split()[0]
 
     assert first_word() == "Consumer"

@@ -26,7 +26,7 @@ from msgspec.inspect import (
     type_info,
 )
 
-from tallymq.service.wiring import QUESTIONS
+from tallymq.service.server.wiring import QUESTIONS
 from tests.proto import fingerprint
 from tests.proto.fingerprint import Fingerprint
 

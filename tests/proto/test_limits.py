@@ -10,20 +10,13 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import BY_NAME
-from tallymq.service import (
-    admin,
-    admin_groups,
-    admin_joining,
-    admin_transactions,
-    batches,
-    errors,
-    joint_frames,
-    settings,
-    subscription,
-    validation,
-)
-from tallymq.service.sessions import CHECKS_MAX, CLIENT_BYTES_MAX
-from tallymq.txn import frame, lease
+from tallymq.service.config import settings
+from tallymq.service.core import errors, validation
+from tallymq.service.core.produce import batches, cross_shard
+from tallymq.service.core.transactions.sessions import CHECKS_MAX, CLIENT_BYTES_MAX
+from tallymq.service.fronts.native import admin, admin_groups, admin_joining, admin_transactions, subscription
+from tallymq.txn.consumption import lease
+from tallymq.txn.messages import frame
 from tests.proto.schema import comments_of, public_schema
 
 F = FieldDescriptorProto
@@ -194,7 +187,7 @@ LIST_MAX = {
     "AcknowledgeRequest.ranges": validation.RANGES_MAX, "NegativeAcknowledgeRequest.ranges": validation.RANGES_MAX,
     "ExtendRequest.ranges": validation.RANGES_MAX, "RouteRequest.topics": 256,
     "ReleaseRequest.ranges": validation.RANGES_MAX,
-    "Participants.halves": joint_frames.PARTICIPANTS_MAX,
+    "Participants.halves": cross_shard.PARTICIPANTS_MAX,
 }  # fmt: skip
 SHARDS_MAX = next(setting.high for setting in settings.SETTINGS if setting.key == "shards")
 LENGTH_MAX = {

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 from google.protobuf.json_format import ParseDict
 
-from tallymq import _records as sdk
+from tallymq._base import records as sdk
 from tallymq.proto import messaging_pb2
-from tallymq.service import batches as service_batches
-from tallymq.service import validation
+from tallymq.service.core import validation
+from tallymq.service.core.produce import batches as service_batches
 from tests.proto import vectors
 
 VECTORS: dict[str, list[dict[str, Any]]] = json.loads(vectors.PATH.read_text(encoding="utf-8"))

@@ -6,7 +6,6 @@ import tracemalloc
 import pytest
 
 from tallymq.proto import replicated_pb2
-from tallymq.raftlog.codec import DecodeError, decode_entry
 from tallymq.raftlog.membership import (
     HOST_LENGTH_MAX,
     LEARNERS_MAX,
@@ -32,6 +31,7 @@ from tallymq.raftlog.membership import (
     is_configuration,
     node_of,
 )
+from tallymq.raftlog.transport.codec import DecodeError, decode_entry
 
 
 def places(names: str, start: int = 0) -> tuple[Place, ...]:

@@ -30,9 +30,13 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable
 
-from tallymq.txn.commands import (
+from tallymq.txn.model.commands import (
     Acknowledge,
     Barrier,
+    BeginAdd,
+    BeginRemove,
+    BeginReplace,
+    CancelOperation,
     CheckSent,
     Command,
     Confirm,
@@ -41,12 +45,18 @@ from tallymq.txn.commands import (
     CreateTopic,
     Decide,
     Decision,
+    DeleteGroup,
     DeleteTopic,
+    DropDeadLetters,
+    DropGroup,
     DropQueue,
+    EndOperation,
     EnsureQueue,
     Expire,
     Extend,
     Inquire,
+    Join,
+    JoinGroup,
     Lease,
     LeasedRange,
     NegativeAcknowledge,
@@ -54,6 +64,9 @@ from tallymq.txn.commands import (
     PrepareCoordinator,
     PrepareParticipant,
     Publish,
+    PutGroup,
+    PutNode,
+    PutTopicPolicy,
     Question,
     RaiseRules,
     RecordChecks,
@@ -64,9 +77,7 @@ from tallymq.txn.commands import (
     TrimQueue,
     UndeleteTopic,
 )
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, JoinGroup, PutGroup, PutTopicPolicy
-from tallymq.txn.commands_nodes import BeginAdd, BeginRemove, BeginReplace, CancelOperation, EndOperation, Join, PutNode
-from tallymq.txn.types import Batch, Coordinator, Identity, OperationStage, Participant, TopicPolicy
+from tallymq.txn.model.types import Batch, Coordinator, Identity, OperationStage, Participant, TopicPolicy
 
 UNITS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 

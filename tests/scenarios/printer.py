@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.txn.answers import (
+from tallymq.txn.model.answers import (
     DeadLetterInfo,
     GroupQueueInfo,
     HalfInfo,
@@ -11,8 +11,8 @@ from tallymq.txn.answers import (
     OperationInfo,
     QueueInfo,
 )
-from tallymq.txn.bits import runs
-from tallymq.txn.outcomes import (
+from tallymq.txn.model.bits import runs
+from tallymq.txn.model.outcomes import (
     Answers,
     DeadLettersDropped,
     Decided,
@@ -33,7 +33,7 @@ from tallymq.txn.outcomes import (
     Stored,
     TopicMade,
 )
-from tallymq.txn.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, Role, TimersDue
+from tallymq.txn.model.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, Role, TimersDue
 
 START_MS = 1_000_000
 

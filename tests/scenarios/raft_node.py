@@ -11,24 +11,24 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from tallymq.raftlog.codec import encode_entry
-from tallymq.raftlog.keys import log_mark_key
-from tallymq.raftlog.locations import decode_location
-from tallymq.raftlog.log import LogSettings, NodeLog
-from tallymq.raftlog.log_mark import BEGINNING, decode_mark
-from tallymq.raftlog.log_reader import LogReader
+from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.membership import Refusal
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import AppendReply, Message, Payload, RequestVote, VoteReply
 from tallymq.raftlog.raft.state import CANDIDATE, LEADER
-from tallymq.raftlog.records import HEADER_BYTES, Kind
-from tallymq.raftlog.replica import Replica
-from tallymq.raftlog.segments import Segments, segment_name
-from tallymq.raftlog.snapshot import Parts, Rate, Slots, Snapshots, SnapshotSettings
-from tallymq.raftlog.snapshot_intake import Intake
-from tallymq.raftlog.snapshot_messages import Envelope
-from tallymq.txn.commands_groups import PutGroup
+from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.messages import Envelope
+from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapshots, SnapshotSettings
+from tallymq.raftlog.storage.keys import log_mark_key
+from tallymq.raftlog.storage.locations import decode_location
+from tallymq.raftlog.transport.codec import encode_entry
+from tallymq.raftlog.wal.checkpoint import BEGINNING, decode_mark
+from tallymq.raftlog.wal.log import LogSettings, NodeLog
+from tallymq.raftlog.wal.reader import LogReader
+from tallymq.raftlog.wal.records import HEADER_BYTES, Kind
+from tallymq.raftlog.wal.segments import Segments, segment_name
+from tallymq.txn.model.commands import PutGroup
 from tests.scenarios.raft_printer import NodeState, entry_text, members_text
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from tallymq.raftlog.codec import decode_entry
 from tallymq.raftlog.membership import Configuration, decode_configuration, is_configuration
 from tallymq.raftlog.raft.messages import (
     AppendEntries,
@@ -17,7 +16,7 @@ from tallymq.raftlog.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from tallymq.raftlog.snapshot_messages import (
+from tallymq.raftlog.snapshot.messages import (
     Ack,
     BodyFound,
     BodyWanted,
@@ -29,6 +28,7 @@ from tallymq.raftlog.snapshot_messages import (
     SnapshotMessage,
     Want,
 )
+from tallymq.raftlog.transport.codec import decode_entry
 
 
 @dataclass(frozen=True)

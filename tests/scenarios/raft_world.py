@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
-from tallymq.raftlog.codec import decode_addressed, encode_message
 from tallymq.raftlog.membership import Refusal, node_of
 from tallymq.raftlog.raft.consensus import ConsensusSettings, ProposalKind, ProposalOutcome
 from tallymq.raftlog.raft.messages import Message
-from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot
-from tallymq.raftlog.snapshot_messages import Envelope
+from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
+from tallymq.raftlog.snapshot.messages import Envelope
+from tallymq.raftlog.transport.codec import decode_addressed, encode_message
 from tests.scenarios.raft_node import SHARD, Node, Violation
 from tests.scenarios.raft_printer import NodeState, entry_text, kinds, message_text
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.txn import queries, queries_joint, queries_transactions
-from tallymq.txn.queries_transactions import Listed
+from tallymq.txn.queries import cross_shard, lookup, transactions
+from tallymq.txn.queries.transactions import Listed
 from tests.scenarios import printer
 from tests.scenarios.language import VERBS, Words, duration_ms, pair, place
 from tests.support.view import Shard
@@ -27,43 +27,43 @@ def message_id(text: str) -> bytes:
 
 
 def show_transaction(shard: Shard, words: Words) -> list[str]:
-    found = queries.transaction(shard.view, message_id(words.alone[1]))
+    found = lookup.transaction(shard.view, message_id(words.alone[1]))
     return ["nothing"] if found is None else [*printer.half_lines(found[0]), f"  bit {found[1]}"]
 
 
 def show_dead(shard: Shard, words: Words) -> list[str]:
     asked = (words.number("after", -1), words.number("limit", 100))
-    letters = queries.dead_letters(shard.view, words.alone[1], *place(words.alone[2]), *asked)
+    letters = lookup.dead_letters(shard.view, words.alone[1], *place(words.alone[2]), *asked)
     return [printer.dead_line(letter) for letter in letters]
 
 
 def show_halves(shard: Shard, words: Words) -> list[str]:
-    halves = queries.halves(shard.view, (0, 0), "doubt" in words.alone, 100)
-    total = f"{queries.in_doubt_total(shard.view)} in doubt"
+    halves = lookup.halves(shard.view, (0, 0), "doubt" in words.alone, 100)
+    total = f"{lookup.in_doubt_total(shard.view)} in doubt"
     return [*(printer.half_lines(half)[0] for half in halves), total]
 
 
 def show_checks(shard: Shard, words: Words) -> list[str]:
-    halves = queries.checks_due(shard.view, shard.now_ms, 100)
+    halves = lookup.checks_due(shard.view, shard.now_ms, 100)
     return [
         *(printer.half_lines(half)[0] for half in halves),
-        f"next {printer.clock(queries.next_check_ms(shard.view))}",
+        f"next {printer.clock(lookup.next_check_ms(shard.view))}",
     ]
 
 
 def show_lines(shard: Shard, words: Words) -> list[str]:
-    lines = queries.check_lines(shard.view, None, 100)
+    lines = lookup.check_lines(shard.view, None, 100)
     found = []
     for line in lines:
         who = (line.producer_group, line.principal)
-        assert queries.line_next_ms(shard.view, *who) == line.next_check_ms
-        behind = queries.check_lines(shard.view, who, 100)
+        assert lookup.line_next_ms(shard.view, *who) == line.next_check_ms
+        behind = lookup.check_lines(shard.view, who, 100)
         assert behind == lines[lines.index(line) + 1 :]
         until_ms = shard.now_ms if "due" in words.alone else 1 << 60
-        due = queries.line_due(shard.view, *who, until_ms, 100)
+        due = lookup.line_due(shard.view, *who, until_ms, 100)
         for first, half in enumerate(due):
             place = (half.next_check_ms, half.index, half.batch)
-            assert queries.line_due(shard.view, *who, until_ms, 100, place) == due[first + 1 :]
+            assert lookup.line_due(shard.view, *who, until_ms, 100, place) == due[first + 1 :]
         names = ", ".join(f"{half.index}.{half.batch}" for half in due)
         found.append(f"{'/'.join(who)} {printer.clock(line.next_check_ms)}: {names or '-'}")
     return found or ["nothing"]
@@ -72,33 +72,33 @@ def show_lines(shard: Shard, words: Words) -> list[str]:
 def show_joint(shard: Shard, words: Words) -> list[str]:
     """Who is to be told, and who asks when."""
     found = []
-    for to in queries_joint.shards_to_tell(shard.view):
-        for one in queries_joint.tellings(shard.view, 0, to, 100):
+    for to in cross_shard.shards_to_tell(shard.view):
+        for one in cross_shard.tellings(shard.view, 0, to, 100):
             told, half = one.resolution, one.confirmation
             what = "commit" if told.commit else "roll back"
             found.append(f"tell {to}.{told.index}.{told.batch} of {half.index}.{half.batch}: {what}")
-    for line in queries_joint.inquiry_lines(shard.view):
+    for line in cross_shard.inquiry_lines(shard.view):
         found += [
             f"ask {line.shard} about {half.index}.{half.batch} {printer.clock(half.next_check_ms)}"
-            for half in queries_joint.inquiries(shard.view, line.shard, 1 << 60, 100)
+            for half in cross_shard.inquiries(shard.view, line.shard, 1 << 60, 100)
         ]
     return found or ["nothing"]
 
 
 def show_rules(shard: Shard, words: Words) -> list[str]:
     """The version that all members know."""
-    return [str(queries_joint.rules_known(shard.view))]
+    return [str(cross_shard.rules_known(shard.view))]
 
 
 def show_unanswered(shard: Shard, words: Words) -> list[str]:
-    halves = queries_transactions.listing(shard.view, Listed.UNANSWERED, (0, 0), 100)
-    total = f"{queries.unanswered_total(shard.view)} unanswered"
+    halves = transactions.listing(shard.view, Listed.UNANSWERED, (0, 0), 100)
+    total = f"{lookup.unanswered_total(shard.view)} unanswered"
     return [*(printer.half_lines(half)[0] for half in halves), total]
 
 
 def show_standing(shard: Shard, words: Words) -> list[str]:
-    found = queries.transaction(shard.view, message_id(words.alone[1]))
-    standing = None if found is None else queries.standing(shard.view, *found)
+    found = lookup.transaction(shard.view, message_id(words.alone[1]))
+    standing = None if found is None else lookup.standing(shard.view, *found)
     if standing is None:
         return ["nothing"]
     groups = [
@@ -110,12 +110,12 @@ def show_standing(shard: Shard, words: Words) -> list[str]:
 
 def show_browse(shard: Shard, words: Words) -> list[str]:
     asked = (words.number("from", 0), words.number("records", 100))
-    return [printer.piece_line(piece) for piece in queries.browse(shard.view, *place(words.alone[1]), *asked)]
+    return [printer.piece_line(piece) for piece in lookup.browse(shard.view, *place(words.alone[1]), *asked)]
 
 
 def show_settled(shard: Shard, words: Words) -> str:
     topic, queue = place(words.alone[1])
-    settled = queries.is_settled(shard.view, topic, words.number("id", 1), queue, words.number("deletion", 0))
+    settled = lookup.is_settled(shard.view, topic, words.number("id", 1), queue, words.number("deletion", 0))
     return "settled" if settled else "not settled"
 
 
@@ -124,26 +124,26 @@ def maybe(line: Callable[..., str], found: object) -> list[str]:
 
 
 SHOW: dict[str, Callable[[Shard, Words], list[str]]] = {
-    "queue": lambda shard, words: maybe(printer.queue_line, queries.queue(shard.view, *place(words.alone[1]))),
+    "queue": lambda shard, words: maybe(printer.queue_line, lookup.queue(shard.view, *place(words.alone[1]))),
     "settled": lambda shard, words: [show_settled(shard, words)],
-    "queues": lambda shard, words: [printer.queue_line(one) for one in queries.queues(shard.view, "", 0, 100)],
+    "queues": lambda shard, words: [printer.queue_line(one) for one in lookup.queues(shard.view, "", 0, 100)],
     "group": lambda shard, words: maybe(
-        printer.group_line, queries.group_queue(shard.view, words.alone[1], *place(words.alone[2]))
+        printer.group_line, lookup.group_queue(shard.view, words.alone[1], *place(words.alone[2]))
     ),
-    "groups": lambda shard, words: [str(one.info) for one in queries.group_copies(shard.view, "", 100) if one.info],
-    "copies": lambda shard, words: [str(one) for one in queries.group_copies(shard.view, "", 100)],
-    "topics": lambda shard, words: [str(one) for one in queries.topics(shard.view, "", 100)],
-    "nodes": lambda shard, words: [printer.node_line(one) for one in queries.nodes(shard.view)],
-    "node": lambda shard, words: maybe(printer.node_line, queries.node(shard.view, words.alone[1])),
+    "groups": lambda shard, words: [str(one.info) for one in lookup.group_copies(shard.view, "", 100) if one.info],
+    "copies": lambda shard, words: [str(one) for one in lookup.group_copies(shard.view, "", 100)],
+    "topics": lambda shard, words: [str(one) for one in lookup.topics(shard.view, "", 100)],
+    "nodes": lambda shard, words: [printer.node_line(one) for one in lookup.nodes(shard.view)],
+    "node": lambda shard, words: maybe(printer.node_line, lookup.node(shard.view, words.alone[1])),
     "operations": lambda shard, words: [
         printer.operation_line(one)
-        for one in queries.operations(shard.view, words.number("before", 0), words.number("limit", 100))
+        for one in lookup.operations(shard.view, words.number("before", 0), words.number("limit", 100))
     ],
-    "operation": lambda shard, words: maybe(printer.operation_line, queries.operation(shard.view, int(words.alone[1]))),
-    "running": lambda shard, words: maybe(printer.operation_line, queries.running_operation(shard.view)),
+    "operation": lambda shard, words: maybe(printer.operation_line, lookup.operation(shard.view, int(words.alone[1]))),
+    "running": lambda shard, words: maybe(printer.operation_line, lookup.running_operation(shard.view)),
     "half": lambda shard, words: [
         line
-        for half in [queries.half(shard.view, *pair(words.alone[1], "."))]
+        for half in [lookup.half(shard.view, *pair(words.alone[1], "."))]
         for line in (["nothing"] if half is None else printer.half_lines(half))
     ],
     "halves": show_halves,
@@ -154,16 +154,14 @@ SHOW: dict[str, Callable[[Shard, Words], list[str]]] = {
     "rules": show_rules,
     "unanswered": show_unanswered,
     "transaction": show_transaction,
-    "message": lambda shard, words: maybe(
-        printer.message_line, queries.message(shard.view, message_id(words.alone[1]))
-    ),
+    "message": lambda shard, words: maybe(printer.message_line, lookup.message(shard.view, message_id(words.alone[1]))),
     "dead": show_dead,
     "browse": show_browse,
-    "needed": lambda shard, words: [" ".join(map(str, queries.needed_bodies(shard.view, 0, 100))) or "nothing"],
+    "needed": lambda shard, words: [" ".join(map(str, lookup.needed_bodies(shard.view, 0, 100))) or "nothing"],
     "past": lambda shard, words: [
-        f"below {queries.trim_until(shard.view, *place(words.alone[1]), shard.now_ms, words.number('limit', 100))}"
+        f"below {lookup.trim_until(shard.view, *place(words.alone[1]), shard.now_ms, words.number('limit', 100))}"
     ],
-    "timers": lambda shard, words: [f"next {printer.clock(queries.next_timer_ms(shard.view))}"],
+    "timers": lambda shard, words: [f"next {printer.clock(lookup.next_timer_ms(shard.view))}"],
     "keys": lambda shard, words: [" ".join(sorted({chr(key[0]) for key, _ in shard.view.items()})) or "none"],
 }
 

@@ -4,7 +4,7 @@ import sqlite3
 from pathlib import Path
 
 from tallymq import Tally
-from tallymq._runtime import Runtime
+from tallymq._runtime.runtime import Runtime
 from tallymq.memory import Broker
 
 WAIT_S = 30.0

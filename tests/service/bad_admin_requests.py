@@ -12,8 +12,8 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor, MethodDescri
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.certificates import named
-from tallymq.raftlog.data_directory import FORMAT_VERSION
-from tallymq.service.tokens import Token
+from tallymq.raftlog.storage.data_directory import FORMAT_VERSION
+from tallymq.service.auth.tokens import Token
 from tests.service.bad_requests import LONG, Make, field, varint
 
 A = admin_pb2

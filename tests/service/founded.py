@@ -6,10 +6,11 @@ import asyncio
 from collections.abc import Callable
 
 from tallymq.proto import admin_pb2
-from tallymq.service.tokens import Token
-from tallymq.txn import commands, queries, queries_joint
-from tallymq.txn.outcomes import OperationBegun
-from tallymq.txn.types import RULES_VERSION_KEPT, OperationStage, View
+from tallymq.service.auth.tokens import Token
+from tallymq.txn.model import commands
+from tallymq.txn.model.outcomes import OperationBegun
+from tallymq.txn.model.types import RULES_VERSION_KEPT, OperationStage, View
+from tallymq.txn.queries import cross_shard, lookup
 from tests.service.bad_admin_requests import join_request
 from tests.service.running import SECONDS, Running
 
@@ -29,8 +30,8 @@ async def settle(node: Running) -> None:
     for shard in shards:
         # It would look again by itself, a second later.
         node.node.parts.joint.began_to_lead(shard)
-    await until(lambda: all(queries_joint.rules_known(shard.view) == RULES_VERSION_KEPT for shard in shards.values()))
-    await until(lambda: len(queries.nodes(view(node))) == 3)
+    await until(lambda: all(cross_shard.rules_known(shard.view) == RULES_VERSION_KEPT for shard in shards.values()))
+    await until(lambda: len(lookup.nodes(view(node))) == 3)
 
 
 def connect(node: Running, *names: str) -> None:
@@ -62,7 +63,7 @@ async def join(node: Running, **changes: object) -> admin_pb2.JoinReply:
 
 
 def stage_of(node: Running, operation: int) -> OperationStage:
-    found = queries.operation(view(node), operation)
+    found = lookup.operation(view(node), operation)
     assert found is not None
     return found.stage
 

@@ -12,10 +12,10 @@ import grpc
 
 from tallymq.proto import admin_pb2
 from tallymq.proto.admin_pb2_grpc import AdminServicer, add_AdminServicer_to_server
-from tallymq.service.authority import Authority, SigningRequest
-from tallymq.service.joining import join, read_wish
-from tallymq.service.joining_calls import ClientFiles
-from tallymq.service.tokens import Token
+from tallymq.service.auth.authority import Authority, SigningRequest
+from tallymq.service.auth.tokens import Token
+from tallymq.service.bootstrap.calls import ClientFiles
+from tallymq.service.bootstrap.joining import join, read_wish
 from tests.cli.canned import Bare, Refuse
 from tests.support import certificates
 

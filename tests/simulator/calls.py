@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from tallymq.raftlog.errors import NotLeader, OutcomeUnknown
-from tallymq.txn.commands import Command
+from tallymq.txn.model.commands import Command
 from tests.simulator.handle import Caller, Handle
 from tests.simulator.machine import EPOCH_MS
 from tests.workloads.generator import SIMULATED, Steps

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import NotLeader
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.errors import Refused
-from tallymq.txn.commands import LeasedRange, NegativeAcknowledge, Publish
+from tallymq.service.core.errors import Refused
+from tallymq.txn.model.commands import LeasedRange, NegativeAcknowledge, Publish
 from tests.simulator.calls import Answer, Answered, Call, Script, Sleep
 from tests.simulator.producers import PRINCIPAL, PRODUCER_GROUP, Place, Producer
 from tests.workloads import history
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
     from tallymq.proto import frames_pb2
-    from tallymq.service.admin import Admin
+    from tallymq.service.fronts.native.admin import Admin
     from tests.simulator.node import Node
     from tests.simulator.service import Service
     from tests.simulator.world import World

@@ -4,10 +4,19 @@ from collections.abc import Generator
 from typing import Any
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.txn import bits, queries
-from tallymq.txn.commands import Acknowledge, Barrier, CreateTopic, Extend, Lease, LeasedRange, NegativeAcknowledge
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.outcomes import Leased, LeasedPiece, RangesDone, TopicMade
+from tallymq.txn.model import bits
+from tallymq.txn.model.commands import (
+    Acknowledge,
+    Barrier,
+    CreateTopic,
+    Extend,
+    Lease,
+    LeasedRange,
+    NegativeAcknowledge,
+    PutGroup,
+)
+from tallymq.txn.model.outcomes import Leased, LeasedPiece, RangesDone, TopicMade
+from tallymq.txn.queries import lookup
 from tests.simulator.calls import Answer, Call, Client, Script, Sleep
 from tests.simulator.handle import Handle
 from tests.simulator.producers import NAME_BYTES, digest_of, split_records
@@ -144,7 +153,7 @@ class Operator(Client):
         began_us = self.world.now_us
 
         def then(handle: Handle, _: object) -> object:
-            return queries.group_queue(handle.view, group, topic, queue)
+            return lookup.group_queue(handle.view, group, topic, queue)
 
         shard = queue % self.world.shape.shards
         if self.chance.random() < 0.5:
@@ -180,11 +189,11 @@ class Operator(Client):
 
     def _is_done(self, topic: str, queue: int) -> Generator[Sleep | Call, Answer | None, bool]:
         def then(handle: Handle, _: object) -> bool:
-            info = queries.queue(handle.view, topic, queue)
+            info = lookup.queue(handle.view, topic, queue)
             if info is None or info.in_doubt or info.delayed:
                 return False
             for group in GROUPS:
-                stand = queries.group_queue(handle.view, group, topic, queue)
+                stand = lookup.group_queue(handle.view, group, topic, queue)
                 if info.next_offset and (stand is None or stand.floor_offset < info.next_offset):
                     return False
             return True
@@ -200,8 +209,8 @@ class Operator(Client):
         while True:
 
             def then(handle: Handle, _: object, start: int = offset) -> object:
-                pieces = queries.browse(handle.view, topic, queue, start, BROWSED_MAX)
-                return queries.queue(handle.view, topic, queue), read_pieces(handle, pieces)
+                pieces = lookup.browse(handle.view, topic, queue, start, BROWSED_MAX)
+                return lookup.queue(handle.view, topic, queue), read_pieces(handle, pieces)
 
             info, found = yield from self._insist(queue % self.world.shape.shards, Barrier(), then)
             records.extend(found)

@@ -2,12 +2,12 @@
 
 from random import Random
 
-from tallymq.raftlog.keys import log_mark_key
-from tallymq.raftlog.log_damage import DamagedLogReader
-from tallymq.raftlog.log_mark import BEGINNING, decode_mark
-from tallymq.raftlog.payloads import NOWHERE, Position
-from tallymq.raftlog.records import BLOCK_BYTES, Kind
-from tallymq.raftlog.segments import Segments, segment_name
+from tallymq.raftlog.storage.keys import log_mark_key
+from tallymq.raftlog.wal.checkpoint import BEGINNING, decode_mark
+from tallymq.raftlog.wal.damage import DamagedLogReader
+from tallymq.raftlog.wal.payloads import NOWHERE, Position
+from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind
+from tallymq.raftlog.wal.segments import Segments, segment_name
 from tests.simulator.disk import SimulatedContent, SimulatedDisk, SimulatedStore
 
 ROUNDS_SHARE = 0.2

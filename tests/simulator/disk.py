@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable
 from random import Random
 
 from tallymq.raftlog.errors import StoreFull
-from tallymq.raftlog.records import BLOCK_BYTES
-from tallymq.raftlog.store import MemoryStore, Pair
+from tallymq.raftlog.storage.store import MemoryStore, Pair
+from tallymq.raftlog.wal.records import BLOCK_BYTES
 from tests.support.memory_disk import Content, MemoryDisk, MemoryFile, overwrite
 
 Point = Callable[[str], None]

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from tallymq.raftlog.errors import StoreFull
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.txn import queries
-from tallymq.txn.commands import CheckSent, Command, Expire, RecordChecks
-from tallymq.txn.types import ChecksDue, Effect, MetadataChanged, TimersDue
+from tallymq.txn.model.commands import CheckSent, Command, Expire, RecordChecks
+from tallymq.txn.model.types import ChecksDue, Effect, MetadataChanged, TimersDue
+from tallymq.txn.queries import lookup
 from tests.simulator.handle import Caller
 from tests.simulator.service import Service
 
@@ -130,7 +130,7 @@ class Duties:
         handle = self._node.handles[shard]
         if not handle.is_leader:
             return
-        ask_next = queries.next_timer_ms if what == "timers" else queries.next_check_ms
+        ask_next = lookup.next_timer_ms if what == "timers" else lookup.next_check_ms
         next_ms = ask_next(handle.view)
         if next_ms > handle.clock_ms or next_ms == 0:
             self._at(shard, what, next_ms)
@@ -141,7 +141,7 @@ class Duties:
     def _checks(self, shard: int) -> Command:
         """Ask a producer about each transaction whose check is due."""
         handle = self._node.handles[shard]
-        due = queries.checks_due(handle.view, handle.clock_ms, CHECKS_AT_ONCE)
+        due = lookup.checks_due(handle.view, handle.clock_ms, CHECKS_AT_ONCE)
         for half in due:
             self._world.ask_producer(self._node, shard, half)
         next_ms = handle.clock_ms + CHECK_AGAIN_MS

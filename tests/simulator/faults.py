@@ -5,7 +5,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from tallymq.raftlog.membership import VOTERS_MAX, Refusal, node_of
-from tallymq.raftlog.segments import parse_segment_name
+from tallymq.raftlog.wal.segments import parse_segment_name
 from tests.simulator.decay import decay
 from tests.simulator.shape import DECAY, Fault
 from tests.simulator.steward import transfer

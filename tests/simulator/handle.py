@@ -3,12 +3,12 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from tallymq.raftlog.apply.proposals import Body, proposal_bytes
 from tallymq.raftlog.errors import DiskFull, NotLeader
-from tallymq.raftlog.host_shard import ShardHandle, is_taken
-from tallymq.raftlog.proposals import Body, proposal_bytes
+from tallymq.raftlog.node.shard import ShardHandle, is_taken
 from tallymq.raftlog.raft.consensus import ReadKind
-from tallymq.txn.commands import Command
-from tallymq.txn.outcomes import Result
+from tallymq.txn.model.commands import Command
+from tallymq.txn.model.outcomes import Result
 
 
 class Caller:

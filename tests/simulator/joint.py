@@ -17,12 +17,12 @@ from structlog.testing import capture_logs
 
 from tallymq.proto import relay_pb2
 from tallymq.raftlog.errors import NotLeader
-from tallymq.service.cluster import Cluster
-from tallymq.service.errands import Errands
-from tallymq.service.joint import Joint
-from tallymq.service.metrics import Metrics
-from tallymq.txn import keys, queries, queries_joint
-from tallymq.txn.commands import (
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.transactions.cross_shard import Joint
+from tallymq.service.core.transactions.resolution_rpc import Errands
+from tallymq.service.observability.metrics import Metrics
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import (
     CheckSent,
     Command,
     Decide,
@@ -33,8 +33,9 @@ from tallymq.txn.commands import (
     PrepareParticipant,
     RecordChecks,
 )
-from tallymq.txn.outcomes import Prepared, Result
-from tallymq.txn.types import RULES_VERSION, Batch, Coordinator, Identity, JointDue, Participant
+from tallymq.txn.model.outcomes import Prepared, Result
+from tallymq.txn.model.types import RULES_VERSION, Batch, Coordinator, Identity, JointDue, Participant
+from tallymq.txn.queries import cross_shard, lookup
 from tests.hotpath.loop import VirtualLoop
 from tests.support.view import Shard
 
@@ -198,11 +199,11 @@ class World:
     def _is_quiet(self) -> bool:
         """Whether nothing is left to be done by anybody."""
         views = [shard.view for shard in self.shards.values()]
-        waits = [queries.queue(view, "pay", queue) for view in views for queue in range(2)]
+        waits = [lookup.queue(view, "pay", queue) for view in views for queue in range(2)]
         return (
             self.producer is not None
             and self.producer.done()
-            and not any(queries.in_doubt_total(view) or queries_joint.shards_to_tell(view) for view in views)
+            and not any(lookup.in_doubt_total(view) or cross_shard.shards_to_tell(view) for view in views)
             and not any(info is not None and (info.delayed or info.held) for info in waits)
         )
 
@@ -335,9 +336,9 @@ class World:
                 leader, view = self.leaders.get(number), self.shards[number].view
                 if leader is None:
                     continue
-                if 0 < queries.next_timer_ms(view) <= self.now_ms:
+                if 0 < lookup.next_timer_ms(view) <= self.now_ms:
                     self._soon(self._ask(number, Expire(100)))
-                for half in queries.checks_due(view, self.now_ms, 10):
+                for half in lookup.checks_due(view, self.now_ms, 10):
                     commit = self.database.check()
                     decision = Decision(half.index, half.batch, INSTANCE, 9, int(commit), int(not commit))
                     self._soon(self._ask(number, Decide(*OWNER, "check", (decision,))))
@@ -357,11 +358,11 @@ class World:
         wanted = 3 if self.database.row == "committed" else 0
         assert seen == dict.fromkeys(SHARDS, wanted), (seen, self.database)
         for number, shard in self.shards.items():
-            assert queries.in_doubt_total(shard.view) == 0, number
-            assert queries_joint.shards_to_tell(shard.view) == [], number
-            assert queries_joint.inquiry_lines(shard.view) == [], number
+            assert lookup.in_doubt_total(shard.view) == 0, number
+            assert cross_shard.shards_to_tell(shard.view) == [], number
+            assert cross_shard.inquiry_lines(shard.view) == [], number
             shard.now_ms += 10 * 3_600_000
-            while 0 < queries.next_timer_ms(shard.view) <= shard.now_ms:
+            while 0 < lookup.next_timer_ms(shard.view) <= shard.now_ms:
                 shard.do(Expire(100))
             kept = {key[:1] for key, _ in shard.view.items()}
             assert not kept & {keys.HALVES, keys.COORDINATORS, keys.CARRIED, keys.INQUIRIES, keys.FENCES, keys.FRAMES}
@@ -369,7 +370,7 @@ class World:
     def _visible(self, number: int) -> int:
         view, count = self.shards[number].view, 0
         for queue in range(2):
-            info = queries.queue(view, "pay", queue)
+            info = lookup.queue(view, "pay", queue)
             assert info is not None
             count += info.next_offset
         return count

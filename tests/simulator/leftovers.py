@@ -4,15 +4,17 @@ And what nodes must not keep of shards that moved away from them."""
 
 from collections.abc import Iterator, Sequence
 
-from tallymq.raftlog.keys import stage_key
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.copies import has_left
-from tallymq.txn import body, keys, queries
-from tallymq.txn.answers import TopicInfo
-from tallymq.txn.draft import decode
-from tallymq.txn.removal import OF_QUEUE
-from tallymq.txn.state import GroupState
-from tallymq.txn.types import View
+from tallymq.raftlog.storage.keys import stage_key
+from tallymq.service.peers.replica_queries import has_left
+from tallymq.txn.consumption.removal import OF_QUEUE
+from tallymq.txn.messages import body
+from tallymq.txn.model import keys
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.draft import decode
+from tallymq.txn.model.state import GroupState
+from tallymq.txn.model.types import View
+from tallymq.txn.queries import lookup
 from tests.simulator.handle import Handle
 from tests.simulator.node import Node
 
@@ -23,9 +25,9 @@ AT_A_SEAT = (keys.PIECES, keys.CURSORS, keys.DEAD_LETTERS, keys.TURNS, keys.WAIT
 
 def leftovers(shards: Sequence[Handle]) -> Iterator[str]:
     """Yield what is left, or missing, on the shards of a cluster; `shards`: all of them, by number, where they lead."""
-    topics = {topic.topic_id: topic for topic in queries.topics(shards[METADATA_SHARD].view, "", PLENTY)}
+    topics = {topic.topic_id: topic for topic in lookup.topics(shards[METADATA_SHARD].view, "", PLENTY)}
     yield from (f"{topic.name} is still being deleted" for topic in topics.values() if topic.deleting)
-    groups = queries.group_copies(shards[METADATA_SHARD].view, "", PLENTY)
+    groups = lookup.group_copies(shards[METADATA_SHARD].view, "", PLENTY)
     for shard in shards:
         yield from (
             f"shard {shard.number} has something of group {copy.name}" for copy in groups if has_left(shard, copy)
@@ -53,9 +55,7 @@ def _of_queues(shard: int, view: View, topics: dict[int, TopicInfo]) -> Iterator
         for queue, at in enumerate(topic.queue_shards)
         if at == shard
     }
-    found = {
-        (queue.topic, queue.queue, queue.topic_id, queue.dropping) for queue in queries.queues(view, "", 0, PLENTY)
-    }
+    found = {(queue.topic, queue.queue, queue.topic_id, queue.dropping) for queue in lookup.queues(view, "", 0, PLENTY)}
     for topic, queue, _, _ in sorted(found ^ wanted):
         yield f"queue {queue} of {topic} is not as its topic is"
     places = {keys.place_of(topic_id, queue) for _, queue, topic_id, _ in found}

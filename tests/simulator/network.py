@@ -9,8 +9,8 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from tallymq.raftlog.codec import decode_addressed, encode_message
 from tallymq.raftlog.raft.messages import Message
+from tallymq.raftlog.transport.codec import decode_addressed, encode_message
 
 if TYPE_CHECKING:
     from tests.simulator.world import World

@@ -8,6 +8,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
+from tallymq.raftlog.apply.proposals import Proposals
+from tallymq.raftlog.apply.replica import Replica
+from tallymq.raftlog.apply.timestamps import Stamps
 from tallymq.raftlog.errors import (
     DiskFull,
     LogDamaged,
@@ -17,17 +20,14 @@ from tallymq.raftlog.errors import (
     ShardStopped,
     SyncFailed,
 )
-from tallymq.raftlog.host_space import Settling
-from tallymq.raftlog.log import LogSettings
+from tallymq.raftlog.maintenance.disk_space import Settling
 from tallymq.raftlog.membership import Place, is_configuration, node_of
-from tallymq.raftlog.payloads import NOWHERE
-from tallymq.raftlog.placement import Wished
-from tallymq.raftlog.proposals import Proposals
+from tallymq.raftlog.node.placement import Wished
 from tallymq.raftlog.raft.consensus import Consensus, Space
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message, VoteReply
-from tallymq.raftlog.replica import Replica
-from tallymq.raftlog.stamps import Stamps
+from tallymq.raftlog.wal.log import LogSettings
+from tallymq.raftlog.wal.payloads import NOWHERE
 from tests.simulator.disk import SimulatedDisk, SimulatedStore
 from tests.simulator.duties import Duties
 from tests.simulator.handle import Handle

@@ -5,11 +5,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tallymq.raftlog.host_members import HostMembers
-from tallymq.raftlog.links import Nobody, Roster
-from tallymq.raftlog.links_dialler import Addresses
-from tallymq.raftlog.links_hello import Greeting
+from tallymq.raftlog.node.members import HostMembers
 from tallymq.raftlog.settings import HostSettings, Member
+from tallymq.raftlog.transport.dialer import Addresses
+from tallymq.raftlog.transport.handshake import Greeting
+from tallymq.raftlog.transport.links import Nobody, Roster
 
 if TYPE_CHECKING:
     from tests.simulator.node import Node

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from tallymq.raftlog.errors import NotLeader
 from tallymq.raftlog.membership import VOTERS_MAX, Change, Configuration, Demote, Promote, Remove, node_of
-from tallymq.raftlog.placement import COPIES_MIN, NodePlace, Wished, is_as_wished, next_change, wished_members
+from tallymq.raftlog.node.placement import COPIES_MIN, NodePlace, Wished, is_as_wished, next_change, wished_members
 from tallymq.raftlog.settings import Member
 from tests.simulator.calls import Answered, Ask
 from tests.simulator.steward import NOTHING_YET, Steward, change

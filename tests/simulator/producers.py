@@ -11,10 +11,10 @@ from zlib import crc32
 
 import google_crc32c
 
-from tallymq.txn.answers import HalfInfo
-from tallymq.txn.commands import Decide, Decision, Prepare, Publish
-from tallymq.txn.outcomes import Decided, Prepared, Refusal, Stored
-from tallymq.txn.types import Batch, Identity
+from tallymq.txn.model.answers import HalfInfo
+from tallymq.txn.model.commands import Decide, Decision, Prepare, Publish
+from tallymq.txn.model.outcomes import Decided, Prepared, Refusal, Stored
+from tallymq.txn.model.types import Batch, Identity
 from tests.simulator.calls import Answer, Call, Client, Script, Sleep
 from tests.workloads import history
 from tests.workloads.generator import Fate, Work

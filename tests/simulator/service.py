@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any
 from tallymq.raftlog.errors import NotLeader, OutcomeUnknown
 from tallymq.raftlog.membership import Membership
 from tallymq.raftlog.settings import Member
-from tallymq.service.admin_groups import AdminGroups
-from tallymq.service.cluster import Cluster
-from tallymq.service.config import load
-from tallymq.service.errors import from_exception
-from tallymq.service.metrics import Metrics
-from tallymq.service.wiring import put_together
-from tallymq.txn.types import RULES_VERSION
+from tallymq.service.config.loading import load
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import from_exception
+from tallymq.service.fronts.native.admin_groups import AdminGroups
+from tallymq.service.observability.metrics import Metrics
+from tallymq.service.server.wiring import put_together
+from tallymq.txn.model.types import RULES_VERSION
 from tests.simulator.handle import Handle
 from tests.simulator.network import SERVICE
 

@@ -5,14 +5,14 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from tallymq.raftlog.errors import Taken
+from tallymq.raftlog.maintenance.reclaiming import Reclaiming
 from tallymq.raftlog.membership import VOTERS_MAX, node_of
-from tallymq.raftlog.reclaiming import Reclaiming
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.raftlog.snapshot import Parts, Rate, Slots, Snapshots, SnapshotSettings
-from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot
-from tallymq.raftlog.snapshot_intake import Intake
-from tallymq.raftlog.snapshot_messages import Envelope
-from tallymq.txn.types import Reference
+from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
+from tallymq.raftlog.snapshot.messages import Envelope
+from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapshots, SnapshotSettings
+from tallymq.txn.model.types import Reference
 
 if TYPE_CHECKING:
     from tests.simulator.node import Node

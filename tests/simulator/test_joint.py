@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 import pytest
 
-from tallymq.txn import queries_joint
-from tallymq.txn.answers import Telling
-from tallymq.txn.commands import Command, Decide
-from tallymq.txn.outcomes import Result
-from tallymq.txn.types import View
+from tallymq.txn.model.answers import Telling
+from tallymq.txn.model.commands import Command, Decide
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import View
+from tallymq.txn.queries import cross_shard
 from tests.simulator.joint import Kill, World
 from tests.support.view import Shard
 
@@ -58,7 +58,7 @@ def test_an_assertion_that_breaks_where_a_shard_applies_fails_the_run(monkeypatc
 
 
 def test_an_assertion_that_breaks_once_in_a_carrier_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    tellings, asked = queries_joint.tellings, 0
+    tellings, asked = cross_shard.tellings, 0
 
     def breaks(view: View, own_shard: int, shard: int, limit: int) -> Sequence[Telling]:
         nonlocal asked
@@ -66,7 +66,7 @@ def test_an_assertion_that_breaks_once_in_a_carrier_fails_the_run(monkeypatch: p
         assert asked > 1, "broken by the test"
         return tellings(view, own_shard, shard, limit)
 
-    monkeypatch.setattr(queries_joint, "tellings", breaks)
+    monkeypatch.setattr(cross_shard, "tellings", breaks)
     with pytest.raises(AssertionError, match="broken by the test"):
         play(1, ())
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.keys import stage_key
-from tallymq.raftlog.payloads import GIVEN_UP
+from tallymq.raftlog.storage.keys import stage_key
+from tallymq.raftlog.wal.payloads import GIVEN_UP
 from tests.linearizability.models import build_models
 from tests.simulator.judging import judge
 from tests.simulator.leftovers import copies_left

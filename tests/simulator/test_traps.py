@@ -11,8 +11,8 @@ from tallymq.raftlog.raft.consensus import ConsensusSettings
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import AppendEntries, Message, RequestVote
 from tallymq.raftlog.raft.raft import Raft
-from tallymq.txn.commands import Barrier
-from tallymq.txn.outcomes import Done
+from tallymq.txn.model.commands import Barrier
+from tallymq.txn.model.outcomes import Done
 from tests.simulator.handle import Caller
 from tests.simulator.node import Node
 from tests.simulator.run import run_with

@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 from zlib import crc32
 
-from tallymq.raftlog.log import NodeLog
 from tallymq.raftlog.membership import Configuration, is_configuration, member_and_memory
-from tallymq.raftlog.payloads import NOWHERE, Base, Position
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Message, RequestVote, VoteReply
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.payloads import NOWHERE, Base, Position
 
 if TYPE_CHECKING:
     from tests.simulator.node import Node

@@ -10,11 +10,11 @@ from zlib import crc32
 
 from structlog.testing import capture_logs
 
-from tallymq.raftlog.keys import state_key, state_range_end
 from tallymq.raftlog.membership import VOTERS_MAX
-from tallymq.raftlog.placement import NodePlace, Wished, wished_members
+from tallymq.raftlog.node.placement import NodePlace, Wished, wished_members
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.txn.answers import HalfInfo
+from tallymq.raftlog.storage.keys import state_key, state_range_end
+from tallymq.txn.model.answers import HalfInfo
 from tests.simulator.clerks import Clerk
 from tests.simulator.consumers import GROUPS, Consumer, Operator
 from tests.simulator.faults import RESTART_US_MIN, Faults
@@ -341,7 +341,7 @@ class Prober(Operator):
     """Asks for the least there is, until it gets it."""
 
     def probe(self, shard: int, served: set[int]) -> Any:
-        from tallymq.txn.commands import Barrier
+        from tallymq.txn.model.commands import Barrier
 
         yield from self._insist(shard, Barrier())
         served.add(shard)

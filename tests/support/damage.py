@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-from tallymq.raftlog.disk import RealDisk
-from tallymq.raftlog.log_mark import BEGINNING
-from tallymq.raftlog.log_reader import LogReader
-from tallymq.raftlog.payloads import Position
-from tallymq.raftlog.records import Kind, Record
-from tallymq.raftlog.segments import Segments, segment_name
+from tallymq.raftlog.storage.disk import RealDisk
+from tallymq.raftlog.wal.checkpoint import BEGINNING
+from tallymq.raftlog.wal.payloads import Position
+from tallymq.raftlog.wal.reader import LogReader
+from tallymq.raftlog.wal.records import Kind, Record
+from tallymq.raftlog.wal.segments import Segments, segment_name
 
 
 def flip(folder: Path, shard: int, kind: Kind) -> None:

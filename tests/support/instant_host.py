@@ -11,15 +11,15 @@ from collections.abc import Callable, Sequence
 import google_crc32c
 
 from tallymq.raftlog import errors
-from tallymq.raftlog.answer import Answer
-from tallymq.raftlog.framing import SERVICE_BYTES_MAX
-from tallymq.raftlog.host_told import ToldLeader
 from tallymq.raftlog.membership import Change, Membership, Place, Refusal, changed, founding
+from tallymq.raftlog.node.leader_hints import ToldLeader
+from tallymq.raftlog.node.proposal_future import Answer
 from tallymq.raftlog.settings import Member
+from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
 from tallymq.txn import machine
-from tallymq.txn.commands import Command, Entry, Prepare, Publish
-from tallymq.txn.outcomes import Result
-from tallymq.txn.types import RULES_VERSION, Delete, Effect, Put, Reference
+from tallymq.txn.model.commands import Command, Entry, Prepare, Publish
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import RULES_VERSION, Delete, Effect, Put, Reference
 from tests.support.view import SortedView
 
 

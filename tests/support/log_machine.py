@@ -4,9 +4,9 @@ import contextlib
 from collections.abc import Callable, Sequence
 from random import Random
 
-from tallymq.raftlog.keys import applied_key, decode_applied, encode_applied
-from tallymq.raftlog.log import LogSettings, NodeLog
-from tallymq.raftlog.store import Pair
+from tallymq.raftlog.storage.keys import applied_key, decode_applied, encode_applied
+from tallymq.raftlog.storage.store import Pair
+from tallymq.raftlog.wal.log import LogSettings, NodeLog
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore
 

@@ -4,10 +4,10 @@ import secrets
 import sys
 from pathlib import Path
 
-from tallymq.raftlog.disk import RealDisk
-from tallymq.raftlog.keys import applied_key, encode_applied
-from tallymq.raftlog.log import LogSettings, NodeLog
-from tallymq.raftlog.rocks import RocksStore
+from tallymq.raftlog.storage.disk import RealDisk
+from tallymq.raftlog.storage.keys import applied_key, encode_applied
+from tallymq.raftlog.storage.rocks import RocksStore
+from tallymq.raftlog.wal.log import LogSettings, NodeLog
 
 SHARDS = 3
 

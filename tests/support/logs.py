@@ -2,10 +2,10 @@
 
 from random import Random
 
-from tallymq.raftlog.disk import Disk
-from tallymq.raftlog.keys import applied_key, encode_applied
-from tallymq.raftlog.log import LogSettings, NodeLog
-from tallymq.raftlog.store import Store
+from tallymq.raftlog.storage.disk import Disk
+from tallymq.raftlog.storage.keys import applied_key, encode_applied
+from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.wal.log import LogSettings, NodeLog
 
 
 def open_log(disk: Disk, store: Store, *, seed: int = 1, segment_bytes: int = 64 * 1024) -> NodeLog:

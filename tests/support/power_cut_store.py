@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from random import Random
 
-from tallymq.raftlog.store import MemoryStore, Pair
+from tallymq.raftlog.storage.store import MemoryStore, Pair
 
 
 class PowerCutStore(MemoryStore):

@@ -3,15 +3,16 @@
 import contextlib
 from collections.abc import Callable, Sequence
 
-from tallymq.raftlog.keys import decode_applied, location_key, location_range, state_key
-from tallymq.raftlog.log_flushes import Pin
-from tallymq.raftlog.places import first_place
-from tallymq.raftlog.reclaiming import Reclaiming
-from tallymq.raftlog.segments import parse_segment_name
-from tallymq.raftlog.store import Pair, Store
-from tallymq.txn import keys, queries
-from tallymq.txn.draft import encode
-from tallymq.txn.state import BodyState
+from tallymq.raftlog.maintenance.entry_locations import first_place
+from tallymq.raftlog.maintenance.reclaiming import Reclaiming
+from tallymq.raftlog.storage.keys import decode_applied, location_key, location_range, state_key
+from tallymq.raftlog.storage.store import Pair, Store
+from tallymq.raftlog.wal.flushes import Pin
+from tallymq.raftlog.wal.segments import parse_segment_name
+from tallymq.txn.model import keys
+from tallymq.txn.model.draft import encode
+from tallymq.txn.model.state import BodyState
+from tallymq.txn.queries import lookup
 from tests.support.log_machine import SHARDS, LogMachine, PowerCutError
 
 
@@ -71,7 +72,7 @@ class ReclaimMachine(LogMachine):
     def trim(self) -> None:
         """Some bodies, mostly the oldest, are not needed any more."""
         shard = self.random.choice(SHARDS)
-        needed = queries.needed_bodies(self.states[shard].view, 0, 1000)
+        needed = lookup.needed_bodies(self.states[shard].view, 0, 1000)
         gone = needed[: self.random.randint(0, len(needed))] if self.random.random() < 0.7 else needed
         gone = [index for index in gone if self.random.random() < 0.9]
         generation = self.states[shard].generation
@@ -130,14 +131,14 @@ class ReclaimMachine(LogMachine):
         for shard in SHARDS:
             applied = decode_applied(self.store.get(self.applied_key(shard)))
             assert self.log.shard_state(shard).base_index <= applied
-            for index in queries.needed_bodies(self.states[shard].view, 0, 10_000):
+            for index in lookup.needed_bodies(self.states[shard].view, 0, 10_000):
                 payload = self.model[shard].entries[index - 1][1]
                 assert self.log.read_slice(shard, index, 0, len(payload)) == payload
             memory = self.log.shard_state(shard).memory
             first, (start, _) = first_place(self.store, shard, memory), location_range(shard, 1)
             before = self.store.range(start, location_key(shard, first), 1)
             assert not before, "a pass would begin behind a place there is"
-            assert not queries.needed_bodies(self.states[shard].view, 0, 1, first - 1)
+            assert not lookup.needed_bodies(self.states[shard].view, 0, 1, first - 1)
             self.skipped += first > 1
 
     def crash(self, *, power: bool) -> None:

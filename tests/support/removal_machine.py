@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Sequence
 
-from tallymq.raftlog.payloads import GIVEN_UP, Base
-from tallymq.raftlog.snapshot_stage import sweep
+from tallymq.raftlog.snapshot.stage import sweep
+from tallymq.raftlog.wal.payloads import GIVEN_UP, Base
 from tests.support.log_machine import SHARDS
 from tests.support.reclaim_machine import ReclaimMachine
 

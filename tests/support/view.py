@@ -6,9 +6,9 @@ from bisect import bisect_left, insort
 from collections.abc import Sequence
 
 from tallymq.txn import machine
-from tallymq.txn.commands import Command, Entry
-from tallymq.txn.outcomes import Result
-from tallymq.txn.types import Delete, Effect, Put
+from tallymq.txn.model.commands import Command, Entry
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import Delete, Effect, Put
 
 
 class SortedView:

@@ -6,9 +6,9 @@ import random
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys, queries
-from tallymq.txn.body import count_all
-from tallymq.txn.commands import (
+from tallymq.txn.messages.body import count_all
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import (
     Acknowledge,
     CheckSent,
     Command,
@@ -30,8 +30,9 @@ from tallymq.txn.commands import (
     Resolve,
     TrimQueue,
 )
-from tallymq.txn.outcomes import Done, Expired, Leased, Result
-from tallymq.txn.types import Batch, Identity
+from tallymq.txn.model.outcomes import Done, Expired, Leased, Result
+from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.queries import lookup
 from tests.support.view import Shard
 from tests.txn.joint import Words, compare_joint, last_words
 from tests.txn.model import QUEUE_COUNT, TOPIC, WINDOW_MS, Model
@@ -306,22 +307,22 @@ class History:
         for half in doubt.values():
             in_doubt[half.queue] += half.states.count("in doubt")
         for queue, log in enumerate(model.logs):
-            info = queries.queue(view, TOPIC, queue)
+            info = lookup.queue(view, TOPIC, queue)
             assert info is not None
             assert (info.first_offset, info.next_offset) == (model.first[queue], len(log))
             assert info.record_bytes == 100 * (len(log) - model.first[queue])
-            until = queries.trim_until(view, TOPIC, queue, now_ms, 10_000)
+            until = lookup.trim_until(view, TOPIC, queue, now_ms, 10_000)
             assert until == model.past(queue, now_ms, self.retention_ms, self.messages_max)
             assert info.in_doubt == in_doubt[queue]
             assert info.held == len(model.lines.held_on(queue))
             assert info.delayed == sum(1 for delayed in model.delayed if delayed[1] == queue)
-        assert queries.in_doubt_total(view) == sum(in_doubt)
-        assert queries.needed_bodies(view, 0, 10_000) == model.needed(), "exactly what somebody may still ask for"
-        due = queries.checks_due(view, now_ms, 10_000)
+        assert lookup.in_doubt_total(view) == sum(in_doubt)
+        assert lookup.needed_bodies(view, 0, 10_000) == model.needed(), "exactly what somebody may still ask for"
+        due = lookup.checks_due(view, now_ms, 10_000)
         checked = {name: half for name, half in doubt.items() if half.role in ("alone", "coordinator")}
         expected = {name for name, half in checked.items() if half.next_check_ms <= now_ms}
         assert {(half.index, half.batch) for half in due} == expected, "each half in doubt is checked when due"
-        assert queries.next_check_ms(view) == min((half.next_check_ms for half in checked.values()), default=0)
+        assert lookup.next_check_ms(view) == min((half.next_check_ms for half in checked.values()), default=0)
         if self.words is not None:
             compare_joint(view, model.joint)
         # Every group on a queue that a command spoke of or whose keys changed; the others stay as compared before.
@@ -331,7 +332,7 @@ class History:
                 self._compare_group(name, model.groups[name])
 
     def _compare_group(self, name: tuple[str, int], group: Group) -> None:
-        info = queries.group_queue(self.shard.view, name[0], TOPIC, name[1])
+        info = lookup.group_queue(self.shard.view, name[0], TOPIC, name[1])
         assert info is not None
         found = (info.floor_offset, info.next_offset, info.leased, info.waiting, info.dead_letters, info.behind)
         counts = [len(group.offsets(word)) for word in ("leased", "waiting", "dead", "behind")]
@@ -342,12 +343,12 @@ class History:
         self.floors[name] = info.floor_offset
         if info.dead_letters != self.buried.get(name, 0):
             self.buried[name] = info.dead_letters
-            letters = queries.dead_letters(self.shard.view, name[0], TOPIC, name[1], -1, 10_000)
+            letters = lookup.dead_letters(self.shard.view, name[0], TOPIC, name[1], -1, 10_000)
             assert [letter.offset for letter in letters] == sorted(group.offsets("dead"))
             for letter in letters:
                 one = (letter.instance, letter.sequence, letter.position)
                 assert self.model.logs[name[1]][letter.offset] == one
-                assert queries.is_body_needed(self.shard.view, letter.reference.index)
+                assert lookup.is_body_needed(self.shard.view, letter.reference.index)
 
     def _drain(self) -> None:
         """Decide what is left, deliver and acknowledge everything: what was committed came, and only that."""
@@ -383,7 +384,7 @@ class History:
             group = self.model.groups["bank", queue]
             assert group.floor() == len(log), "everything visible was delivered until it was done with"
             found = []
-            for piece in queries.browse(self.shard.view, TOPIC, queue, 0, 10_000):
+            for piece in lookup.browse(self.shard.view, TOPIC, queue, 0, 10_000):
                 records = [p for p in range(piece.reference.count) if piece.selected >> p & 1]
                 found += [(piece.instance, piece.sequence, piece.first_position + record) for record in records]
             assert found == log[self.model.first[queue] :]

@@ -5,8 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator, Mapping
 
-from tallymq.txn import queries_joint
-from tallymq.txn.commands import (
+from tallymq.txn.model.commands import (
     Command,
     Confirm,
     Confirmation,
@@ -20,8 +19,9 @@ from tallymq.txn.commands import (
     Resolution,
     Resolve,
 )
-from tallymq.txn.outcomes import Answers, DecisionOutcome, Done, Prepared, Refusal, Resolved, Stored
-from tallymq.txn.types import Coordinator, Participant, TransactionState, View
+from tallymq.txn.model.outcomes import Answers, DecisionOutcome, Done, Prepared, Refusal, Resolved, Stored
+from tallymq.txn.model.types import Coordinator, Participant, TransactionState, View
+from tallymq.txn.queries import cross_shard
 from tests.txn.parts import Half
 
 QUARTER_MS = 15 * 60 * 1000
@@ -231,7 +231,7 @@ class Words:
 
 def compare_joint(view: View, joint: Joint) -> None:
     """Who asks whom and when, and who is to be told what: exactly those."""
-    asking = {(line.shard, line.next_ms) for line in queries_joint.inquiry_lines(view)}
+    asking = {(line.shard, line.next_ms) for line in cross_shard.inquiry_lines(view)}
     wanted: dict[int, list[int]] = {}
     for half in joint.halves.values():
         if half.coordinator is not None and half.settled_ms == 0:
@@ -239,8 +239,8 @@ def compare_joint(view: View, joint: Joint) -> None:
     assert asking == {(shard, min(times)) for shard, times in wanted.items()}
     told = {
         (one.confirmation.index, one.confirmation.batch, one.confirmation.participant, one.resolution.commit)
-        for shard in queries_joint.shards_to_tell(view)
-        for one in queries_joint.tellings(view, OWN, shard, 10_000)
+        for shard in cross_shard.shards_to_tell(view)
+        for one in cross_shard.tellings(view, OWN, shard, 10_000)
     }
     assert told == {
         (*name, one, joint.halves[name].states[0] == "committed")

@@ -8,7 +8,7 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
-from tallymq.txn.commands import (
+from tallymq.txn.model.commands import (
     Acknowledge,
     Decide,
     Decision,
@@ -20,7 +20,7 @@ from tallymq.txn.commands import (
     Publish,
     TrimQueue,
 )
-from tallymq.txn.outcomes import (
+from tallymq.txn.model.outcomes import (
     Decided,
     DecisionOutcome,
     HalfBatchStored,

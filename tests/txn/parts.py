@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from tallymq.txn.types import Coordinator
+from tallymq.txn.model.types import Coordinator
 from tests.txn.lines import MessageId
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import random
 from itertools import takewhile
 
-from tallymq.txn import keys, queries
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, PutGroup
-from tallymq.txn.outcomes import DeadLettersDropped, Done, GroupDropped
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import DeleteGroup, DropDeadLetters, DropGroup, PutGroup
+from tallymq.txn.model.outcomes import DeadLettersDropped, Done, GroupDropped
+from tallymq.txn.queries import lookup
 from tests.support.view import Shard
 from tests.txn.model import TOPIC, Model
 
@@ -49,7 +50,7 @@ class Seats:
             return
         (name, queue), group = self.chooser.choice(list(model.groups.items()))
         until_ms = shard.now_ms - self.chooser.choice((0, 0, 5_000, 60_000))
-        letters = queries.dead_letters(shard.view, name, TOPIC, queue, -1, 10_000)
+        letters = lookup.dead_letters(shard.view, name, TOPIC, queue, -1, 10_000)
         gone = list(takewhile(lambda letter: letter.time_ms <= until_ms, letters))
         result = shard.do(DropDeadLetters(name, TOPIC, self.topic_id, queue, until_ms, 1_000))
         assert result == DeadLettersDropped(len(gone), len(letters) - len(gone), complete=True)

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tallymq.txn import bits
+from tallymq.txn.model import bits
 
 
 def slow(bit_set: int) -> list[int]:

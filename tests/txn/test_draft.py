@@ -3,9 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tallymq.txn.draft import Draft, encode
-from tallymq.txn.state import CursorState, Mark
-from tallymq.txn.types import ChecksDue, Delete, Put, TimersDue
+from tallymq.txn.model.draft import Draft, encode
+from tallymq.txn.model.state import CursorState, Mark
+from tallymq.txn.model.types import ChecksDue, Delete, Put, TimersDue
 from tests.support.view import SortedView
 
 NUMBERS_MAX = 100

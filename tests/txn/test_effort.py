@@ -5,8 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys, queries, queries_effort
-from tallymq.txn.commands import (
+from tallymq.txn.consumption.group import default_group
+from tallymq.txn.consumption.lease import RECORDS_MAX
+from tallymq.txn.messages.transaction import DECIDED_KEPT_MS
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import (
     Acknowledge,
     CheckSent,
     Command,
@@ -14,6 +17,8 @@ from tallymq.txn.commands import (
     Confirmation,
     Decide,
     Decision,
+    DropDeadLetters,
+    DropGroup,
     DropQueue,
     EnsureQueue,
     Expire,
@@ -26,17 +31,17 @@ from tallymq.txn.commands import (
     PrepareCoordinator,
     PrepareParticipant,
     Publish,
+    PutGroup,
     Question,
     RecordChecks,
     Resolution,
     Resolve,
     TrimQueue,
 )
-from tallymq.txn.commands_groups import DropDeadLetters, DropGroup, PutGroup
-from tallymq.txn.group import default_group
-from tallymq.txn.lease import RECORDS_MAX
-from tallymq.txn.outcomes import Expired, Leased, Prepared, RangesDone, Result
-from tallymq.txn.queries_effort import (
+from tallymq.txn.model.outcomes import Expired, Leased, Prepared, RangesDone, Result
+from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant
+from tallymq.txn.queries import apply_cost, lookup
+from tallymq.txn.queries.apply_cost import (
     HALF_EFFORT,
     decisions_in_portions,
     effort,
@@ -44,8 +49,6 @@ from tallymq.txn.queries_effort import (
     ranges_in_portions,
     resolutions_in_portions,
 )
-from tallymq.txn.transaction import DECIDED_KEPT_MS
-from tallymq.txn.types import Batch, Coordinator, Identity, Participant
 from tests.support.view import Shard
 
 HOME = 0
@@ -111,7 +114,7 @@ def test_a_coordinators_decision_counts_all_that_it_moves_and_once_only() -> Non
     command = deciding(decision)
     assert effort(shard.view, command, shard.index) == 1 + 20 + 20 + 30 + 3 * HALF_EFFORT + 1
     shard.do(command)
-    info = queries.queue(shard.view, "t", 0)
+    info = lookup.queue(shard.view, "t", 0)
     assert info is not None
     assert info.next_offset == 20 + 30, "it moved them all"
     assert effort(shard.view, command, shard.index) == 1
@@ -124,7 +127,7 @@ def test_records_that_need_not_be_looked_at_hardly_count() -> None:
 
 
 def test_decisions_are_divided_by_what_they_move(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queries_effort, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=True)
     decisions = [coordinate(shard, sequence, 20) for sequence in range(1, 6)]
     portions = list(decisions_in_portions(shard.view, deciding(*decisions), shard.index))
@@ -176,7 +179,7 @@ def test_who_gives_messages_up_that_were_published_one_by_one_is_weighed_by_them
 
 def test_who_fails_is_weighed_with_what_goes_back_behind_him(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of each key the first fails; all that are leased behind it wait for their turn again."""
-    monkeypatch.setattr(queries_effort, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=True)
     shard.do(default_group("g"))
     of_ten_keys = replace(batch(0, 200, ordered=True), key_hashes=tuple(sorted(range(0, 20, 2)) * 20))
@@ -191,7 +194,7 @@ def test_who_fails_is_weighed_with_what_goes_back_behind_him(monkeypatch: pytest
     assert [len(portion) for portion in portions] == [5, 5]
     for portion in portions:
         assert shard.do(replace(command, ranges=portion)) == RangesDone((None,) * 5)
-    standing = queries.group_queue(shard.view, "g", "t", 0)
+    standing = lookup.group_queue(shard.view, "g", "t", 0)
     assert standing is not None
     assert (standing.leased, standing.waiting, standing.behind) == (0, 10, 190)
 
@@ -201,7 +204,7 @@ def test_leases_that_end_for_the_last_time_are_ended_in_portions(
     monkeypatch: pytest.MonkeyPatch, attempts_max: int, limit: int
 ) -> None:
     """Each message becomes a dead letter; before that all of a lease wait together."""
-    monkeypatch.setattr(queries_effort, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=False)
     lease_one_by_one(shard, 200, attempts_max=attempts_max)
     shard.now_ms += 1_000
@@ -209,7 +212,7 @@ def test_leases_that_end_for_the_last_time_are_ended_in_portions(
 
 
 def test_participants_are_decided_so_many_records_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queries_effort, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=True)
     owner = Coordinator(HOME, 1, 9, shard.now_ms + 60_000)
     parts = [take_part(shard, sequence, of=9, count=40) for sequence in range(1, 6)]
@@ -220,7 +223,7 @@ def test_participants_are_decided_so_many_records_at_a_time(monkeypatch: pytest.
 
 
 def test_what_falls_due_together_is_released_in_portions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queries_effort, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=True)
     due_ms = shard.now_ms + 60_000
     for sequence in range(1, 11):
@@ -230,7 +233,7 @@ def test_what_falls_due_together_is_released_in_portions(monkeypatch: pytest.Mon
     while offsets[-1] < 300:
         limit = expiry_limit(shard.view, shard.now_ms, 1_000)
         assert isinstance(shard.do(Expire(limit)), Expired)
-        info = queries.queue(shard.view, "t", 0)
+        info = lookup.queue(shard.view, "t", 0)
         assert info is not None
         offsets.append(info.next_offset)
     assert offsets == [0, 90, 180, 270, 300]
@@ -247,7 +250,7 @@ def test_what_falls_due_after_the_look_is_not_released_with_it() -> None:
     limit = expiry_limit(shard.view, due_ms, 1_000)
     shard.now_ms = due_ms + 1
     shard.do(Expire(limit))
-    info = queries.queue(shard.view, "t", 0)
+    info = lookup.queue(shard.view, "t", 0)
     assert info is not None
     assert info.next_offset == 30
 
@@ -348,7 +351,7 @@ def test_what_other_shards_say_counts_for_each_half_batch() -> None:
 
 
 def test_leases_that_end_together_are_ended_in_portions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queries_effort, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=True)
     shard.do(default_group("g"))
     shard.do(Publish(named(shard, 1), "p", "x", (batch(0, 200, ordered=True),)))

@@ -1,9 +1,9 @@
 """Keys: ordered by number, and no name is the beginning of another's range."""
 
-from tallymq.txn import keys, queries
-from tallymq.txn.commands import CreateTopic, EnsureQueue, Publish
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.types import Batch, Identity
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import CreateTopic, EnsureQueue, Publish, PutGroup
+from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.queries import lookup
 from tests.support.view import Shard
 
 NAMES = ["a", "a.", "a/b", "a0", "ab", "aa", "b"]
@@ -34,9 +34,9 @@ def test_the_entry_that_holds_an_offset_is_the_first_key_from_it_on() -> None:
         batch = Batch("t", 0, 1, count, 0, 10 * count, 0)
         shard.do(Publish(Identity(1, sequence, shard.now_ms), "", "", (batch,)))
     for offset in range(316):
-        (piece,) = queries.browse(shard.view, "t", 0, offset, 1)
+        (piece,) = lookup.browse(shard.view, "t", 0, offset, 1)
         assert (piece.first_offset, piece.count) == (offset, 1)
-    assert queries.browse(shard.view, "t", 0, 316, 1) == []
+    assert lookup.browse(shard.view, "t", 0, 316, 1) == []
 
 
 def test_topics_and_groups_are_listed_by_name_page_by_page() -> None:
@@ -44,7 +44,7 @@ def test_topics_and_groups_are_listed_by_name_page_by_page() -> None:
     for name in NAMES:
         shard.do(CreateTopic(name, (0,), 0, 0))
         shard.do(PutGroup(name, 1, 1, 1, 1))
-    for listing in (queries.topics, queries.group_copies):
+    for listing in (lookup.topics, lookup.group_copies):
         found, after = [], ""
         while page := listing(shard.view, after, 2):
             found += [one.name for one in page]
@@ -58,7 +58,7 @@ def test_queues_are_listed_once_each_page_by_page() -> None:
     for name, queue in wanted:
         shard.do(EnsureQueue(name, 1, queue, 301, 0, 0))
     found, after = [], ("", 0)
-    while page := queries.queues(shard.view, *after, 4):
+    while page := lookup.queues(shard.view, *after, 4):
         found += [(one.topic, one.queue) for one in page]
         after = found[-1]
     assert sorted(found) == sorted(wanted)

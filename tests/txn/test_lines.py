@@ -6,13 +6,14 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys, line, queries
-from tallymq.txn.commands import Decide, Decision, EnsureQueue, Expire, Prepare, Publish
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.draft import decode, encode
-from tallymq.txn.outcomes import Expired, Prepared
-from tallymq.txn.state import DelayedState, HalfState, QueueEntry, QueueState, TopicState
-from tallymq.txn.types import Batch, Identity
+from tallymq.txn.messages import hold_queue
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import Decide, Decision, EnsureQueue, Expire, Prepare, Publish, PutGroup
+from tallymq.txn.model.draft import decode, encode
+from tallymq.txn.model.outcomes import Expired, Prepared
+from tallymq.txn.model.state import DelayedState, HalfState, QueueEntry, QueueState, TopicState
+from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.queries import lookup
 from tests.support.view import Shard
 
 RUNS = 10_000
@@ -44,7 +45,7 @@ def decide(shard: Shard, index: int, sequence: int, commit: int, roll_back: int 
 
 def visible(shard: Shard) -> list[int]:
     """Sequences of the frames of what has an offset, by offset."""
-    pieces = queries.browse(shard.view, "t", 0, 0, 100_000)
+    pieces = lookup.browse(shard.view, "t", 0, 0, 100_000)
     return [piece.sequence for piece in pieces for _ in range(piece.count)]
 
 
@@ -76,7 +77,7 @@ def test_what_was_stored_before_topics_were_ordered_is_read_as_not_ordered(
 
 
 def test_one_entry_lets_only_so_many_go_and_timers_let_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(line, "FREED_MAX", 10)
+    monkeypatch.setattr(hold_queue, "FREED_MAX", 10)
     shard = ordered_shard()
     first = prepare(shard, 1, KEY)
     for sequence in range(2, 40):
@@ -87,12 +88,12 @@ def test_one_entry_lets_only_so_many_go_and_timers_let_the_others(monkeypatch: p
     shard.do(Publish(Identity(1, 40, shard.now_ms + 60_000), "p", "x", (batch(KEY),)))
     assert visible(shard) == list(range(1, 12))
     steps = 0
-    while 0 < queries.next_timer_ms(shard.view) <= shard.now_ms:
+    while 0 < lookup.next_timer_ms(shard.view) <= shard.now_ms:
         assert isinstance(shard.do(Expire(1)), Expired)
         steps += 1
     assert visible(shard) == list(range(1, 41))
     assert steps == 3
-    info = queries.queue(shard.view, "t", 0)
+    info = lookup.queue(shard.view, "t", 0)
     assert info is not None
     assert info.held == 0
     assert not any(key[:1] in (keys.LINES, keys.HELD) for key, _ in shard.view.items())
@@ -122,7 +123,7 @@ def test_what_waits_for_one_moment_keeps_its_keys_in_whatever_order_it_was_decid
         left ^= selected
     shard.now_ms = due_ms
     shard.do(Expire(1))
-    assert [queries.key_hashes(shard.view, "t", 0, offset, 1) for offset in range(count)] == [{n} for n in range(count)]
+    assert [lookup.key_hashes(shard.view, "t", 0, offset, 1) for offset in range(count)] == [{n} for n in range(count)]
 
 
 def test_of_conflicting_rows_the_first_prepared_is_the_first_delivered() -> None:
@@ -136,11 +137,11 @@ def test_of_conflicting_rows_the_first_prepared_is_the_first_delivered() -> None
         halves = [(prepare(shard, sequence, key_hash), sequence) for sequence in sequences]
         chance.shuffle(halves)
         committed = []
-        before = queries.queue(shard.view, "t", 0)
+        before = lookup.queue(shard.view, "t", 0)
         assert before is not None
         for index, sequence in halves:
             commits = chance.random() < 0.8
             decide(shard, index, sequence, int(commits), int(not commits))
             committed += [sequence] * commits
-        pieces = queries.browse(shard.view, "t", 0, before.next_offset, 10)
+        pieces = lookup.browse(shard.view, "t", 0, before.next_offset, 10)
         assert [piece.sequence for piece in pieces] == sorted(committed)

@@ -6,12 +6,24 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tallymq.txn import commands, keys, machine, queries, transaction
-from tallymq.txn.answers import GroupInfo
-from tallymq.txn.commands import CreateTopic, Decide, Decision, EnsureQueue, Entry, Lease, Prepare, Publish
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.outcomes import Refusal
-from tallymq.txn.types import Batch, Identity, Put, Struct, TransactionState
+from tallymq.txn import machine
+from tallymq.txn.messages import transaction
+from tallymq.txn.model import commands, keys
+from tallymq.txn.model.answers import GroupInfo
+from tallymq.txn.model.commands import (
+    CreateTopic,
+    Decide,
+    Decision,
+    EnsureQueue,
+    Entry,
+    Lease,
+    Prepare,
+    Publish,
+    PutGroup,
+)
+from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.types import Batch, Identity, Put, Struct, TransactionState
+from tallymq.txn.queries import lookup
 from tests.support.view import Shard, SortedView
 
 ROOM = Path(machine.__file__).parent
@@ -93,7 +105,7 @@ def large(count: int) -> int:
         _, effects = machine.apply(shard.view, Entry(shard.index + 1, shard.now_ms, (command,)))
         written += sum(len(effect.value) for effect in effects if isinstance(effect, Put))
         shard.do(command)
-    assert queries.queue(shard.view, "t", 0).next_offset == 2 * count
+    assert lookup.queue(shard.view, "t", 0).next_offset == 2 * count
     return written
 
 
@@ -123,12 +135,12 @@ def test_an_empty_half_batch_is_asked_about_by_nobody() -> None:
     empty = Batch("t", 0, 1, 0, 0, 0, 0)
     shard.do(Prepare(Identity(1, 1, shard.now_ms), "g", "p", (empty,), 6000))
     shard.do(Publish(Identity(1, 2, shard.now_ms), "g", "p", (empty,)))
-    assert queries.next_check_ms(shard.view) == 0
-    assert queries.halves(shard.view, (0, 0), True, 10) == []
+    assert lookup.next_check_ms(shard.view) == 0
+    assert lookup.halves(shard.view, (0, 0), True, 10) == []
     shard.now_ms += transaction.DECIDED_KEPT_MS
     shard.do(commands.Expire(10))
-    assert queries.halves(shard.view, (0, 0), False, 10) == []
-    assert queries.next_timer_ms(shard.view) == 0
+    assert lookup.halves(shard.view, (0, 0), False, 10) == []
+    assert lookup.next_timer_ms(shard.view) == 0
 
 
 def test_a_half_decided_record_by_record_is_forgotten_in_parts() -> None:
@@ -137,13 +149,13 @@ def test_a_half_decided_record_by_record_is_forgotten_in_parts() -> None:
     shard.do(Prepare(Identity(1, 1, shard.now_ms), "g", "p", (Batch("t", 0, 1, 50, 0, 50, 0),), 6000))
     for record in range(50):
         shard.do(Decide("g", "p", "call", (Decision(2, 0, 1, 1, 1 << record, 0),)))
-    assert len(queries.half(shard.view, 2, 0).decisions) == 50
+    assert len(lookup.half(shard.view, 2, 0).decisions) == 50
     shard.now_ms += transaction.DECIDED_KEPT_MS
     handled = []
     while (expired := shard.do(commands.Expire(20))).handled:
         handled.append(expired.handled)
     assert handled == [20, 20, 10]
-    assert queries.half(shard.view, 2, 0) is None
+    assert lookup.half(shard.view, 2, 0) is None
     assert not [
         key for key, _ in shard.view.items() if key[:1] in (keys.DECISIONS, keys.HALVES, keys.FRAMES, keys.TIMERS)
     ]
@@ -163,6 +175,6 @@ def test_a_group_made_only_if_new_leaves_one_that_is_there_as_it_is() -> None:
     shard = Shard()
     shard.do(PutGroup("g", 3, 1000, 1000, 8000, new_only=True))
     shard.do(PutGroup("g", 9, 9000, 9000, 9000, new_only=True))
-    assert queries.group(shard.view, "g") == GroupInfo("g", 3, 1000, 1000, 8000)
+    assert lookup.group(shard.view, "g") == GroupInfo("g", 3, 1000, 1000, 8000)
     shard.do(PutGroup("g", 4, 1000, 1000, 8000))
-    assert queries.group(shard.view, "g") == GroupInfo("g", 4, 1000, 1000, 8000)
+    assert lookup.group(shard.view, "g") == GroupInfo("g", 4, 1000, 1000, 8000)

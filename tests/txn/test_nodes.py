@@ -5,20 +5,23 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from tallymq.txn import keys, node, operation, queries, queries_joint
-from tallymq.txn.commands import Command, rules_version
-from tallymq.txn.commands_nodes import (
+from tallymq.txn.metadata import node, operation
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import (
     NODES_MAX_UNSAID,
     BeginAdd,
     BeginRemove,
     BeginReplace,
     CancelOperation,
+    Command,
     EndOperation,
     Join,
     PutNode,
+    rules_version,
 )
-from tallymq.txn.outcomes import Done, OperationBegun, Refusal
-from tallymq.txn.types import NodeStage, OperationKind, OperationStage
+from tallymq.txn.model.outcomes import Done, OperationBegun, Refusal
+from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
+from tallymq.txn.queries import cross_shard, lookup
 from tests.support.view import Shard
 
 NAMES = [f"n{number}" for number in range(1, 8)]
@@ -53,7 +56,7 @@ def founded(count: int = 3) -> Shard:
 def asked(chance: random.Random, shard: Shard) -> Command:
     """Anything that an operator, a new machine or a leader may say."""
     name, secret = chance.choice(NAMES), chance.choice(SECRETS)
-    number = chance.choice([shard.index, *(one.operation for one in queries.operations(shard.view, 0, 2))])
+    number = chance.choice([shard.index, *(one.operation for one in lookup.operations(shard.view, 0, 2))])
     ends_ms = shard.now_ms + chance.choice([0, 1_000, 60_000])
     return chance.choice(
         [
@@ -70,9 +73,9 @@ def asked(chance: random.Random, shard: Shard) -> Command:
 
 def check(shard: Shard) -> None:
     """What holds after every entry."""
-    stages = {one.name: one.stage for one in queries.nodes(shard.view)}
-    unended = [one for one in queries.operations(shard.view, 0, 500) if one.stage in UNENDED]
-    running = queries.running_operation(shard.view)
+    stages = {one.name: one.stage for one in lookup.nodes(shard.view)}
+    unended = [one for one in lookup.operations(shard.view, 0, 500) if one.stage in UNENDED]
+    running = lookup.running_operation(shard.view)
     assert unended == ([] if running is None else [running])
     moving = {name for name, stage in stages.items() if stage in (NodeStage.WAITING, NodeStage.LEAVING)}
     assert moving <= (set() if running is None else {running.node, running.by})
@@ -98,7 +101,7 @@ def test_whatever_is_asked_in_whatever_order_one_node_stays_and_one_operation_ru
         if all(isinstance(result, Refusal) for result in results):
             assert shard.view.items() == before
         begun += sum(isinstance(result, OperationBegun) for result in results)
-        ended += queries.running_operation(shard.view) is None
+        ended += lookup.running_operation(shard.view) is None
         check(shard)
     assert begun > 5
     assert ended > 5
@@ -120,10 +123,10 @@ def test_a_command_may_say_that_there_are_to_be_more_than_five() -> None:
 def test_that_members_know_of_more_than_five_nodes_is_kept_by_the_command_that_lets_them_come(count: int) -> None:
     shard = founded(count)
     assert shard.do(replace(add("n7", shard), nodes_max=count)) == Refusal.TOO_MANY_NODES
-    assert queries_joint.rules_known(shard.view) == 0
+    assert cross_shard.rules_known(shard.view) == 0
     enters = replace(put("n6"), nodes_max=16) if count == 4 else replace(add("n6", shard), nodes_max=16)
     assert not isinstance(shard.do(enters), Refusal)
-    assert queries_joint.rules_known(shard.view) == rules_version([enters]) == 9
+    assert cross_shard.rules_known(shard.view) == rules_version([enters]) == 9
 
 
 def test_nodes_are_the_metadata_shards_alone() -> None:
@@ -137,9 +140,9 @@ def test_every_change_of_a_node_or_operation_is_announced() -> None:
     chance = random.Random(7)
     shard = founded()
     for _ in range(300):
-        before = [queries.nodes(shard.view), queries.operations(shard.view, 0, 500)]
+        before = [lookup.nodes(shard.view), lookup.operations(shard.view, 0, 500)]
         shard.do(asked(chance, shard))
-        changed = before != [queries.nodes(shard.view), queries.operations(shard.view, 0, 500)]
+        changed = before != [lookup.nodes(shard.view), lookup.operations(shard.view, 0, 500)]
         assert changed == bool(shard.notices)
 
 
@@ -149,11 +152,11 @@ def test_what_is_kept_of_nodes_and_operations_is_bounded() -> None:
         begun = shard.do(add(f"m{number}", shard))
         assert isinstance(begun, OperationBegun)
         assert shard.do(CancelOperation(begun.operation, "han")) == Done()
-    names = [one.name for one in queries.nodes(shard.view)]
+    names = [one.name for one in lookup.nodes(shard.view)]
     assert len(names) == node.RECORDS_MAX
     assert {"n1", "n2", "n3", f"m{number}"} <= set(names)
     assert "m0" not in names
-    numbers = [one.operation for one in queries.operations(shard.view, 0, 1_000)]
+    numbers = [one.operation for one in lookup.operations(shard.view, 0, 1_000)]
     assert len(numbers) == operation.RECORDS_MAX
     assert numbers == sorted(numbers, reverse=True)
     assert numbers[0] == begun.operation
@@ -166,7 +169,7 @@ def test_operations_are_listed_page_by_page_the_newest_first() -> None:
         begun = shard.do(add(f"m{number}", shard))
         shard.do(CancelOperation(begun.operation, "han"))
     found, before = [], 0
-    while page := queries.operations(shard.view, before, 3):
+    while page := lookup.operations(shard.view, before, 3):
         found += [one.node for one in page]
         before = page[-1].operation
     assert found == [f"m{number}" for number in reversed(range(7))]
@@ -175,6 +178,6 @@ def test_operations_are_listed_page_by_page_the_newest_first() -> None:
 def test_a_secrets_digest_is_in_no_answer() -> None:
     shard = founded()
     shard.do(BeginAdd("m", "", b"the digest", shard.now_ms + 1_000, "han"))
-    answers = [queries.nodes(shard.view), queries.operations(shard.view, 0, 10)]
+    answers = [lookup.nodes(shard.view), lookup.operations(shard.view, 0, 10)]
     assert "the digest" not in str(answers)
     assert any(b"the digest" in value for key, value in shard.view.items() if key.startswith(keys.NODES))

@@ -11,23 +11,26 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tallymq.txn import piece, queries
-from tallymq.txn.commands import (
+from tallymq.txn.consumption import in_flight
+from tallymq.txn.consumption.group import default_group
+from tallymq.txn.model.commands import (
     Acknowledge,
     Command,
     Decide,
     Decision,
+    DeleteGroup,
+    DropGroup,
     EnsureQueue,
     Lease,
     LeasedRange,
     NegativeAcknowledge,
     Prepare,
     Publish,
+    PutGroup,
 )
-from tallymq.txn.commands_groups import DeleteGroup, DropGroup, PutGroup
-from tallymq.txn.group import default_group
-from tallymq.txn.outcomes import GroupDropped, Leased, RangesDone, Refusal
-from tallymq.txn.types import Batch, Delete, Effect, Identity, StandingStage
+from tallymq.txn.model.outcomes import GroupDropped, Leased, RangesDone, Refusal
+from tallymq.txn.model.types import Batch, Delete, Effect, Identity, StandingStage
+from tallymq.txn.queries import lookup
 from tests.support.view import Shard, SortedView
 
 if TYPE_CHECKING:
@@ -157,12 +160,12 @@ def test_who_speaks_of_a_dead_letter_does_not_let_all_behind_it_be_read() -> Non
 def test_of_all_the_groups_that_hold_a_queue_only_the_first_ones_are_looked_at() -> None:
     shard, view = counting_shard(ordered=False)
     shard.do(Publish(Identity(1, 1, shard.now_ms + 60_000), "p", "x", (Batch("t", 0, 1, 10, 0, 100, 1),)))
-    assert not queries.is_held(view, "t", 0)
+    assert not lookup.is_held(view, "t", 0)
     for number in range(1_000):
         shard.do(default_group(f"of-a-process-{number}"))
         shard.do(Lease(f"of-a-process-{number}", "t", 0, 1, 1, 1 << 20, 60_000, start_at_latest=False))
     view.pairs_read = 0
-    assert queries.is_held(view, "t", 0)
+    assert lookup.is_held(view, "t", 0)
     assert view.pairs_read < 100
 
 
@@ -170,7 +173,7 @@ def test_of_a_queue_whose_messages_are_young_retention_reads_only_the_first_ones
     shard, view = counting_shard(ordered=False)
     publish_one_by_one(shard, [0] * 1_000, ordered=False)
     view.pairs_read = 0
-    assert queries.trim_until(view, "t", 0, shard.now_ms, 1_000) == 0
+    assert lookup.trim_until(view, "t", 0, shard.now_ms, 1_000) == 0
     assert view.pairs_read < 10
 
 
@@ -184,7 +187,7 @@ def one_stays(count: int, *, ordered: bool = False) -> tuple[Shard, CountingView
 
 
 def test_who_speaks_late_does_not_let_all_that_was_done_since_be_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(piece, "SPAN_MAX", 20)
+    monkeypatch.setattr(in_flight, "SPAN_MAX", 20)
     shard, view, held = one_stays(1_000)
     for command in (Acknowledge("g", held[1:2]), NegativeAcknowledge("g", held[1:2], 0, "", dead_letter=False)):
         view.marks_passed = 0
@@ -193,7 +196,7 @@ def test_who_speaks_late_does_not_let_all_that_was_done_since_be_passed_over(mon
 
 
 def test_where_a_message_stands_is_told_without_passing_over_all_behind_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(piece, "SPAN_MAX", 20)
+    monkeypatch.setattr(in_flight, "SPAN_MAX", 20)
     shard, view = counting_shard(ordered=False)
     shard.do(Prepare(Identity(9, 1, shard.now_ms + 60_000), "p", "x", (Batch("t", 0, 1, 1, 0, 100, 1),), 6_000))
     index = shard.index
@@ -202,10 +205,10 @@ def test_where_a_message_stands_is_told_without_passing_over_all_behind_it(monke
     shard.do(Acknowledge("g", tuple([lease(shard, 1) for _ in range(1_001)])))
     shard.do(Publish(Identity(2, 1, shard.now_ms + 60_000), "p", "x", (Batch("t", 0, 1, 1, 0, 100, 1),)))
     lease(shard, 1)
-    half = queries.half(view, index, 0)
+    half = lookup.half(view, index, 0)
     assert half is not None
     view.marks_passed = 0
-    found = queries.standing(view, half, 0)
+    found = lookup.standing(view, half, 0)
     assert found is not None
     assert [one.stage for one in found.groups] == [StandingStage.ACKNOWLEDGED]
     assert view.marks_passed <= 50
@@ -216,8 +219,8 @@ def test_of_groups_that_have_done_with_all_nothing_is_looked_for() -> None:
     publish_one_by_one(shard, [0] * 100, ordered=False)
     shard.do(Acknowledge("g", tuple([lease(shard, 1) for _ in range(100)])))
     view.marks_passed = 0
-    assert queries.group_floors(view, "t", 0) == {"g": 100}
-    assert not queries.has_something(view, "g", "t", 0, shard.now_ms)
+    assert lookup.group_floors(view, "t", 0) == {"g": 100}
+    assert not lookup.has_something(view, "g", "t", 0, shard.now_ms)
     shard.do(DeleteGroup("g"))
     assert shard.do(DropGroup("g", shard.index, 100)) == GroupDropped(complete=True)
     assert view.marks_passed == 0
@@ -233,7 +236,7 @@ def test_what_is_leased_behind_a_message_that_fails_is_looked_for_together() -> 
     first = LeasedRange("t", 0, leased.pieces[0].lease, 0, 1)
     view.looks = 0
     assert shard.do(NegativeAcknowledge("g", (first,), 0, "", dead_letter=False)) == RangesDone((None,))
-    standing = queries.group_queue(view, "g", "t", 0)
+    standing = lookup.group_queue(view, "g", "t", 0)
     assert standing is not None
     assert (standing.leased, standing.waiting, standing.behind) == (0, 1, 499)
     assert view.looks <= 500 // 10

@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from tallymq.txn import queries
-from tallymq.txn.commands import (
+from tallymq.txn.consumption.group import POLICIES_MAX
+from tallymq.txn.model.commands import (
     Acknowledge,
     CreateTopic,
     EnsureQueue,
@@ -16,12 +16,13 @@ from tallymq.txn.commands import (
     LeasedRange,
     NegativeAcknowledge,
     Publish,
+    PutGroup,
+    PutTopicPolicy,
     Release,
 )
-from tallymq.txn.commands_groups import PutGroup, PutTopicPolicy
-from tallymq.txn.group import POLICIES_MAX
-from tallymq.txn.outcomes import Done, RangesDone, Refusal
-from tallymq.txn.types import Batch, Identity, TopicPolicy
+from tallymq.txn.model.outcomes import Done, RangesDone, Refusal
+from tallymq.txn.model.types import Batch, Identity, TopicPolicy
+from tallymq.txn.queries import lookup
 from tests.support.view import Shard
 
 COUNT = 40
@@ -113,8 +114,8 @@ def test_a_message_is_charged_only_its_own_failures_and_none_is_stranded(ordered
             else:
                 history.lease()
                 assert history.held, seed
-            assert queries.group_queue(history.shard.view, "g", "pay", 0).leased == len(history.held), seed
-        end = queries.group_queue(history.shard.view, "g", "pay", 0)
+            assert lookup.group_queue(history.shard.view, "g", "pay", 0).leased == len(history.held), seed
+        end = lookup.group_queue(history.shard.view, "g", "pay", 0)
         assert (end.floor_offset, end.waiting, end.behind, end.dead_letters) == (COUNT, 0, 0, 0)
 
 
@@ -126,4 +127,4 @@ def test_at_the_limit_of_topic_policies_only_those_of_missing_topics_make_way():
     shard.apply(PutGroup("g", 1, 1, 1, 1), *(CreateTopic(topic, (0,), 0, 0) for topic in [*topics, "last"]))
     shard.apply(*map(put, [*topics, "missing"]))
     assert shard.apply(put("last"), put("last"), put("too-many")) == (Done(), Done(), Refusal.TOO_MANY_POLICIES)
-    assert [policy.topic for policy in queries.group(shard.view, "g").policies] == sorted([*topics, "last"])
+    assert [policy.topic for policy in lookup.group(shard.view, "g").policies] == sorted([*topics, "last"])

@@ -7,12 +7,16 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from tallymq.txn import keys, queries
-from tallymq.txn.answers import Seat
-from tallymq.txn.commands import (
+from tallymq.txn.messages.transaction import DECIDED_KEPT_MS
+from tallymq.txn.model import keys
+from tallymq.txn.model.answers import Seat
+from tallymq.txn.model.commands import (
     Command,
     Decide,
     Decision,
+    DeleteGroup,
+    DropDeadLetters,
+    DropGroup,
     DropQueue,
     EnsureQueue,
     Expire,
@@ -21,12 +25,12 @@ from tallymq.txn.commands import (
     NegativeAcknowledge,
     Prepare,
     Publish,
+    PutGroup,
     TrimQueue,
 )
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, PutGroup
-from tallymq.txn.outcomes import DeadLettersDropped, GroupDropped, Leased, QueueDropped
-from tallymq.txn.transaction import DECIDED_KEPT_MS
-from tallymq.txn.types import Batch, Identity
+from tallymq.txn.model.outcomes import DeadLettersDropped, GroupDropped, Leased, QueueDropped
+from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.queries import lookup
 from tests.support.view import Shard, SortedView
 
 FRAMES, RECORDS = 40, 3
@@ -64,7 +68,7 @@ def with_dead_letters() -> Shard:
 def counted(shard: Shard, limit: int) -> dict[str, int]:
     found, after = Counter[str](), b""
     while after is not None:
-        some, after = queries.dead_letter_counts(shard.view, after, limit)
+        some, after = lookup.dead_letter_counts(shard.view, after, limit)
         found.update(some)
     return found
 
@@ -87,7 +91,7 @@ def test_dead_letters_are_counted_by_group_until_it_is_deleted(limit: int) -> No
 def past(shard: Shard, until_ms: int, limit: int) -> list[Seat]:
     found, after = list[Seat](), b""
     while after is not None:
-        some, after = queries.dead_letters_past(shard.view, until_ms, after, limit)
+        some, after = lookup.dead_letters_past(shard.view, until_ms, after, limit)
         found += some
     return found
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tallymq import AlreadyCommitted, AlreadyRolledBack, AsyncHalf, AsyncTally, HalfMessage, TallyError
 from tallymq import Decision as Answer
-from tallymq._records import queue_of_key
+from tallymq._base.records import queue_of_key
 from tests.support.secure import parse
 from tests.workloads.bodies import digest, id_of, make_body, now_us, verdict
 from tests.workloads.generator import REAL, RECENT_MAX, Fate, Steps, Work

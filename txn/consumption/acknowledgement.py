@@ -11,14 +11,15 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys, turn
-from tallymq.txn.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
-from tallymq.txn.draft import Draft
-from tallymq.txn.group import on_topic, present
-from tallymq.txn.outcomes import RangesDone, Refusal
-from tallymq.txn.piece import cut_out, delete_piece, overlapping, put_piece, spanning, within
-from tallymq.txn.retry import LEASE_ENDED, refund, retry_or_bury
-from tallymq.txn.state import CursorState, DeadState, GroupState, PieceState, QueueState
+from tallymq.txn.consumption import key_lock
+from tallymq.txn.consumption.group import on_topic, present
+from tallymq.txn.consumption.in_flight import cut_out, delete_piece, overlapping, put_piece, spanning, within
+from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_bury
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import RangesDone, Refusal
+from tallymq.txn.model.state import CursorState, DeadState, GroupState, PieceState, QueueState
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +42,7 @@ def acknowledge(draft: Draft, command: Acknowledge) -> RangesDone | Refusal:
         put_piece(draft, seat, bits.unpack(held.piece.outstanding) ^ held.touched, held.piece)
         cursor = replace(cursor, leased=cursor.leased - held.touched.bit_count())
         if cursor.ordered_by_key:
-            cursor = turn.done(draft, seat, cursor, held.piece.first_offset, held.touched)
+            cursor = key_lock.done(draft, seat, cursor, held.piece.first_offset, held.touched)
         return cursor
 
     return _each(draft, command.group, command.ranges, change)

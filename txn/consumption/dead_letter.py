@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys
-from tallymq.txn.commands_groups import DropDeadLetters
-from tallymq.txn.draft import Draft
-from tallymq.txn.group import present
-from tallymq.txn.outcomes import DeadLettersDropped, Refusal
-from tallymq.txn.queue import find_made
-from tallymq.txn.removal import DEAD_LETTERS
-from tallymq.txn.state import CursorState, DeadState
+from tallymq.txn.consumption.group import present
+from tallymq.txn.consumption.removal import DEAD_LETTERS
+from tallymq.txn.messages.queue import find_made
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import DropDeadLetters
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import DeadLettersDropped, Refusal
+from tallymq.txn.model.state import CursorState, DeadState
 
 
 def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Refusal:

@@ -6,12 +6,12 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys
-from tallymq.txn.answers import GroupInfo
-from tallymq.txn.commands_groups import PutGroup, PutTopicPolicy
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Done, Refusal
-from tallymq.txn.state import GroupState, TopicState
+from tallymq.txn.model import keys
+from tallymq.txn.model.answers import GroupInfo
+from tallymq.txn.model.commands import PutGroup, PutTopicPolicy
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done, Refusal
+from tallymq.txn.model.state import GroupState, TopicState
 
 ATTEMPTS_MAX_DEFAULT = 16
 LEASE_MS_DEFAULT = 30_000

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys
-from tallymq.txn.commands_groups import DeleteGroup, DropGroup
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Done, GroupDropped, Refusal
-from tallymq.txn.piece import has_pieces
-from tallymq.txn.removal import OF_GROUP, remove
-from tallymq.txn.state import CursorState, GroupState
+from tallymq.txn.consumption.in_flight import has_pieces
+from tallymq.txn.consumption.removal import OF_GROUP, remove
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import DeleteGroup, DropGroup
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done, GroupDropped, Refusal
+from tallymq.txn.model.state import CursorState, GroupState
 
 
 def delete(draft: Draft, command: DeleteGroup) -> Done | Refusal:

@@ -12,9 +12,9 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys
-from tallymq.txn.draft import Draft
-from tallymq.txn.state import MARK, CursorState, DeadState, PieceState, QueueEntry
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.state import MARK, CursorState, DeadState, PieceState, QueueEntry
 
 Spanning = TypeVar("Spanning", PieceState, DeadState)
 

@@ -14,10 +14,18 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys
-from tallymq.txn.draft import Draft
-from tallymq.txn.piece import cut_out, delete_piece, entries_at, has_pieces, in_runs, overlapping, put_piece
-from tallymq.txn.state import MARK, CursorState, Mark, PieceState, QueueState
+from tallymq.txn.consumption.in_flight import (
+    cut_out,
+    delete_piece,
+    entries_at,
+    has_pieces,
+    in_runs,
+    overlapping,
+    put_piece,
+)
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.state import MARK, CursorState, Mark, PieceState, QueueState
 
 _CHUNK = 16
 """Turns read at once where nobody knows how many will be wanted."""

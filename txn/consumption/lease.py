@@ -11,15 +11,24 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys, rules, turn
-from tallymq.txn.commands import Lease
-from tallymq.txn.commands_groups import JoinGroup
-from tallymq.txn.draft import Draft
-from tallymq.txn.group import on_topic, present
-from tallymq.txn.outcomes import Done, Leased, LeasedPiece, Refusal
-from tallymq.txn.piece import SPAN_MAX, cut_out, delete_piece, entries_at, overlapping, put_piece, within
-from tallymq.txn.state import CursorState, GroupState, Mark, PieceState, QueueEntry, QueueState
-from tallymq.txn.transaction import append_visible
+from tallymq.txn.consumption import key_lock
+from tallymq.txn.consumption.group import on_topic, present
+from tallymq.txn.consumption.in_flight import (
+    SPAN_MAX,
+    cut_out,
+    delete_piece,
+    entries_at,
+    overlapping,
+    put_piece,
+    within,
+)
+from tallymq.txn.messages.transaction import append_visible
+from tallymq.txn.metadata import versioning
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import JoinGroup, Lease
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done, Leased, LeasedPiece, Refusal
+from tallymq.txn.model.state import CursorState, GroupState, Mark, PieceState, QueueEntry, QueueState
 
 RECORDS_MAX = SPAN_MAX
 """Of one lease, whatever is asked: it bounds the bits of a piece, and with them the largest value of a group."""
@@ -171,9 +180,9 @@ def join_group(draft: Draft, command: JoinGroup) -> Done | Refusal:
 def _new_cursor(draft: Draft, command: Lease | JoinGroup, group: GroupState, queue: QueueState) -> CursorState:
     start = queue.next_offset if command.start_at_latest else queue.first_offset
     cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
-    if queue.ordered_by_key or group.deletion or rules.known(draft) >= COUNTED_ON_SINCE:
+    if queue.ordered_by_key or group.deletion or versioning.known(draft) >= COUNTED_ON_SINCE:
         # A token from a deleted group or topic must not be valid for its successor.
-        return replace(cursor, lease_last=turn.first_token(draft.stamped_ms))
+        return replace(cursor, lease_last=key_lock.first_token(draft.stamped_ms))
     return cursor
 
 
@@ -209,7 +218,7 @@ def _lease_waiting(
         # What was delivered before comes alone: it may be what its consumers die of.
         count = min(room.key_records - 1, room.records) if cursor.behind and piece.attempt == 0 else 0
         if count:
-            behind = turn.following(draft, seat, piece.first_offset, count)
+            behind = key_lock.following(draft, seat, piece.first_offset, count)
             cursor, more = _lease_behind(draft, seat, cursor, behind, leased, room)
             found += more
     return cursor, found
@@ -271,13 +280,13 @@ def _lease_new_in_turn(
     draft: Draft, seat: bytes, cursor: CursorState, queue: QueueState, stamp: PieceState, room: Room
 ) -> tuple[CursorState, list[LeasedPiece]]:
     """Lease new messages whose keys are free; those of the other keys that lie between them wait for their turn."""
-    start, free, looked_at = turn.come_to(draft, seat, cursor, queue, room.records, room.key_records)
+    start, free, looked_at = key_lock.come_to(draft, seat, cursor, queue, room.records, room.key_records)
     leased = replace(stamp, first_offset=start)
     pieces, taken = read_pieces(draft, cursor.topic, seat[:12], leased, free, room) if free else ([], 0)
     if taken != free:
         # No room for the bytes of this one: the group has come as far as that.
         looked_at = looked_at[: bits.first(free ^ taken)]
-    cursor = turn.queue_up(draft, seat, cursor, looked_at, leased, taken)
+    cursor = key_lock.queue_up(draft, seat, cursor, looked_at, leased, taken)
     if looked_at and room.records and taken == free and cursor.next_offset < queue.next_offset:
         draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
     together = cursor.together or room.key_records > 1

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from tallymq.txn import keys
-from tallymq.txn.draft import Draft
-from tallymq.txn.piece import delete_piece
-from tallymq.txn.state import (
+from tallymq.txn.consumption.in_flight import delete_piece
+from tallymq.txn.model import keys
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.state import (
     CursorState,
     DeadState,
     DelayedState,

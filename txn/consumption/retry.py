@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys, turn
-from tallymq.txn.draft import Draft
-from tallymq.txn.group import backoff_ms, on_topic
-from tallymq.txn.piece import entries_at, in_runs, put_piece, span
-from tallymq.txn.state import CursorState, DeadState, GroupState, PieceState
+from tallymq.txn.consumption import key_lock
+from tallymq.txn.consumption.group import backoff_ms, on_topic
+from tallymq.txn.consumption.in_flight import entries_at, in_runs, put_piece, span
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.state import CursorState, DeadState, GroupState, PieceState
 
 LEASE_ENDED = "lease ended"
 """The reason of a dead letter whose last consumer said nothing."""
@@ -44,7 +45,7 @@ def retry_or_bury(
         for part, members in parts:
             bury(draft, seat, part, members, reason)
         cursor = replace(cursor, dead_letters=cursor.dead_letters + count)
-        return turn.done(draft, seat, cursor, piece.first_offset, outstanding) if cursor.ordered_by_key else cursor
+        return key_lock.done(draft, seat, cursor, piece.first_offset, outstanding) if cursor.ordered_by_key else cursor
     due_ms = due_ms or draft.stamped_ms + backoff_ms(group, piece.attempt)
     for part, members in parts:
         put_piece(draft, seat, members, replace(part, lease=0, consumer=0, due_ms=due_ms, refund_expired=False))
@@ -72,7 +73,7 @@ def _step_back(
     draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, outstanding: int
 ) -> tuple[CursorState, int, list[tuple[PieceState, int]]]:
     """Put messages back behind the first of their key; return the bits of those firsts, and the pieces they form."""
-    cursor, firsts = turn.step_back(draft, seat, cursor, piece, outstanding)
+    cursor, firsts = key_lock.step_back(draft, seat, cursor, piece, outstanding)
     # What stepped back lies between the firsts, and pieces must not overlap.
     return cursor, firsts, [(piece, firsts)] if firsts == outstanding else list(in_runs(piece, firsts))
 

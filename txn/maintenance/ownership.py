@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys
-from tallymq.txn.commands import DropQueue, EnsureQueue
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Done, QueueDropped, Refusal
-from tallymq.txn.removal import OF_QUEUE, remove
-from tallymq.txn.state import QueueState
-from tallymq.txn.transaction import append_visible
+from tallymq.txn.consumption.removal import OF_QUEUE, remove
+from tallymq.txn.messages.transaction import append_visible
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import DropQueue, EnsureQueue
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done, QueueDropped, Refusal
+from tallymq.txn.model.state import QueueState
 
 
 def ensure(draft: Draft, command: EnsureQueue) -> Done | Refusal:

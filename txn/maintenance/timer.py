@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, coordinator, delayed, frame, keys, line, transaction
-from tallymq.txn.commands import Expire
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Expired
-from tallymq.txn.piece import delete_piece
-from tallymq.txn.retry import LEASE_ENDED, refund, retry_or_bury
-from tallymq.txn.state import CursorState, GroupState, Mark, PieceState
+from tallymq.txn.consumption.in_flight import delete_piece
+from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_bury
+from tallymq.txn.messages import coordinator, delayed, frame, hold_queue, transaction
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import Expire
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Expired
+from tallymq.txn.model.state import CursorState, GroupState, Mark, PieceState
 
 
 def expire(draft: Draft, command: Expire) -> Expired:
@@ -48,7 +49,7 @@ def _fire(draft: Draft, key: bytes, limit: int) -> int:
     if timer == keys.Timer.DELAYED:
         delayed.release(draft, due_ms, rest)
     elif timer == keys.Timer.LINE:
-        line.go_on(draft, rest)
+        hold_queue.go_on(draft, rest)
     elif timer == keys.Timer.FENCE:
         coordinator.forget_fence(draft, rest)
     elif timer == keys.Timer.FRAME:

@@ -12,14 +12,14 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys
-from tallymq.txn.commands import TrimQueue
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import QueueTrimmed, Refusal
-from tallymq.txn.piece import entries_at, floor_of
-from tallymq.txn.queue import bytes_of, find_made
-from tallymq.txn.state import CursorState, QueueEntry, QueueState
-from tallymq.txn.transaction import append_visible
+from tallymq.txn.consumption.in_flight import entries_at, floor_of
+from tallymq.txn.messages.queue import bytes_of, find_made
+from tallymq.txn.messages.transaction import append_visible
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import TrimQueue
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import QueueTrimmed, Refusal
+from tallymq.txn.model.state import CursorState, QueueEntry, QueueState
 
 _CHUNK = 64
 """Groups read at once; each costs one more look, for its first piece."""

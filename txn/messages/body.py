@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from tallymq.txn import keys
-from tallymq.txn.draft import S, decode, encode
-from tallymq.txn.state import BodyState, DeadState, DelayedState, HalfState, HeldState, QueueEntry
-from tallymq.txn.types import View
+from tallymq.txn.model import keys
+from tallymq.txn.model.draft import S, decode, encode
+from tallymq.txn.model.state import BodyState, DeadState, DelayedState, HalfState, HeldState, QueueEntry
+from tallymq.txn.model.types import View
 
 _CHUNK = 1_000
 

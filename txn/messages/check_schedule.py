@@ -11,12 +11,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys
-from tallymq.txn.commands import CheckSent, RecordChecks
-from tallymq.txn.draft import Draft, decode, encode
-from tallymq.txn.outcomes import Done
-from tallymq.txn.state import MARK, HalfState
-from tallymq.txn.types import Role, View
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import CheckSent, RecordChecks
+from tallymq.txn.model.draft import Draft, decode, encode
+from tallymq.txn.model.outcomes import Done
+from tallymq.txn.model.state import MARK, HalfState
+from tallymq.txn.model.types import Role, View
 
 UNANSWERED_MAX = 15
 """After so many checks in a row that nobody answered somebody is to be told: about an hour, with the usual waits."""

@@ -13,13 +13,13 @@ from collections.abc import Container
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys
-from tallymq.txn.commands import Confirm, Inquire, PrepareCoordinator, PrepareParticipant, Question
-from tallymq.txn.draft import Draft
-from tallymq.txn.frame import DEADLINE_AHEAD_MS_MAX
-from tallymq.txn.outcomes import Answers, Done, Refusal
-from tallymq.txn.state import MARK, CoordinatorState, FenceState, FrameState, HalfState, Mark
-from tallymq.txn.types import Participant, Role, TransactionState
+from tallymq.txn.messages.frame import DEADLINE_AHEAD_MS_MAX
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import Confirm, Inquire, PrepareCoordinator, PrepareParticipant, Question
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Answers, Done, Refusal
+from tallymq.txn.model.state import MARK, CoordinatorState, FenceState, FrameState, HalfState, Mark
+from tallymq.txn.model.types import Participant, Role, TransactionState
 
 FIRST = 1
 """The bits of a coordinator's half batch that stand for the transaction: its first record's."""

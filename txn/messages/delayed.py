@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys, line
-from tallymq.txn.draft import Draft
-from tallymq.txn.queue import append, load
-from tallymq.txn.state import DelayedState, Source
+from tallymq.txn.messages import hold_queue
+from tallymq.txn.messages.queue import append, load
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.state import DelayedState, Source
 
 
 def due_later(times: bytes, selected: int, now_ms: int) -> dict[int, int]:
@@ -80,10 +81,10 @@ def release(draft: Draft, due_ms: int, rest: bytes) -> None:
     selected = bits.unpack(delayed.selected)
     if delayed.key_hashes:
         # In the order of the due times, however many timers one entry handles.
-        line.append_freed(draft)
-        records = dict(zip(bits.numbers(selected), line.unpack(delayed.key_hashes), strict=True))
-        line.settle(draft, delayed.topic, number, delayed.source, due=records, gone={})
-        line.append_freed(draft)
+        hold_queue.append_freed(draft)
+        records = dict(zip(bits.numbers(selected), hold_queue.unpack(delayed.key_hashes), strict=True))
+        hold_queue.settle(draft, delayed.topic, number, delayed.source, due=records, gone={})
+        hold_queue.append_freed(draft)
     else:
         append(draft, delayed.topic, number, delayed.source, selected)
     queue = load(draft, delayed.topic, number)

@@ -12,13 +12,13 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys
-from tallymq.txn.commands import Prepare, PrepareCoordinator, PrepareParticipant, Publish
-from tallymq.txn.draft import Draft, encode
-from tallymq.txn.outcomes import HalfBatchStored, Prepared, Refusal, Stored, StoredBatch
-from tallymq.txn.queue import find_for_frame
-from tallymq.txn.state import FrameBatch, FrameState, QueueState, Source
-from tallymq.txn.types import Batch, Participant, Reference, Struct
+from tallymq.txn.messages.queue import find_for_frame
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import Prepare, PrepareCoordinator, PrepareParticipant, Publish
+from tallymq.txn.model.draft import Draft, encode
+from tallymq.txn.model.outcomes import HalfBatchStored, Prepared, Refusal, Stored, StoredBatch
+from tallymq.txn.model.state import FrameBatch, FrameState, QueueState, Source
+from tallymq.txn.model.types import Batch, Participant, Reference, Struct
 
 DEADLINE_AHEAD_MS_MAX = 15 * 60 * 1000
 """A frame is remembered until its deadline; without a bound one client could make the shard remember for ever."""

@@ -16,9 +16,10 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys, queue
-from tallymq.txn.draft import Draft, Freed
-from tallymq.txn.state import HeldState, LineState, Source
+from tallymq.txn.messages import queue
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.draft import Draft, Freed
+from tallymq.txn.model.state import HeldState, LineState, Source
 
 FREED_MAX = 4_096
 """Messages that one entry lets go on behind those it decides; a timer lets the others go, so no entry takes long."""

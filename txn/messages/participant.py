@@ -6,13 +6,14 @@ in one line, that of its coordinator's shard, at the time of its next question.
 
 from __future__ import annotations
 
-from tallymq.txn import coordinator, keys
-from tallymq.txn.commands import Resolution, Resolve
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Refusal, Resolved
-from tallymq.txn.state import HalfState
-from tallymq.txn.transaction import move_all
-from tallymq.txn.types import TransactionState
+from tallymq.txn.messages import coordinator
+from tallymq.txn.messages.transaction import move_all
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import Resolution, Resolve
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Refusal, Resolved
+from tallymq.txn.model.state import HalfState
+from tallymq.txn.model.types import TransactionState
 
 
 def resolve(draft: Draft, command: Resolve) -> Resolved:

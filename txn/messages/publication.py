@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from tallymq.txn import bits, delayed, frame, line, queue
-from tallymq.txn.commands import Publish
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Refusal, Stored
-from tallymq.txn.state import FrameBatch
-from tallymq.txn.transaction import append_visible
+from tallymq.txn.messages import delayed, frame, hold_queue, queue
+from tallymq.txn.messages.transaction import append_visible
+from tallymq.txn.model import bits
+from tallymq.txn.model.commands import Publish
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Refusal, Stored
+from tallymq.txn.model.state import FrameBatch
 
 
 def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Refusal:
@@ -25,7 +26,7 @@ def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Refusa
         append_visible(draft)
     stored: list[FrameBatch] = []
     for batch, source, state in zip(command.batches, frame.sources(draft, command, batch_first), queues, strict=True):
-        key_hashes = line.pack(batch.key_hashes) if state.ordered_by_key else b""
+        key_hashes = hold_queue.pack(batch.key_hashes) if state.ordered_by_key else b""
         visible = bits.full(batch.count)
         times_crc32 = 0
         if batch.delivery_times_ms:
@@ -35,9 +36,9 @@ def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Refusa
             visible ^= delayed.delay(draft, batch.topic, batch.queue, source, later, key_hashes)
         packed = b""
         if key_hashes:
-            due = line.hashes_of(visible, key_hashes)
-            visible ^= line.hold_back(draft, batch.topic, batch.queue, source, due)
-            packed = line.pack(line.hashes_of(visible, key_hashes).values())
+            due = hold_queue.hashes_of(visible, key_hashes)
+            visible ^= hold_queue.hold_back(draft, batch.topic, batch.queue, source, due)
+            packed = hold_queue.pack(hold_queue.hashes_of(visible, key_hashes).values())
         first_offset = queue.append(draft, batch.topic, batch.queue, source, visible, packed)
         stored.append(FrameBatch(batch.topic, batch.queue, times_crc32, source, first_offset, visible.bit_count()))
     return frame.stored_reply(frame.remember(draft, command, stored), repeated=False)

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import bits, keys
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Refusal
-from tallymq.txn.state import QueueEntry, QueueState, Source
-from tallymq.txn.types import Batch
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.state import QueueEntry, QueueState, Source
+from tallymq.txn.model.types import Batch
 
 
 def find_for_frame(draft: Draft, batch: Batch) -> QueueState | Refusal:

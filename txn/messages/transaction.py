@@ -10,12 +10,13 @@ from enum import IntEnum
 
 from msgspec.structs import replace
 
-from tallymq.txn import asking, bits, coordinator, delayed, frame, keys, line, queue
-from tallymq.txn.commands import Decide, Decision, Prepare, PrepareCoordinator, PrepareParticipant
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Decided, DecisionOutcome, Prepared, Refusal
-from tallymq.txn.state import MARK, DecisionState, FrameBatch, HalfState, KeyHashesState, TimesState
-from tallymq.txn.types import Coordinator, Role, TransactionState
+from tallymq.txn.messages import check_schedule, coordinator, delayed, frame, hold_queue, queue
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import Decide, Decision, Prepare, PrepareCoordinator, PrepareParticipant
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Decided, DecisionOutcome, Prepared, Refusal
+from tallymq.txn.model.state import MARK, DecisionState, FrameBatch, HalfState, KeyHashesState, TimesState
+from tallymq.txn.model.types import Coordinator, Role, TransactionState
 
 
 class Wish(IntEnum):
@@ -80,10 +81,10 @@ def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Refu
             times = TimesState(frame.pack_times(batch))
             draft.put(keys.times_key(draft.index, source.reference.batch), times)
         if half.ordered_by_key:
-            key_hashes = line.pack(batch.key_hashes)
+            key_hashes = hold_queue.pack(batch.key_hashes)
             draft.put(keys.key_hashes_key(draft.index, source.reference.batch), KeyHashesState(key_hashes))
-            due = line.hashes_of(_due_when_prepared(draft, half, bits.full(batch.count)), key_hashes)
-            line.stand(draft, keys.place_of(state.topic_id, batch.queue), source, due)
+            due = hold_queue.hashes_of(_due_when_prepared(draft, half, bits.full(batch.count)), key_hashes)
+            hold_queue.stand(draft, keys.place_of(state.topic_id, batch.queue), source, due)
         _store_in_doubt(draft, half)
         draft.put(keys.queue_key(batch.topic, batch.queue), replace(state, in_doubt=state.in_doubt + batch.count))
         stored.append(FrameBatch(batch.topic, batch.queue, frame.times_crc32(batch), source))
@@ -111,7 +112,7 @@ def _store_in_doubt(draft: Draft, half: HalfState) -> None:
         return
     draft.put(keys.half_key(index, batch), half)
     draft.put(keys.in_doubt_key(index, batch), MARK)
-    asking.schedule(draft, half)
+    check_schedule.schedule(draft, half)
 
 
 def decide(draft: Draft, command: Decide) -> Decided:
@@ -234,10 +235,10 @@ def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back
     count = moved.bit_count()
     decided = DecisionState(decided_by, draft.stamped_ms, bits.pack(moved))
     draft.put(keys.decision_key(index, batch, half.decisions), decided)
-    asking.decided(draft, half, count)
+    check_schedule.decided(draft, half, count)
     next_check_ms = half.next_check_ms
     if _decided(half) | moved == bits.full(reference.count):
-        asking.end(draft, half)
+        check_schedule.end(draft, half)
         draft.delete(keys.in_doubt_key(index, batch))
         draft.put_timer(draft.stamped_ms + DECIDED_KEPT_MS, keys.Timer.HALF, keys.half_part(index, batch))
         next_check_ms = 0
@@ -257,9 +258,9 @@ def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back
         later = delayed.due_later(_times(draft, half), commit, draft.stamped_ms)
         commit ^= delayed.delay(draft, half.topic, half.queue, half.source, later, key_hashes)
     if half.ordered_by_key:
-        gone = line.hashes_of(_due_when_prepared(draft, half, roll_back), key_hashes)
-        due = line.hashes_of(commit, key_hashes)
-        line.settle(draft, half.topic, half.queue, half.source, due=due, gone=gone)
+        gone = hold_queue.hashes_of(_due_when_prepared(draft, half, roll_back), key_hashes)
+        due = hold_queue.hashes_of(commit, key_hashes)
+        hold_queue.settle(draft, half.topic, half.queue, half.source, due=due, gone=gone)
     elif commit:
         key = keys.half_key(index, batch)
         draft.visible[key] = draft.visible.get(key, 0) | commit
@@ -301,7 +302,7 @@ def append_visible(draft: Draft) -> None:
         assert half is not None, "decided in this entry, so it is there"
         queue.append(draft, half.topic, half.queue, half.source, selected)
     if draft.freed:
-        line.append_freed(draft)
+        hold_queue.append_freed(draft)
 
 
 def forget(draft: Draft, rest: bytes, limit: int) -> tuple[int, bool]:

@@ -22,13 +22,22 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys, rules
-from tallymq.txn.commands import RaiseRules, rules_version
-from tallymq.txn.commands_nodes import NODES_MAX_UNSAID, BeginAdd, BeginReplace, Join, PutNode, needs_more_nodes
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Done, Refusal
-from tallymq.txn.state import NewestOperation, NodeState
-from tallymq.txn.types import NodeStage
+from tallymq.txn.metadata import versioning
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import (
+    NODES_MAX_UNSAID,
+    BeginAdd,
+    BeginReplace,
+    Join,
+    PutNode,
+    RaiseRules,
+    needs_more_nodes,
+    rules_version,
+)
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done, Refusal
+from tallymq.txn.model.state import NewestOperation, NodeState
+from tallymq.txn.model.types import NodeStage
 
 RECORDS_MAX = 500
 """Of nodes, with those that were removed: behind it the one that was removed first is forgotten."""
@@ -54,7 +63,7 @@ def take_place(draft: Draft, command: PutNode | BeginAdd) -> bool:
     if len(present(draft)) >= (command.nodes_max or NODES_MAX_UNSAID):
         return False
     if needs_more_nodes(command):
-        rules.raise_rules(draft, RaiseRules(rules_version([command])))
+        versioning.raise_rules(draft, RaiseRules(rules_version([command])))
     return True
 
 

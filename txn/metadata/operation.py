@@ -21,13 +21,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys
-from tallymq.txn.commands_nodes import BeginAdd, BeginRemove, BeginReplace, CancelOperation, EndOperation, Join
-from tallymq.txn.draft import Draft
-from tallymq.txn.node import await_join, move, present, reach, take_place
-from tallymq.txn.outcomes import Done, OperationBegun, Refusal
-from tallymq.txn.state import NewestOperation, NodeState, OperationState
-from tallymq.txn.types import NodeStage, OperationKind, OperationStage
+from tallymq.txn.metadata.node import await_join, move, present, reach, take_place
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import BeginAdd, BeginRemove, BeginReplace, CancelOperation, EndOperation, Join
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done, OperationBegun, Refusal
+from tallymq.txn.model.state import NewestOperation, NodeState, OperationState
+from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
 
 RECORDS_MAX = 500
 """Of operations: behind it the first one is forgotten."""

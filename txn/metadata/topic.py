@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn import keys
-from tallymq.txn.commands import ConfirmDelete, CreateTopic, DeleteTopic, RemoveTopic, UndeleteTopic
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Done, Refusal, TopicMade
-from tallymq.txn.state import TopicState
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import ConfirmDelete, CreateTopic, DeleteTopic, RemoveTopic, UndeleteTopic
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done, Refusal, TopicMade
+from tallymq.txn.model.state import TopicState
 
 
 def create(draft: Draft, command: CreateTopic) -> TopicMade | Refusal:

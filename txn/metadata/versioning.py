@@ -7,11 +7,11 @@ nodes raises it itself (`node.take_place`).
 
 from __future__ import annotations
 
-from tallymq.txn import keys
-from tallymq.txn.commands import RaiseRules
-from tallymq.txn.draft import Draft
-from tallymq.txn.outcomes import Done
-from tallymq.txn.state import RulesState
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import RaiseRules
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done
+from tallymq.txn.model.state import RulesState
 
 
 def raise_rules(draft: Draft, command: RaiseRules) -> Done:

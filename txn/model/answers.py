@@ -5,9 +5,9 @@ Nodes tell each other some of it by position: new fields come last, with a defau
 
 from __future__ import annotations
 
-from tallymq.txn.bits import full
-from tallymq.txn.commands import Confirmation, Resolution
-from tallymq.txn.types import (
+from tallymq.txn.model.bits import full
+from tallymq.txn.model.commands import Confirmation, Resolution
+from tallymq.txn.model.types import (
     Coordinator,
     NodeStage,
     OperationKind,

@@ -7,18 +7,163 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, DropGroup, JoinGroup, PutGroup, PutTopicPolicy
-from tallymq.txn.commands_nodes import (
-    BeginAdd,
-    BeginRemove,
-    BeginReplace,
-    CancelOperation,
-    EndOperation,
-    Join,
-    PutNode,
-    needs_more_nodes,
-)
-from tallymq.txn.types import REFUNDS_VERSION, Batch, Coordinator, Identity, Participant, Struct
+from tallymq.txn.model.types import REFUNDS_VERSION, Batch, Coordinator, Identity, Participant, Struct, TopicPolicy
+
+NODES_MAX_UNSAID = 5
+"""Nodes that hold copies or are to, where a command does not say how many there may be. One that says more needs rules
+version 9: those before would pass over what it says, and refuse what the others do."""
+
+
+class PutNode(Struct, frozen=True, tag=19):
+    """Metadata shard: a founding node, or new addresses of a node that is there.
+
+    Founding ends with the first operation: a node that was removed does not come back by some node's settings.
+    `nodes_max`: how many the cluster may have, 0 for `NODES_MAX_UNSAID`.
+    """
+
+    name: str
+    client_address: str
+    peer_host: str
+    peer_port: int
+    zone: str
+    nodes_max: int = 0
+
+
+class BeginAdd(Struct, frozen=True, tag=20):
+    """Metadata shard: let a new node join. `digest`: SHA-256 of the secret in its token, which ends at `expires_ms`.
+
+    `nodes_max` as in PutNode.
+    """
+
+    node: str
+    zone: str
+    digest: bytes
+    expires_ms: int
+    principal: str
+    nodes_max: int = 0
+
+
+class Join(Struct, frozen=True, tag=21):
+    """Metadata shard: a new node redeems its token. `key_digest`: SHA-256 of the public key it will be known by."""
+
+    node: str
+    digest: bytes
+    key_digest: bytes
+    client_address: str
+    peer_host: str
+    peer_port: int
+
+
+class BeginRemove(Struct, frozen=True, tag=22):
+    """Metadata shard: a node is to hold no copies any more."""
+
+    node: str
+    principal: str
+
+
+class BeginReplace(Struct, frozen=True, tag=23):
+    """Metadata shard: `by` is to take the place of `node` once it joined; the same name: it lost its disk."""
+
+    node: str
+    by: str
+    zone: str
+    digest: bytes
+    expires_ms: int
+    principal: str
+
+
+class CancelOperation(Struct, frozen=True, tag=24):
+    """Metadata shard: undo an operation. `operation`: the index its Begin was applied at."""
+
+    operation: int
+    principal: str
+
+
+class EndOperation(Struct, frozen=True, tag=25):
+    """Metadata shard: the shards are as the operation wants them, or its token ended without being redeemed.
+
+    `outcome` (an OperationStage) says what the proposer saw: DONE, CANCELLED (the undoing is done), FAILED (the token
+    ended). It is refused unless the operation is still one that can end so.
+    """
+
+    operation: int
+    outcome: int
+    text: str
+
+
+def needs_more_nodes(command: Struct) -> bool:
+    """Return whether a command says that there may be more nodes than those rules know that are before version 9."""
+    # Asked of each command of the metadata shard: isinstance would make a union of the two each time.
+    return (type(command) is PutNode or type(command) is BeginAdd) and command.nodes_max > NODES_MAX_UNSAID
+
+
+class PutGroup(Struct, frozen=True, tag=16):
+    """Any shard: a consumer group with these settings. The metadata shard holds the true copy.
+
+    `new_only`: a group that is there already keeps its settings, whoever gave it those meanwhile. `deletion`: the last
+    one of a group of this name that the proposer knew of; a group that is older than that must go first. The group
+    keeps its topic policies, unless `sets_policies` replaces them with `policies`.
+    """
+
+    name: str
+    attempts_max: int
+    lease_ms: int
+    backoff_ms_min: int
+    backoff_ms_max: int
+    new_only: bool = False
+    deletion: int = 0
+    sets_policies: bool = False
+    policies: tuple[TopicPolicy, ...] = ()
+
+
+class PutTopicPolicy(Struct, frozen=True, tag=36):
+    """Metadata shard: set a group's policy for one topic, or `remove` it. Other shards get it through PutGroup."""
+
+    name: str
+    policy: TopicPolicy
+    remove: bool = False
+
+
+class JoinGroup(Struct, frozen=True, tag=37):
+    """Any shard: give a group a position on each of these queues where it has none. Nothing is leased."""
+
+    group: str
+    topic: str
+    topic_id: int
+    queues: tuple[int, ...]
+    start_at_latest: bool
+
+
+class DeleteGroup(Struct, frozen=True, tag=32):
+    """Metadata shard: there is no such group any more; every shard lets go of what it holds for it."""
+
+    name: str
+
+
+class DropGroup(Struct, frozen=True, tag=33):
+    """Any shard: remove what a group left that was deleted at that index of the metadata shard.
+
+    Handles about `limit` keys; the result says whether it is complete, otherwise ask again.
+    """
+
+    name: str
+    deletion: int
+    limit: int
+
+
+class DropDeadLetters(Struct, frozen=True, tag=34):
+    """Any shard: the dead letters of a group on a queue that were given up by `until_ms` may go.
+
+    From the lowest offset on, up to the first that is younger. Those out of one queue entry lie under one key and go
+    together, at most `limit` keys at once; the result says whether it is complete, otherwise ask again.
+    """
+
+    group: str
+    topic: str
+    topic_id: int
+    queue: int
+    until_ms: int
+    limit: int
 
 
 class Barrier(Struct, frozen=True, tag=0):

@@ -9,9 +9,9 @@ from typing import Any, TypeVar, cast
 import msgspec
 from msgspec.structs import replace
 
-from tallymq.txn import keys
-from tallymq.txn.state import MARK, BodyState, Counts, Source
-from tallymq.txn.types import (
+from tallymq.txn.model import keys
+from tallymq.txn.model.state import MARK, BodyState, Counts, Source
+from tallymq.txn.model.types import (
     ChecksDue,
     Delete,
     Effect,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum
 
-from tallymq.txn.types import Reference, Struct, TransactionState
+from tallymq.txn.model.types import Reference, Struct, TransactionState
 
 
 class Refusal(Enum):

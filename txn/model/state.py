@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.txn.types import (
+from tallymq.txn.model.types import (
     Coordinator,
     NodeStage,
     OperationKind,

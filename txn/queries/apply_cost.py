@@ -11,16 +11,23 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
-from tallymq.txn import bits, coordinator, keys, transaction, turn
-from tallymq.txn.commands import (
+from tallymq.txn.consumption import key_lock
+from tallymq.txn.consumption.group import on_topic, present
+from tallymq.txn.consumption.lease import KEY_RECORDS_MAX, RECORDS_MAX
+from tallymq.txn.messages import coordinator, transaction
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import (
     Acknowledge,
     Command,
     Confirm,
     Decide,
     Decision,
+    DropDeadLetters,
+    DropGroup,
     DropQueue,
     Extend,
     Inquire,
+    JoinGroup,
     Lease,
     LeasedRange,
     NegativeAcknowledge,
@@ -31,12 +38,9 @@ from tallymq.txn.commands import (
     TrimQueue,
     records_of,
 )
-from tallymq.txn.commands_groups import DropDeadLetters, DropGroup, JoinGroup
-from tallymq.txn.draft import Draft, reading
-from tallymq.txn.group import on_topic, present
-from tallymq.txn.lease import KEY_RECORDS_MAX, RECORDS_MAX
-from tallymq.txn.outcomes import Refusal
-from tallymq.txn.state import (
+from tallymq.txn.model.draft import Draft, reading
+from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.state import (
     CoordinatorState,
     CursorState,
     DecisionState,
@@ -47,7 +51,7 @@ from tallymq.txn.state import (
     PieceState,
     QueueState,
 )
-from tallymq.txn.types import Participant, Role, TransactionState, View
+from tallymq.txn.model.types import Participant, Role, TransactionState, View
 
 EFFORT_MAX = 4_096
 """Of one entry of several commands: some 80 ms where each record is looked at."""
@@ -274,7 +278,7 @@ def _of_lease(draft: Draft, command: Lease) -> int:
         # With each that was never leased may come others of its key.
         again = min(cursor.waiting * max(command.key_records_max, 1), cursor.waiting + cursor.behind, wanted)
     fresh = queue.next_offset - start
-    return again + min(fresh, turn.SCANNED_MAX) if queue.ordered_by_key else min(again + fresh, wanted)
+    return again + min(fresh, key_lock.SCANNED_MAX) if queue.ordered_by_key else min(again + fresh, wanted)
 
 
 def _of_half(half: HalfState) -> int:

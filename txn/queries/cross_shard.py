@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from tallymq.txn import coordinator, keys, rules
-from tallymq.txn.answers import HalfInfo, InquiryLine, Telling
-from tallymq.txn.commands import Confirmation, Question, Resolution
-from tallymq.txn.draft import Draft, reading
-from tallymq.txn.queries_transactions import half_info
-from tallymq.txn.state import DecisionState, FrameState, HalfState, Mark
-from tallymq.txn.types import Coordinator, Participant, Role, TransactionState, View
+from tallymq.txn.messages import coordinator
+from tallymq.txn.metadata import versioning
+from tallymq.txn.model import keys
+from tallymq.txn.model.answers import HalfInfo, InquiryLine, Telling
+from tallymq.txn.model.commands import Confirmation, Question, Resolution
+from tallymq.txn.model.draft import Draft, reading
+from tallymq.txn.model.state import DecisionState, FrameState, HalfState, Mark
+from tallymq.txn.model.types import Coordinator, Participant, Role, TransactionState, View
+from tallymq.txn.queries.transactions import half_info
 
 
 def rules_known(view: View) -> int:
     """Return the rules version that every member of the shard is known to know; 0: nobody has found out."""
-    return rules.known(reading(view))
+    return versioning.known(reading(view))
 
 
 def shards_to_tell(view: View) -> list[int]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from tallymq.txn import bits, keys
-from tallymq.txn.answers import GroupStanding, HalfInfo, MessageStanding
-from tallymq.txn.draft import Draft, reading
-from tallymq.txn.piece import Spanning, entries_at, overlapping, spanning
-from tallymq.txn.state import CursorState, DeadState, QueueEntry, QueueState, TimesState
-from tallymq.txn.types import StandingStage, View
+from tallymq.txn.consumption.in_flight import Spanning, entries_at, overlapping, spanning
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.answers import GroupStanding, HalfInfo, MessageStanding
+from tallymq.txn.model.draft import Draft, reading
+from tallymq.txn.model.state import CursorState, DeadState, QueueEntry, QueueState, TimesState
+from tallymq.txn.model.types import StandingStage, View
 
 ENTRIES_MAX = 4_096
 """Entries of the queue that are looked at, from the time the message could be visible on."""

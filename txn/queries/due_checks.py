@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tallymq.txn import keys
-from tallymq.txn.answers import CheckLine, HalfInfo
-from tallymq.txn.draft import reading
-from tallymq.txn.queries_transactions import half_info
-from tallymq.txn.state import HalfState, Mark
-from tallymq.txn.types import View
+from tallymq.txn.model import keys
+from tallymq.txn.model.answers import CheckLine, HalfInfo
+from tallymq.txn.model.draft import reading
+from tallymq.txn.model.state import HalfState, Mark
+from tallymq.txn.model.types import View
+from tallymq.txn.queries.transactions import half_info
 
 
 def check_lines(view: View, after: tuple[str, str] | None, limit: int) -> list[CheckLine]:

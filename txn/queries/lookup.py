@@ -5,15 +5,23 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from tallymq.txn import bits, keys, turn
-from tallymq.txn.answers import DeadLetterInfo, GroupCopy, GroupInfo, GroupQueueInfo, QueueInfo, Seat, TopicInfo
-from tallymq.txn.body import is_body_needed, needed_bodies
-from tallymq.txn.dead_letter import first_died_ms
-from tallymq.txn.draft import Draft, reading
-from tallymq.txn.lease import Room, next_due_ms, read_pieces
-from tallymq.txn.outcomes import LeasedPiece
-from tallymq.txn.piece import floor_of
-from tallymq.txn.queries_checks import (
+from tallymq.txn.consumption import key_lock
+from tallymq.txn.consumption.dead_letter import first_died_ms
+from tallymq.txn.consumption.in_flight import floor_of
+from tallymq.txn.consumption.lease import Room, next_due_ms, read_pieces
+from tallymq.txn.maintenance.timer import next_timer_ms as _next_timer_ms
+from tallymq.txn.maintenance.trimming import floors
+from tallymq.txn.maintenance.trimming import is_held as _is_held
+from tallymq.txn.maintenance.trimming import trim_until as _trim_until
+from tallymq.txn.messages.body import is_body_needed, needed_bodies
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.answers import DeadLetterInfo, GroupCopy, GroupInfo, GroupQueueInfo, QueueInfo, Seat, TopicInfo
+from tallymq.txn.model.draft import Draft, reading
+from tallymq.txn.model.outcomes import LeasedPiece
+from tallymq.txn.model.state import CursorState, DeadState, GroupState, PieceState, QueueState, TopicState
+from tallymq.txn.model.types import View
+from tallymq.txn.queries.delivery import standing
+from tallymq.txn.queries.due_checks import (
     check_lines,
     checks_due,
     line_due,
@@ -21,15 +29,8 @@ from tallymq.txn.queries_checks import (
     next_check_ms,
     unanswered_total,
 )
-from tallymq.txn.queries_delivery import standing
-from tallymq.txn.queries_nodes import node, nodes, operation, operations, running_operation
-from tallymq.txn.queries_transactions import half, halves, in_doubt_total, message, transaction
-from tallymq.txn.state import CursorState, DeadState, GroupState, PieceState, QueueState, TopicState
-from tallymq.txn.timer import next_timer_ms as _next_timer_ms
-from tallymq.txn.trimming import floors
-from tallymq.txn.trimming import is_held as _is_held
-from tallymq.txn.trimming import trim_until as _trim_until
-from tallymq.txn.types import View
+from tallymq.txn.queries.nodes import node, nodes, operation, operations, running_operation
+from tallymq.txn.queries.transactions import half, halves, in_doubt_total, message, transaction
 
 __all__ = [
     "browse",
@@ -342,4 +343,4 @@ def key_hashes(view: View, topic: str, number: int, first_offset: int, count: in
     if state is None:
         return set()
     place = keys.place_of(state.topic_id, number)
-    return {key_hash for _, key_hash in turn.key_hashes_at(draft, place, first_offset, bits.full(count))}
+    return {key_hash for _, key_hash in key_lock.key_hashes_at(draft, place, first_offset, bits.full(count))}

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from tallymq.txn import keys
-from tallymq.txn import node as registry
-from tallymq.txn import operation as rules
-from tallymq.txn.answers import NodeInfo, OperationInfo
-from tallymq.txn.draft import Draft, reading
-from tallymq.txn.state import NodeState, OperationState
-from tallymq.txn.types import View
+from tallymq.txn.metadata import node as registry
+from tallymq.txn.metadata import operation as rules
+from tallymq.txn.model import keys
+from tallymq.txn.model.answers import NodeInfo, OperationInfo
+from tallymq.txn.model.draft import Draft, reading
+from tallymq.txn.model.state import NodeState, OperationState
+from tallymq.txn.model.types import View
 
 
 def nodes(view: View) -> list[NodeInfo]:

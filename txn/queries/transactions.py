@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from enum import Enum
 
-from tallymq.txn import keys
-from tallymq.txn.answers import DecisionInfo, HalfInfo, MessageInfo
-from tallymq.txn.bits import unpack
-from tallymq.txn.body import is_body_needed
-from tallymq.txn.draft import Draft, reading
-from tallymq.txn.state import DecisionState, FrameState, HalfState, Mark
-from tallymq.txn.transaction import states_of
-from tallymq.txn.types import TransactionState, View
+from tallymq.txn.messages.body import is_body_needed
+from tallymq.txn.messages.transaction import states_of
+from tallymq.txn.model import keys
+from tallymq.txn.model.answers import DecisionInfo, HalfInfo, MessageInfo
+from tallymq.txn.model.bits import unpack
+from tallymq.txn.model.draft import Draft, reading
+from tallymq.txn.model.state import DecisionState, FrameState, HalfState, Mark
+from tallymq.txn.model.types import TransactionState, View
 
 
 class Listed(Enum):

@@ -7,20 +7,17 @@ import asyncio
 import structlog
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.calls import Context, Draining
-from tallymq.service.cluster import Cluster
-from tallymq.service.delivery import Delivery
-from tallymq.service.errors import Refused
-from tallymq.service.groups import ensure_true_copy
-from tallymq.service.leases import Leases
-from tallymq.service.member import Member
-from tallymq.service.metrics import Metrics
-from tallymq.service.positions import join_led_shards, join_shard
-from tallymq.service.subscription import Subscription
-from tallymq.service.tasks import Tasks
-from tallymq.service.undelivered import Undelivered
-from tallymq.service.unsent import Unsent
-from tallymq.service.validation import (
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.delivery import Delivery
+from tallymq.service.core.consume.groups import ensure_true_copy
+from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.positions import join_led_shards, join_shard
+from tallymq.service.core.consume.undelivered import Undelivered
+from tallymq.service.core.consume.unsent import Unsent
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.validation import (
     FETCH_BYTES_MAX,
     LEASE_MS_MAX,
     LEASE_MS_MIN,
@@ -30,8 +27,11 @@ from tallymq.service.validation import (
     check_present,
     check_range,
 )
-from tallymq.txn.answers import TopicInfo
-from tallymq.txn.lease import KEY_RECORDS_MAX
+from tallymq.service.fronts.grpc.calls import Context, Draining
+from tallymq.service.fronts.native.subscription import Subscription
+from tallymq.service.observability.metrics import Metrics
+from tallymq.txn.consumption.lease import KEY_RECORDS_MAX
+from tallymq.txn.model.answers import TopicInfo
 
 RECORDS_DEFAULT = 1_024
 GATHER_S = 0.25
@@ -40,7 +40,7 @@ leases of what came first do not wait."""
 LOOK_S = 5.0
 """How often it is looked for consumers that read nothing."""
 
-log = structlog.get_logger("tallymq.service.consumers")
+log = structlog.get_logger("tallymq.service.core.consume.consumers")
 
 
 class Consumers:

@@ -16,20 +16,20 @@ from msgspec.structs import replace
 
 from tallymq.proto import frames_pb2
 from tallymq.proto.slices import Sliced, are_consecutive, positions_of
-from tallymq.service.calls import log
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused, from_outcome
-from tallymq.service.groups import ensure_on_shard
-from tallymq.service.host import Shard
-from tallymq.service.member import Member
-from tallymq.service.metrics import Metrics
-from tallymq.service.pace import Turns
-from tallymq.service.upgrade import enable_refunds
-from tallymq.txn import queries
-from tallymq.txn.answers import TopicInfo
-from tallymq.txn.bits import first
-from tallymq.txn.commands import Extend, Lease, LeasedRange, rules_version
-from tallymq.txn.outcomes import Leased, LeasedPiece, Refusal
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.groups import ensure_on_shard
+from tallymq.service.core.consume.member import Member
+from tallymq.service.core.errors import Refused, from_outcome
+from tallymq.service.core.host import Shard
+from tallymq.service.core.time_slices import Turns
+from tallymq.service.core.upgrade import enable_refunds
+from tallymq.service.fronts.grpc.calls import log
+from tallymq.service.observability.metrics import Metrics
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.bits import first
+from tallymq.txn.model.commands import Extend, Lease, LeasedRange, rules_version
+from tallymq.txn.model.outcomes import Leased, LeasedPiece, Refusal
+from tallymq.txn.queries import lookup
 
 RETRY_S, RETRY_S_MAX = 0.2, 5.0
 """Pause before a lane asks again after a refusal, or for a queue of its topic that its shard does not have.
@@ -121,11 +121,11 @@ class Lane:
     def _has_something(self) -> bool:
         """Return whether a Lease command would find anything, or give a new group its place on the queue."""
         view = self.shard.view
-        queue = queries.queue(view, self.topic, self.queue)
+        queue = lookup.queue(view, self.topic, self.queue)
         if queue is None or queue.topic_id != self.topic_id:
             self._retry_soon()
             return False
-        self._may_have = queries.has_something(view, self.group, self.topic, self.queue, self.shard.clock_ms)
+        self._may_have = lookup.has_something(view, self.group, self.topic, self.queue, self.shard.clock_ms)
         return self._may_have
 
     async def _work(self, given: tuple[Member, tuple[int, int]] | None) -> None:
@@ -320,7 +320,7 @@ async def deliveries_of(
 
 
 def _key_hashes(shard: Shard, piece: LeasedPiece) -> set[int]:
-    return queries.key_hashes(shard.view, piece.topic, piece.queue, piece.first_offset, piece.count)
+    return lookup.key_hashes(shard.view, piece.topic, piece.queue, piece.first_offset, piece.count)
 
 
 def delivery_of(piece: LeasedPiece, batch: Sliced, ordered_by_key: bool = False) -> frames_pb2.Delivery:

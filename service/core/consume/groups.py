@@ -7,13 +7,13 @@ shard that needs it, and is adopted by the metadata shard when its leader next c
 
 from __future__ import annotations
 
-from tallymq.service.cluster import Cluster
-from tallymq.service.host import Shard
-from tallymq.service.upgrade import enable_refunds
-from tallymq.txn import queries
-from tallymq.txn.answers import GroupCopy, GroupInfo
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.group import default_group
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
+from tallymq.service.core.upgrade import enable_refunds
+from tallymq.txn.consumption.group import default_group
+from tallymq.txn.model.answers import GroupCopy, GroupInfo
+from tallymq.txn.model.commands import PutGroup
+from tallymq.txn.queries import lookup
 
 
 def put_group(info: GroupInfo | PutGroup, deletion: int, *, new_only: bool = False) -> PutGroup:
@@ -27,28 +27,28 @@ def put_group(info: GroupInfo | PutGroup, deletion: int, *, new_only: bool = Fal
 
 def is_news(metadata: Shard, copy: GroupCopy) -> bool:
     """Return whether a group that a shard has is one that the metadata shard has not heard of, nor deleted."""
-    known = queries.group_copy(metadata.view, copy.name)
+    known = lookup.group_copy(metadata.view, copy.name)
     return known is None or (known.info is None and not known.leaving and copy.deletion >= known.deletion)
 
 
 def deletion_of(metadata: Shard, name: str) -> int:
     """Return the last deletion of a group of this name that this node's copy of the metadata shard knows of."""
-    known = queries.group_copy(metadata.view, name)
+    known = lookup.group_copy(metadata.view, name)
     return 0 if known is None else known.deletion
 
 
 async def ensure_true_copy(cluster: Cluster, name: str) -> None:
     """Make the group in the metadata shard if it is new and this node leads that shard; raises Refused."""
     metadata = cluster.metadata
-    if metadata.is_leader and queries.group(metadata.view, name) is None:
+    if metadata.is_leader and lookup.group(metadata.view, name) is None:
         await cluster.require(metadata, put_group(default_group(name), deletion_of(metadata, name), new_only=True))
 
 
 async def ensure_on_shard(cluster: Cluster, shard: Shard, name: str) -> None:
     """Make the group on a shard that does not know it, with the settings of the true copy; raises Refused."""
     await ensure_true_copy(cluster, name)
-    if queries.group(shard.view, name) is None:
-        known = queries.group(cluster.metadata.view, name) or default_group(name)
+    if lookup.group(shard.view, name) is None:
+        known = lookup.group(cluster.metadata.view, name) or default_group(name)
         if known.policies:
             await enable_refunds(cluster, shard)
         await cluster.require(shard, put_group(known, deletion_of(cluster.metadata, name), new_only=True))

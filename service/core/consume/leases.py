@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from tallymq.proto import messaging_pb2
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused
-from tallymq.service.host import Shard
-from tallymq.service.upgrade import enable_refunds
-from tallymq.service.validation import (
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.upgrade import enable_refunds
+from tallymq.service.core.validation import (
     DELAY_MS_MAX,
     LEASE_MS_MAX,
     LEASE_MS_MIN,
@@ -21,10 +21,10 @@ from tallymq.service.validation import (
     check_ranges,
     check_text,
 )
-from tallymq.txn import queries
-from tallymq.txn.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
-from tallymq.txn.outcomes import RangesDone, Refusal
-from tallymq.txn.queries_effort import AboutLeases, ranges_in_portions
+from tallymq.txn.model.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
+from tallymq.txn.model.outcomes import RangesDone, Refusal
+from tallymq.txn.queries import lookup
+from tallymq.txn.queries.apply_cost import AboutLeases, ranges_in_portions
 
 LeaseRequest = (
     messaging_pb2.AcknowledgeRequest
@@ -77,7 +77,7 @@ class Leases:
 
     async def _can_refund(self, shard: Shard, group: str) -> bool:
         # A request for an unknown group is refused, and must not raise the shard's version first.
-        return queries.group(shard.view, group) is not None and await enable_refunds(self._cluster, shard)
+        return lookup.group(shard.view, group) is not None and await enable_refunds(self._cluster, shard)
 
     def _place(self, request: LeaseRequest) -> tuple[Shard, tuple[LeasedRange, ...]]:
         """Return the one shard that all ranges are of, and the ranges as the rules know them."""

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING
 import structlog
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.allowance import Allowance
-from tallymq.service.unsent import LITTLE_BYTES, Unsent
+from tallymq.service.core.consume.unsent import LITTLE_BYTES, Unsent
+from tallymq.service.core.consume.window import Allowance
 
 if TYPE_CHECKING:
-    from tallymq.service.delivery import Lane
+    from tallymq.service.core.consume.delivery import Lane
 
 LEASE_BYTES_MAX = 3 << 20
 LEASE_RECORDS_MAX = 1_024
 """Of one Lease command. Messages that were published singly are found and read one by one, on all nodes of a shard."""
 
-log = structlog.get_logger("tallymq.service.consumers")
+log = structlog.get_logger("tallymq.service.core.consume.consumers")
 
 
 class Member:

@@ -6,18 +6,17 @@ import asyncio
 
 import structlog
 
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused
-from tallymq.service.groups import ensure_on_shard
-from tallymq.service.host import Shard
-from tallymq.service.upgrade import enable_refunds
-from tallymq.service.validation import LEASE_MS_MIN
-from tallymq.txn import queries
-from tallymq.txn.answers import TopicInfo
-from tallymq.txn.commands import Command, Lease
-from tallymq.txn.commands_groups import JoinGroup
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.groups import ensure_on_shard
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.upgrade import enable_refunds
+from tallymq.service.core.validation import LEASE_MS_MIN
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.commands import Command, JoinGroup, Lease
+from tallymq.txn.queries import lookup
 
-log = structlog.get_logger("tallymq.service.positions")
+log = structlog.get_logger("tallymq.service.core.consume.positions")
 
 
 async def join_shard(
@@ -30,7 +29,7 @@ async def join_shard(
     queues = tuple(
         queue
         for queue, number in enumerate(topic.queue_shards)
-        if number == shard.number and not queries.has_position(shard.view, group, topic.topic_id, queue)
+        if number == shard.number and not lookup.has_position(shard.view, group, topic.topic_id, queue)
     )
     if not queues:
         return
@@ -44,7 +43,7 @@ async def join_shard(
         commands = [
             Lease(group, topic.name, queue, 0, 1, 0, LEASE_MS_MIN, start_at_latest=True)
             for queue in queues
-            if not queries.has_position(shard.view, group, topic.topic_id, queue)
+            if not lookup.has_position(shard.view, group, topic.topic_id, queue)
         ]
     for result in await asyncio.gather(*(cluster.require(shard, each) for each in commands), return_exceptions=True):
         if isinstance(result, BaseException):

@@ -9,19 +9,19 @@ from collections.abc import Callable, Sequence
 import structlog
 
 from tallymq.proto import frames_pb2
-from tallymq.service.calls import Draining
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused
-from tallymq.service.leases import Leases
-from tallymq.service.member import Member
-from tallymq.service.tasks import Tasks
-from tallymq.txn.answers import TopicInfo
-from tallymq.txn.commands import LeasedRange
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.consume.member import Member
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.fronts.grpc.calls import Draining
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.commands import LeasedRange
 
 DRAIN_WAIT_S = 2.0
 """How long a draining node keeps a call open for its release. A shard without a quorum would never answer."""
 
-log = structlog.get_logger("tallymq.service.consumers")
+log = structlog.get_logger("tallymq.service.core.consume.consumers")
 
 Unwritten = Callable[[], Sequence[frames_pb2.Delivery]]
 

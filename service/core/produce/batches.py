@@ -13,9 +13,9 @@ from google.protobuf.message import DecodeError
 
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.key_hashes import KeyMissingError, key_hashes
-from tallymq.service.errors import Refused
-from tallymq.service.validation import QUEUE_COUNT_MAX, RECORDS_MAX, check_name
-from tallymq.txn.types import Batch
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.validation import QUEUE_COUNT_MAX, RECORDS_MAX, check_name
+from tallymq.txn.model.types import Batch
 
 BATCHES_MAX = 256
 RECORD_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024

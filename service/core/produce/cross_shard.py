@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tallymq.proto import frames_pb2
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused
-from tallymq.service.host import Shard
-from tallymq.service.joint_words import coordinator_of, participant_of
-from tallymq.service.validation import TIME_MS_MAX, check_items, check_present, check_range
-from tallymq.txn.commands import Prepare, PrepareCoordinator, PrepareParticipant, rules_version
-from tallymq.txn.queries_effort import TRANSACTION_EFFORT_MAX, effort_of_participants
-from tallymq.txn.types import Participant
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.transactions.resolution_codec import coordinator_of, participant_of
+from tallymq.service.core.validation import TIME_MS_MAX, check_items, check_present, check_range
+from tallymq.txn.model.commands import Prepare, PrepareCoordinator, PrepareParticipant, rules_version
+from tallymq.txn.model.types import Participant
+from tallymq.txn.queries.apply_cost import TRANSACTION_EFFORT_MAX, effort_of_participants
 
 PARTICIPANTS_MAX = 1_024
 

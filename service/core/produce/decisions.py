@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from tallymq.raftlog.errors import OutcomeUnknown
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused
-from tallymq.service.host import Shard
-from tallymq.txn.commands import Decide, Decision
-from tallymq.txn.outcomes import Decided, DecisionOutcome, Refusal, Result
-from tallymq.txn.queries_effort import decisions_in_portions
-from tallymq.txn.transaction import contradicted
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.txn.messages.transaction import contradicted
+from tallymq.txn.model.commands import Decide, Decision
+from tallymq.txn.model.outcomes import Decided, DecisionOutcome, Refusal, Result
+from tallymq.txn.queries.apply_cost import decisions_in_portions
 
 _EXPIRED = DecisionOutcome(0, 0, Refusal.HANDLE_EXPIRED)
 

@@ -11,17 +11,17 @@ import msgspec
 from google.protobuf.message import Message
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.raftlog.answer import outcome_of
-from tallymq.service.batches import check_frame, hashes_of_keys, to_rules
-from tallymq.service.cluster import Cluster
-from tallymq.service.deciding import propose_decisions
-from tallymq.service.errors import Refused, from_outcome, to_message
-from tallymq.service.expected import Expected
-from tallymq.service.host import Shard
-from tallymq.service.identities import DEADLINE_MS_DEFAULT, Identities
-from tallymq.service.joint_frames import joint_command
-from tallymq.service.pace import Pace
-from tallymq.service.validation import (
+from tallymq.raftlog.node.proposal_future import outcome_of
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused, from_outcome, to_message
+from tallymq.service.core.host import Shard
+from tallymq.service.core.produce.batches import check_frame, hashes_of_keys, to_rules
+from tallymq.service.core.produce.cross_shard import joint_command
+from tallymq.service.core.produce.decisions import propose_decisions
+from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
+from tallymq.service.core.produce.piggyback import Expected
+from tallymq.service.core.time_slices import Pace
+from tallymq.service.core.validation import (
     CHECK_AFTER_MS_MAX,
     CHECK_AFTER_MS_MIN,
     DECISIONS_MAX,
@@ -34,12 +34,12 @@ from tallymq.service.validation import (
     check_optional_name,
     check_range,
 )
-from tallymq.txn import outcomes
-from tallymq.txn.answers import TopicInfo
-from tallymq.txn.bits import first
-from tallymq.txn.commands import Decide, Decision, Prepare, Publish, records_of
-from tallymq.txn.outcomes import Decided, Prepared, Refusal, Result, Stored
-from tallymq.txn.types import Batch, Identity
+from tallymq.txn.model import outcomes
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.bits import first
+from tallymq.txn.model.commands import Decide, Decision, Prepare, Publish, records_of
+from tallymq.txn.model.outcomes import Decided, Prepared, Refusal, Result, Stored
+from tallymq.txn.model.types import Batch, Identity
 
 
 class Pending(msgspec.Struct, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from tallymq.proto import messaging_pb2
-from tallymq.txn.types import Identity
+from tallymq.txn.model.types import Identity
 
 DEADLINE_MS_DEFAULT = 60_000
 """By the clock of the shard that stores the frame: it is the one that compares."""

@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Sequence
 
 from tallymq.proto import frames_pb2
-from tallymq.service.batches import check_frame
-from tallymq.service.cluster import TOPIC_WAIT_S
-from tallymq.service.frames import Frames
+from tallymq.service.core.cluster import TOPIC_WAIT_S
+from tallymq.service.core.produce.batches import check_frame
+from tallymq.service.core.produce.frames import Frames
 
 WAITING_BYTES_MAX = 64 << 20
 """Of all frames that wait. Their calls hold as much again: what was received."""

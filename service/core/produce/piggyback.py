@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tallymq.service.cluster import Cluster
-from tallymq.service.delivery import Delivery
-from tallymq.service.host import Shard
-from tallymq.txn.commands import Decision
-from tallymq.txn.queries_transactions import half
-from tallymq.txn.types import Batch
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.delivery import Delivery
+from tallymq.service.core.host import Shard
+from tallymq.txn.model.commands import Decision
+from tallymq.txn.model.types import Batch
+from tallymq.txn.queries.transactions import half
 
 LOOKED_AT_MAX = 8
 """Decisions of one call of which the queues are looked up: many bring so much that a round more hardly counts."""

@@ -6,12 +6,12 @@ import structlog
 
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.slices import visible
-from tallymq.service.host import Shard
-from tallymq.service.logs import LogThrottle
-from tallymq.service.validation import bits_to_bytes
-from tallymq.txn.answers import HalfInfo
+from tallymq.service.core.host import Shard
+from tallymq.service.core.validation import bits_to_bytes
+from tallymq.service.observability.logs import LogThrottle
+from tallymq.txn.model.answers import HalfInfo
 
-log = structlog.get_logger("tallymq.service.checks")
+log = structlog.get_logger("tallymq.service.core.transactions.checks")
 
 
 def check_of(shard: Shard, half: HalfInfo, unreadable: LogThrottle, *, with_records: bool) -> frames_pb2.Check | None:

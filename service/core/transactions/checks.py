@@ -13,19 +13,19 @@ from random import Random
 import structlog
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.calls import Context, Draining
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused
-from tallymq.service.metrics import Metrics
-from tallymq.service.producers import Asked, Line, Party, Producers, who
-from tallymq.service.relay import Relay
-from tallymq.service.sessions import Sessions, read_hello, serve
-from tallymq.service.shard_checks import ShardChecks
-from tallymq.service.tasks import Tasks
-from tallymq.txn.commands import Decide, Decision
-from tallymq.txn.outcomes import Decided
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.transactions.producers import Asked, Line, Party, Producers, who
+from tallymq.service.core.transactions.relay import Relay
+from tallymq.service.core.transactions.sessions import Sessions, read_hello, serve
+from tallymq.service.core.transactions.shard_checks import ShardChecks
+from tallymq.service.fronts.grpc.calls import Context, Draining
+from tallymq.service.observability.metrics import Metrics
+from tallymq.txn.model.commands import Decide, Decision
+from tallymq.txn.model.outcomes import Decided
 
-log = structlog.get_logger("tallymq.service.checks")
+log = structlog.get_logger("tallymq.service.core.transactions.checks")
 
 
 class Checks:

@@ -14,18 +14,18 @@ from random import Random
 
 import structlog
 
-from tallymq.service import joint_words
-from tallymq.service.alarm import Alarm
-from tallymq.service.cluster import Cluster
-from tallymq.service.errands import PARTS_MAX, Errands
-from tallymq.service.errors import Refused
-from tallymq.service.host import Shard
-from tallymq.service.tasks import Tasks
-from tallymq.txn import queries_joint
-from tallymq.txn.answers import HalfInfo
-from tallymq.txn.checking import TOLD_WAIT_MS_MAX, back_off_ms
-from tallymq.txn.commands import CheckSent, Confirm, Inquire, RaiseRules, RecordChecks, Resolve
-from tallymq.txn.types import RULES_VERSION_KEPT
+from tallymq.service.core.alarm import Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.transactions import resolution_codec
+from tallymq.service.core.transactions.resolution_rpc import PARTS_MAX, Errands
+from tallymq.txn.messages.check_backoff import TOLD_WAIT_MS_MAX, back_off_ms
+from tallymq.txn.model.answers import HalfInfo
+from tallymq.txn.model.commands import CheckSent, Confirm, Inquire, RaiseRules, RecordChecks, Resolve
+from tallymq.txn.model.types import RULES_VERSION_KEPT
+from tallymq.txn.queries import cross_shard
 
 PAUSE_MS_MIN, PAUSE_MS_MAX = 100, 30_000
 """The first is over before an election is, and a lost errand is hardly felt; with the last, a shard that is gone for a
@@ -35,7 +35,7 @@ ROUND_MS = 1_000
 FOLLOWED_MS = 1_000
 """Between two looks at a shard that another node leads."""
 
-log = structlog.get_logger("tallymq.service.joint")
+log = structlog.get_logger("tallymq.service.core.transactions.cross_shard")
 
 
 class _Way(Enum):
@@ -80,7 +80,7 @@ class ShardJoint:
         if self._shard.is_leader:
             await self._raise_rules()
         # Looked at where another node leads, too: whoever leads next is not to pass over all that was said until then.
-        to_tell, to_ask = queries_joint.shards_to_tell(self._shard.view), queries_joint.inquiry_lines(self._shard.view)
+        to_tell, to_ask = cross_shard.shards_to_tell(self._shard.view), cross_shard.inquiry_lines(self._shard.view)
         if not self._shard.is_leader:
             self._lines = {name: line for name, line in self._lines.items() if line.under_way}
             self._next_look_ms = self._shard.clock_ms + FOLLOWED_MS
@@ -99,7 +99,7 @@ class ShardJoint:
 
     async def _raise_rules(self) -> None:
         """Have it kept that all members know these rules: later a node that is away holds no transaction up."""
-        if queries_joint.rules_known(self._shard.view) >= RULES_VERSION_KEPT:
+        if cross_shard.rules_known(self._shard.view) >= RULES_VERSION_KEPT:
             return
         if self._cluster.members_know(self._shard, RULES_VERSION_KEPT):
             await self._cluster.require(self._shard, RaiseRules(RULES_VERSION_KEPT))
@@ -133,7 +133,7 @@ class ShardJoint:
 
     async def _tell(self, number: int) -> bool:
         """Tell participants on a shard how they are decided, and note that they know."""
-        page = queries_joint.tellings(self._shard.view, self._shard.number, number, PARTS_MAX)
+        page = cross_shard.tellings(self._shard.view, self._shard.number, number, PARTS_MAX)
         if not page:
             return True
         outcomes = await self._errands.run(number, Resolve(tuple(each.resolution for each in page)))
@@ -145,14 +145,14 @@ class ShardJoint:
 
     async def _ask(self, number: int) -> bool:
         """Ask about participants here whose coordinators are on a shard."""
-        due = queries_joint.inquiries(self._shard.view, number, self._shard.clock_ms, PARTS_MAX)
+        due = cross_shard.inquiries(self._shard.view, number, self._shard.clock_ms, PARTS_MAX)
         if not due:
             return True
-        questions = tuple(queries_joint.question(half, self._shard.number) for half in due)
+        questions = tuple(cross_shard.question(half, self._shard.number) for half in due)
         outcomes = await self._errands.run(number, Inquire(questions))
         if outcomes is None:
             return False
-        decided, waiting = queries_joint.sort_answers(due, map(joint_words.state_of, outcomes))
+        decided, waiting = cross_shard.sort_answers(due, map(resolution_codec.state_of, outcomes))
         if decided:
             await self._errands.resolve(self._shard, decided)
         if waiting:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from tallymq.proto import frames_pb2
-from tallymq.service.errors import clipped
+from tallymq.service.core.errors import clipped
 
 INSTANCES_REMEMBERED_MAX = 100_000
 WAITS_MAX = 10

@@ -16,10 +16,10 @@ from random import Random
 import structlog
 
 from tallymq.proto import frames_pb2, relay_pb2
-from tallymq.service.errors import Refused
-from tallymq.service.producers import Asked, Line, Patience, Producers
-from tallymq.service.sessions import ANSWER_WAIT_S, Session, Sessions
-from tallymq.service.validation import bits_of, bits_to_bytes
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.transactions.producers import Asked, Line, Patience, Producers
+from tallymq.service.core.transactions.sessions import ANSWER_WAIT_S, Session, Sessions
+from tallymq.service.core.validation import bits_of, bits_to_bytes
 
 ASKED_MAX = 16
 """Checks that this node has open at one session elsewhere: so many from each node may wait there for their turn."""
@@ -34,7 +34,7 @@ REMOTE_MAX = 1_000_000
 RETRY_S = 0.1
 """Pause before a connection that was too slow is told the rest."""
 
-log = structlog.get_logger("tallymq.service.relay")
+log = structlog.get_logger("tallymq.service.core.transactions.relay")
 
 Tell = Callable[[str, bytes], bool]
 Answered = Callable[["RemoteSession", Asked, int, int], "asyncio.Future[None] | None"]

@@ -12,11 +12,10 @@ from random import Random
 import structlog
 
 from tallymq.proto import relay_pb2
-from tallymq.service.asking import Asking
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused
-from tallymq.service.host import Shard
-from tallymq.service.joint_words import (
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.transactions.resolution_codec import (
     Errand,
     answers_it,
     errand_message,
@@ -26,17 +25,18 @@ from tallymq.service.joint_words import (
     outcomes_of,
     parts_said,
 )
-from tallymq.service.metrics import Metrics
-from tallymq.txn.commands import Resolution, Resolve, rules_version
-from tallymq.txn.outcomes import Answers, Refusal, Resolved
-from tallymq.txn.queries_effort import resolutions_in_portions
+from tallymq.service.observability.metrics import Metrics
+from tallymq.service.peers.rpc import Asking
+from tallymq.txn.model.commands import Resolution, Resolve, rules_version
+from tallymq.txn.model.outcomes import Answers, Refusal, Resolved
+from tallymq.txn.queries.apply_cost import resolutions_in_portions
 
 PARTS_MAX = 256
 """Of one errand: some 20 kB, and one entry that keeps the other shard a few milliseconds from what else it does."""
 ASKED_MAX = 64
 """Errands under way to one node. Many, for each costs an entry there, and those of one moment are stored together."""
 
-log = structlog.get_logger("tallymq.service.errands")
+log = structlog.get_logger("tallymq.service.core.transactions.resolution_rpc")
 
 
 class Errands:

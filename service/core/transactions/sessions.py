@@ -8,13 +8,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.calls import END, Context, Draining, Writer, read_first
-from tallymq.service.errors import Refused
-from tallymq.service.fields import decode
-from tallymq.service.producers import Asked, Line, Patience
-from tallymq.service.tasks import Tasks
-from tallymq.service.unsent import STALLED_S
-from tallymq.service.validation import bits_of, check_name, check_present, check_range, check_text
+from tallymq.service.core.consume.unsent import STALLED_S
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.transactions.producers import Asked, Line, Patience
+from tallymq.service.core.validation import bits_of, check_name, check_present, check_range, check_text
+from tallymq.service.fronts.grpc.calls import END, Context, Draining, Writer, read_first
+from tallymq.service.fronts.grpc.fields import decode
 
 ANSWER_WAIT_S = 30.0
 """After this long nobody waits for an answer, though it counts when it comes."""

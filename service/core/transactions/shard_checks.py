@@ -17,19 +17,19 @@ from random import Random
 import structlog
 
 from tallymq.proto import frames_pb2
-from tallymq.service.alarm import RETRY_MS, Alarm
-from tallymq.service.check_words import check_of
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused
-from tallymq.service.host import Shard
-from tallymq.service.logs import LogThrottle
-from tallymq.service.metrics import Metrics
-from tallymq.service.producers import Asked, Line, Party, Producers, who
-from tallymq.txn import queries
-from tallymq.txn.answers import HalfInfo
-from tallymq.txn.asking import UNANSWERED_MAX
-from tallymq.txn.checking import back_off_ms, unknown_wait_ms
-from tallymq.txn.commands import CheckSent, RecordChecks, rules_version
+from tallymq.service.core.alarm import RETRY_MS, Alarm
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.transactions.check_messages import check_of
+from tallymq.service.core.transactions.producers import Asked, Line, Party, Producers, who
+from tallymq.service.observability.logs import LogThrottle
+from tallymq.service.observability.metrics import Metrics
+from tallymq.txn.messages.check_backoff import back_off_ms, unknown_wait_ms
+from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
+from tallymq.txn.model.answers import HalfInfo
+from tallymq.txn.model.commands import CheckSent, RecordChecks, rules_version
+from tallymq.txn.queries import lookup
 
 AT_ONCE = 256
 """Half batches of one look, and of one command."""
@@ -50,7 +50,7 @@ BUSY_WAIT_MS = 5_000
 NEXT_LOOK_MS = 100
 FOR_EVER_MS = 1 << 60
 
-log = structlog.get_logger("tallymq.service.checks")
+log = structlog.get_logger("tallymq.service.core.transactions.checks")
 
 
 @dataclass
@@ -170,7 +170,7 @@ class ShardChecks:
             self._full.clear()
             self._notes.clear()
             # Looked at here, too: whoever leads next is not to pass over all that was decided until then.
-            page = queries.check_lines(self._shard.view, self._sweep_after, LINES_AT_ONCE)
+            page = lookup.check_lines(self._shard.view, self._sweep_after, LINES_AT_ONCE)
             self._sweep_after = (page[-1].producer_group, page[-1].principal) if page else None
             return
         await self._record_notes()
@@ -234,7 +234,7 @@ class ShardChecks:
         await self._record(records)
         if line in self._full or not self._producers.has(line):
             return
-        next_ms = queries.line_next_ms(self._shard.view, *line)
+        next_ms = lookup.line_next_ms(self._shard.view, *line)
         if line in self._walks:
             next_ms = now_ms
         if next_ms:
@@ -275,7 +275,7 @@ class ShardChecks:
     def _waiting(self, line: Line, until_ms: int, after: tuple[int, int, int] = (0, 0, 0)) -> Iterator[HalfInfo]:
         """Yield half batches of a line that are due by `until_ms`, in their order, `AT_ONCE` at most."""
         for _ in range(AT_ONCE // PAGE):
-            page = queries.line_due(self._shard.view, *line, until_ms, PAGE, after)
+            page = lookup.line_due(self._shard.view, *line, until_ms, PAGE, after)
             yield from page
             if len(page) < PAGE:
                 return
@@ -359,13 +359,13 @@ class ShardChecks:
         if self._sweep_after is None:
             self._sweep_next_ms = now_ms + SWEEP_MS_MAX
         records: list[CheckSent] = []
-        lines = queries.check_lines(self._shard.view, self._sweep_after, LINES_AT_ONCE)
+        lines = lookup.check_lines(self._shard.view, self._sweep_after, LINES_AT_ONCE)
         for found in lines:
             line = (found.producer_group, found.principal)
             if not self._producers.has(line):
                 if found.next_check_ms <= now_ms:
                     room = SWEEP_AT_ONCE - len(records)
-                    due = queries.line_due(self._shard.view, *line, now_ms, room)
+                    due = lookup.line_due(self._shard.view, *line, now_ms, room)
                     records += [self._counted(half, line, now_ms, "") for half in due]
                     # There may be more of it, or something else later.
                     self._sweep_next_ms = min(self._sweep_next_ms, now_ms + SWEEP_PAUSE_MS)

@@ -15,11 +15,11 @@ import structlog
 from google.protobuf.message import Message
 
 from tallymq.proto import CLUSTER_KEY
-from tallymq.service.errors import Refused, abort, from_exception
-from tallymq.service.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
-from tallymq.service.metrics import Metrics
-from tallymq.service.pace import SharedTurns
-from tallymq.service.validation import PRINCIPAL_BYTES_MAX, check_text
+from tallymq.service.core.errors import Refused, abort, from_exception
+from tallymq.service.core.time_slices import SharedTurns
+from tallymq.service.core.validation import PRINCIPAL_BYTES_MAX, check_text
+from tallymq.service.fronts.grpc.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
+from tallymq.service.observability.metrics import Metrics
 
 Context = grpc.aio.ServicerContext[Any, Any]
 GenericHandler = Any

@@ -14,16 +14,16 @@ from typing import Any
 
 import structlog
 
-from tallymq.raftlog.links_acceptor import Acceptor, address_text, first_of_busiest
-from tallymq.raftlog.tls import why
-from tallymq.service.metrics import CONTENT_TYPE
-from tallymq.service.pace import answer_of
+from tallymq.raftlog.transport.acceptor import Acceptor, address_text, first_of_busiest
+from tallymq.raftlog.transport.tls import why
+from tallymq.service.core.time_slices import answer_of
+from tallymq.service.observability.metrics import CONTENT_TYPE
 
 HEAD_BYTES_MAX = 8 * 1024
 REQUEST_S_MAX = 5.0
 CONNECTIONS_MAX = 64
 
-log = structlog.get_logger("tallymq.service.pages")
+log = structlog.get_logger("tallymq.service.fronts.http.pages")
 
 _REASONS = {
     200: "OK",

@@ -8,22 +8,13 @@ from importlib.metadata import version
 import structlog
 
 from tallymq.proto import admin_pb2, frames_pb2
-from tallymq.service import admin_replies as replies
-from tallymq.service.admin_groups import AdminGroups
-from tallymq.service.admin_joining import AdminJoining
-from tallymq.service.admin_nodes import AdminNodes
-from tallymq.service.admin_operations import AdminOperations
-from tallymq.service.admin_transactions import AdminTransactions
-from tallymq.service.calls import Calls, Draining, GenericHandler
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import are_made, shards_of, standing
-from tallymq.service.delivery import deliveries_of
-from tallymq.service.errors import Refused
-from tallymq.service.fields import WAITING_REQUEST_BYTES_MAX
-from tallymq.service.host import Shard
-from tallymq.service.metrics import Metrics
-from tallymq.service.tasks import Tasks
-from tallymq.service.validation import (
+from tallymq.service.controllers.watching import comes_true, hear_out, wait_until
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.delivery import deliveries_of
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
     NAME_BYTES_MAX,
@@ -33,12 +24,21 @@ from tallymq.service.validation import (
     check_range,
     check_text,
 )
-from tallymq.service.watching import comes_true, hear_out, wait_until
-from tallymq.txn import queries
-from tallymq.txn.answers import TopicInfo
-from tallymq.txn.commands import CreateTopic, DeleteTopic
-from tallymq.txn.outcomes import LeasedPiece, TopicMade
-from tallymq.txn.types import Reference
+from tallymq.service.fronts.grpc.calls import Calls, Draining, GenericHandler
+from tallymq.service.fronts.grpc.fields import WAITING_REQUEST_BYTES_MAX
+from tallymq.service.fronts.native import admin_replies as replies
+from tallymq.service.fronts.native.admin_groups import AdminGroups
+from tallymq.service.fronts.native.admin_joining import AdminJoining
+from tallymq.service.fronts.native.admin_nodes import AdminNodes
+from tallymq.service.fronts.native.admin_operations import AdminOperations
+from tallymq.service.fronts.native.admin_transactions import AdminTransactions
+from tallymq.service.observability.metrics import Metrics
+from tallymq.service.peers.replica_queries import are_made, shards_of, standing
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.commands import CreateTopic, DeleteTopic
+from tallymq.txn.model.outcomes import LeasedPiece, TopicMade
+from tallymq.txn.model.types import Reference
+from tallymq.txn.queries import lookup
 
 SERVICE = "tallymq.v1.Admin"
 QUEUE_COUNT_DEFAULT = 4
@@ -48,7 +48,7 @@ BROWSE_BYTES_MAX = 3 << 20
 BROWSED_AT_ONCE = 100
 """Messages looked up in one turn of the loop: each may have been published or decided by itself."""
 
-log = structlog.get_logger("tallymq.service.admin")
+log = structlog.get_logger("tallymq.service.fronts.native.admin")
 
 
 class Admin:
@@ -142,7 +142,7 @@ class Admin:
         check_range(request.limit, 1, LIMIT_MAX, "limit", zero=True)
         check_text(request.after, 0, NAME_BYTES_MAX, "after")
         await self._cluster.catch_up(self._cluster.metadata)
-        found = queries.topics(self._cluster.metadata.view, request.after, request.limit or LIMIT_MAX)
+        found = lookup.topics(self._cluster.metadata.view, request.after, request.limit or LIMIT_MAX)
         return admin_pb2.ListTopicsReply(topics=[replies.topic(topic) for topic in found])
 
     async def get_topic(self, request: admin_pb2.GetTopicRequest, _principal: str) -> admin_pb2.GetTopicReply:
@@ -162,7 +162,7 @@ class Admin:
         topic = self._cluster.topic(request.topic)
         shard = self._cluster.shard_of_queue(topic, request.queue)
         await self._cluster.catch_up(shard)
-        info = queries.queue(shard.view, topic.name, request.queue)
+        info = lookup.queue(shard.view, topic.name, request.queue)
         if info is None:
             raise Refused("TOPIC_NOT_READY", topic.name)
         offset = max(request.offset, info.first_offset)
@@ -194,7 +194,7 @@ class Admin:
         return topic
 
     def _topic(self, name: str) -> TopicInfo | None:
-        return queries.topic(self._cluster.metadata.view, name)
+        return lookup.topic(self._cluster.metadata.view, name)
 
     def _spread(self, queue_count: int) -> tuple[int, ...]:
         """Return a shard for each queue of a new topic: round robin, each topic beginning where the last ended.
@@ -234,7 +234,7 @@ class Admin:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_ms / 1_000
         while loop.time() < deadline and not self._draining.begun.is_set():
-            info = queries.queue(self._cluster.shards[shard].view, topic, queue)
+            info = lookup.queue(self._cluster.shards[shard].view, topic, queue)
             if info is None or info.next_offset > offset:
                 return
             with Tasks() as tasks:
@@ -247,7 +247,7 @@ async def _pieces(shard: Shard, topic: str, queue: int, offset: int, records_max
     found: list[LeasedPiece] = []
     # All pieces of a batch together have no more bytes than it has.
     batches, size = set[Reference](), 0
-    while records_max and (page := queries.browse(shard.view, topic, queue, offset, min(records_max, BROWSED_AT_ONCE))):
+    while records_max and (page := lookup.browse(shard.view, topic, queue, offset, min(records_max, BROWSED_AT_ONCE))):
         for piece in page:
             size += 0 if piece.reference in batches else piece.reference.length
             if found and size > BROWSE_BYTES_MAX:

@@ -5,19 +5,17 @@ from __future__ import annotations
 import asyncio
 
 from tallymq.proto import admin_pb2
-from tallymq.service import admin_replies as replies
-from tallymq.service.calls import Calls
-from tallymq.service.cluster import Cluster
-from tallymq.service.consumers import Consumers
-from tallymq.service.copies import dead_letters, group_copy, group_page, has_left, shards_of
-from tallymq.service.dead_letters import DROPPED_AT_ONCE
-from tallymq.service.errors import Refused
-from tallymq.service.groups import deletion_of, ensure_true_copy, is_news
-from tallymq.service.groups import put_group as to_command
-from tallymq.service.host import Shard
-from tallymq.service.survey import known
-from tallymq.service.upgrade import enable_refunds
-from tallymq.service.validation import (
+from tallymq.service.controllers.dead_letters import DROPPED_AT_ONCE
+from tallymq.service.controllers.watching import wait_until
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.consumers import Consumers
+from tallymq.service.core.consume.groups import deletion_of, ensure_true_copy, is_news
+from tallymq.service.core.consume.groups import put_group as to_command
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.survey import known
+from tallymq.service.core.upgrade import enable_refunds
+from tallymq.service.core.validation import (
     DELAY_MS_MAX,
     LEASE_MS_MAX,
     LEASE_MS_MIN,
@@ -29,13 +27,15 @@ from tallymq.service.validation import (
     check_range,
     check_text,
 )
-from tallymq.service.watching import wait_until
-from tallymq.txn import queries
-from tallymq.txn.answers import DeadLetterInfo, GroupCopy, GroupInfo
-from tallymq.txn.commands_groups import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy
-from tallymq.txn.group import default_group
-from tallymq.txn.outcomes import DeadLettersDropped
-from tallymq.txn.types import TopicPolicy
+from tallymq.service.fronts.grpc.calls import Calls
+from tallymq.service.fronts.native import admin_replies as replies
+from tallymq.service.peers.replica_queries import dead_letters, group_copy, group_page, has_left, shards_of
+from tallymq.txn.consumption.group import default_group
+from tallymq.txn.model.answers import DeadLetterInfo, GroupCopy, GroupInfo
+from tallymq.txn.model.commands import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy
+from tallymq.txn.model.outcomes import DeadLettersDropped
+from tallymq.txn.model.types import TopicPolicy
+from tallymq.txn.queries import lookup
 
 ATTEMPTS_MAX = 1_000
 
@@ -82,7 +82,7 @@ class AdminGroups:
         if request.topic and not request.HasField("settings"):
             raise Refused("UPGRADE_UNFINISHED", "settings per topic are not in use yet")
         await self._cluster.require(metadata, command)
-        stored = queries.group(metadata.view, request.name)
+        stored = lookup.group(metadata.view, request.name)
         settings = (command.attempts_max, command.lease_ms, command.backoff_ms_min, command.backoff_ms_max)
         info = GroupInfo(request.name, *settings, () if stored is None else stored.policies)
         return admin_pb2.PutGroupReply(group=replies.group_with_policies(info, ()), group_wide=bool(request.topic))
@@ -148,7 +148,7 @@ class AdminGroups:
             # It was there a moment ago: a refusal says that somebody else deleted it in between.
             await self._cluster.ask(metadata, command)
         # Whatever is made anew of the name meanwhile, what is older must be gone.
-        copy = queries.group_copy(metadata.view, request.name)
+        copy = lookup.group_copy(metadata.view, request.name)
         if copy is not None:
             left = dict(self._cluster.shards)
             await wait_until(lambda: self._is_gone(copy, left))
@@ -190,9 +190,9 @@ class AdminGroups:
         topic = self._cluster.topic(request.topic)
         shard = self._cluster.shard_of_queue(topic, request.queue)
         await self._cluster.catch_up(shard)
-        if queries.group(shard.view, request.group) is None:
+        if lookup.group(shard.view, request.group) is None:
             raise Refused("UNKNOWN_GROUP", request.group)
-        place = queries.group_queue(shard.view, request.group, topic.name, request.queue)
+        place = lookup.group_queue(shard.view, request.group, topic.name, request.queue)
         if place is None or not place.dead_letters:
             return admin_pb2.DeleteDeadLettersReply()
         until_ms = request.until_time_ms or shard.clock_ms
@@ -208,7 +208,7 @@ class AdminGroups:
     async def _known(self, name: str) -> GroupInfo:
         """Return a group as the copies here show it; raises Refused UNKNOWN_GROUP."""
         metadata = self._cluster.metadata
-        info = queries.group(metadata.view, name)
+        info = lookup.group(metadata.view, name)
         if info is not None:
             return info
         answers, refused = await self._cluster.query_each(group_copy, [*self._cluster.shards.values()], name)
@@ -216,12 +216,12 @@ class AdminGroups:
             if copy is not None and copy.info is not None and is_news(metadata, copy):
                 # First seen by another node. Once anyone was told that it is there, whoever leads must know of it.
                 await self._cluster.require(metadata, to_command(copy.info, copy.deletion, new_only=True))
-                return queries.group(metadata.view, name) or copy.info
+                return lookup.group(metadata.view, name) or copy.info
         raise refused[min(refused)] if refused else Refused("UNKNOWN_GROUP", name)
 
     async def _is_leaving(self, name: str) -> bool:
         """Return whether there is no such group any more, and some shard still has something of it."""
-        copy = queries.group_copy(self._cluster.metadata.view, name)
+        copy = lookup.group_copy(self._cluster.metadata.view, name)
         return copy is not None and copy.info is None and not await self._is_gone(copy, dict(self._cluster.shards))
 
     async def _is_gone(self, copy: GroupCopy, left: dict[int, Shard]) -> bool:

@@ -7,34 +7,35 @@ from collections.abc import Sequence
 import structlog
 
 from tallymq.proto import admin_pb2
-from tallymq.raftlog.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
-from tallymq.service import admin_replies as replies
-from tallymq.service.authority import Authority, RequestUnusable, SigningRequest
-from tallymq.service.calls import Calls
-from tallymq.service.cluster import Cluster
-from tallymq.service.config import is_ip, is_loopback
-from tallymq.service.config_values import parse_address
-from tallymq.service.copies import members
-from tallymq.service.entrance import Entrance
-from tallymq.service.errors import Refused, from_outcome
-from tallymq.service.host import HEALTHY
-from tallymq.service.reaching import is_host_name, is_wildcard
-from tallymq.service.registry import MEMBERS
-from tallymq.service.settings import AGREED, Address, ServerSettings
-from tallymq.service.tokens import Token, TokenUnreadable, parse
-from tallymq.service.validation import check_range, check_text
-from tallymq.txn import machine, outcomes, queries
-from tallymq.txn.commands import Entry
-from tallymq.txn.commands_nodes import Join
-from tallymq.txn.operation import RECORDS_MAX as OPERATIONS_KEPT
-from tallymq.txn.types import NodeStage
+from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
+from tallymq.service.auth.authority import Authority, RequestUnusable, SigningRequest
+from tallymq.service.auth.join_identity import Entrance
+from tallymq.service.auth.tokens import Token, TokenUnreadable, parse
+from tallymq.service.config.addresses import is_host_name, is_wildcard
+from tallymq.service.config.loading import is_ip, is_loopback
+from tallymq.service.config.settings import AGREED, Address, ServerSettings
+from tallymq.service.config.values import parse_address
+from tallymq.service.controllers.registry import MEMBERS
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused, from_outcome
+from tallymq.service.core.host import HEALTHY
+from tallymq.service.core.validation import check_range, check_text
+from tallymq.service.fronts.grpc.calls import Calls
+from tallymq.service.fronts.native import admin_replies as replies
+from tallymq.service.peers.replica_queries import members
+from tallymq.txn import machine
+from tallymq.txn.metadata.operation import RECORDS_MAX as OPERATIONS_KEPT
+from tallymq.txn.model import outcomes
+from tallymq.txn.model.commands import Entry, Join
+from tallymq.txn.model.types import NodeStage
+from tallymq.txn.queries import lookup
 
 TOKEN_BYTES_MAX = 512
 REQUEST_BYTES_MAX = 16_384
 ADDRESS_BYTES_MIN, ADDRESS_BYTES_MAX = 3, 261
 VERSION_BYTES_MAX = 64
 FORMAT_VERSION_MAX = 1_000_000
-log = structlog.get_logger("tallymq.service.joining")
+log = structlog.get_logger("tallymq.service.bootstrap.joining")
 
 
 class AdminJoining:
@@ -103,7 +104,7 @@ class AdminJoining:
 
     def _still_a_node(self, name: str, key_digest: bytes) -> admin_pb2.JoinReply:
         """Say whether a machine that joined is the node of its name; only who has its key can ask."""
-        node = queries.node(self._cluster.metadata.view, name)
+        node = lookup.node(self._cluster.metadata.view, name)
         if node is None or node.stage not in MEMBERS or node.key_digest != key_digest:
             raise Refused("MEMBERSHIP_ENDED", name)
         return admin_pb2.JoinReply(cluster=self._cluster.name, node=name, shard_count=len(self._cluster.shards))
@@ -118,7 +119,7 @@ class AdminJoining:
     def _check_hosts(self, node: str, hosts: Sequence[str]) -> None:
         """Refuse hosts that the certificate may not say: strange ones, and names of other nodes."""
         taken: set[str] = set()
-        for known in queries.nodes(self._cluster.metadata.view):
+        for known in lookup.nodes(self._cluster.metadata.view):
             if known.name != node and known.stage is not NodeStage.REMOVED:
                 client = parse_address(known.client_address)
                 taken |= {known.name.lower(), known.peer_host.lower(), client.host.lower() if client else ""}
@@ -144,7 +145,7 @@ class AdminJoining:
         A copy that was cut off says so once it has missed its leader for an election timeout. It would have to miss
         within that time that the former self became a member, and was lost, and is replaced.
         """
-        known = queries.node(self._cluster.metadata.view, node)
+        known = lookup.node(self._cluster.metadata.view, node)
         if known is None or known.stage is not NodeStage.WAITING or not self._has_former_self(node):
             return
         if node in self._cluster.host.connected_peers():
@@ -160,7 +161,7 @@ class AdminJoining:
 
     def _has_former_self(self, node: str) -> bool:
         """Return whether a node of this name may have been there before: every one that went did so by an operation."""
-        newest, *earlier = queries.operations(self._cluster.metadata.view, 0, OPERATIONS_KEPT)
+        newest, *earlier = lookup.operations(self._cluster.metadata.view, 0, OPERATIONS_KEPT)
         is_known = newest.node == newest.by or any(node in (each.node, each.by) for each in earlier)
         return is_known or len(earlier) + 1 == OPERATIONS_KEPT
 

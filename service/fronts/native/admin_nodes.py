@@ -13,13 +13,13 @@ from importlib.metadata import version
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.settings import SHARDS_MAX
-from tallymq.service import admin_replies as replies
-from tallymq.service.calls import Calls
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import count_dead_letters
-from tallymq.service.errors import Refused, clipped
-from tallymq.service.group_lags import GroupLags
-from tallymq.service.validation import LIMIT_MAX, check_optional_name, check_range
+from tallymq.service.controllers.group_lags import GroupLags
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused, clipped
+from tallymq.service.core.validation import LIMIT_MAX, check_optional_name, check_range
+from tallymq.service.fronts.grpc.calls import Calls
+from tallymq.service.fronts.native import admin_replies as replies
+from tallymq.service.peers.replica_queries import count_dead_letters
 
 LISTED_MAX = 1_000
 REFUSAL_BYTES_MAX = 1_024

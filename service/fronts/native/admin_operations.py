@@ -4,7 +4,7 @@ Rule 1. Everything is asked of the leader of the metadata shard, which alone kno
 Rule 2. A dry run goes through the very rules that the real one does, on the state as it is, and throws away what they
 would change: so it is refused where the real one would be.
 Rule 3. A token's secret is in the one answer and nowhere else.
-Rule 4. Whoever is no operator changes nothing (`service/operators.py`), and is not told what a change would do.
+Rule 4. Whoever is no operator changes nothing (`service/auth/operators.py`), and is not told what a change would do.
 """
 
 from __future__ import annotations
@@ -14,23 +14,19 @@ from collections.abc import Callable, Iterable, Sequence
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import Refusal
-from tallymq.raftlog.placement import Wished, wished_members
+from tallymq.raftlog.node.placement import Wished, wished_members
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
-from tallymq.service import admin_replies as replies
-from tallymq.service import plans
-from tallymq.service.admin_replies import TEXT_BYTES_MAX
-from tallymq.service.calls import Calls
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import Members, members
-from tallymq.service.entrance import Entrance
-from tallymq.service.errors import Refused, clipped, from_outcome
-from tallymq.service.host import HEALTHY, Shard
-from tallymq.service.leaderless import Absences, leaderless_text
-from tallymq.service.operators import Operators
-from tallymq.service.placing import places_of
-from tallymq.service.registry import said_nodes_max
-from tallymq.service.tokens import SECRET_BYTES, Token
-from tallymq.service.validation import (
+from tallymq.service.auth.join_identity import Entrance
+from tallymq.service.auth.operators import Operators
+from tallymq.service.auth.tokens import SECRET_BYTES, Token
+from tallymq.service.controllers import plans
+from tallymq.service.controllers.placement import places_of
+from tallymq.service.controllers.registry import said_nodes_max
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused, clipped, from_outcome
+from tallymq.service.core.host import HEALTHY, Shard
+from tallymq.service.core.leaderless import Absences, leaderless_text
+from tallymq.service.core.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
     TOKEN_LIFETIME_MS_MAX,
@@ -41,11 +37,24 @@ from tallymq.service.validation import (
     check_range,
     check_text,
 )
-from tallymq.txn import machine, outcomes, queries
-from tallymq.txn.answers import OperationInfo
-from tallymq.txn.commands import Command, Entry
-from tallymq.txn.commands_nodes import BeginAdd, BeginRemove, BeginReplace, CancelOperation, needs_more_nodes
-from tallymq.txn.types import NodeStage, OperationKind, OperationStage
+from tallymq.service.fronts.grpc.calls import Calls
+from tallymq.service.fronts.native import admin_replies as replies
+from tallymq.service.fronts.native.admin_replies import TEXT_BYTES_MAX
+from tallymq.service.peers.replica_queries import Members, members
+from tallymq.txn import machine
+from tallymq.txn.model import outcomes
+from tallymq.txn.model.answers import OperationInfo
+from tallymq.txn.model.commands import (
+    BeginAdd,
+    BeginRemove,
+    BeginReplace,
+    CancelOperation,
+    Command,
+    Entry,
+    needs_more_nodes,
+)
+from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
+from tallymq.txn.queries import lookup
 
 TOKEN_LIFETIME_MS_DEFAULT = 3_600_000
 NUMBER_MAX = (1 << 63) - 1
@@ -135,7 +144,7 @@ class AdminOperations:
         check_text(request.zone, 0, ZONE_BYTES_MAX, "zone")
         _check_lifetime(request.token_lifetime_ms)
         await self._cluster.catch_up(self._cluster.metadata)
-        known = queries.node(self._cluster.metadata.view, request.node)
+        known = lookup.node(self._cluster.metadata.view, request.node)
         zone = request.zone or (known.zone if known is not None else "")
         token = self._token(request.by)
         ends_ms = self._token_end_ms(request.token_lifetime_ms)
@@ -184,7 +193,7 @@ class AdminOperations:
         check_range(request.limit, 1, LIMIT_MAX, "limit", zero=True)
         await self._cluster.catch_up(self._cluster.metadata)
         view = self._cluster.metadata.view
-        found = queries.operations(view, request.before, request.limit or LIMIT_DEFAULT)
+        found = lookup.operations(view, request.before, request.limit or LIMIT_DEFAULT)
         return admin_pb2.ListOperationsReply(operations=[*map(self._shown, found)])
 
     async def get_operation(
@@ -256,7 +265,7 @@ class AdminOperations:
 
     def _present(self) -> frozenset[str]:
         """Return the nodes that hold copies or are to."""
-        nodes = queries.nodes(self._cluster.metadata.view)
+        nodes = lookup.nodes(self._cluster.metadata.view)
         return frozenset(node.name for node in nodes if node.stage is not NodeStage.REMOVED)
 
     async def _begin(self, command: Command) -> admin_pb2.Operation:
@@ -266,7 +275,7 @@ class AdminOperations:
 
     def _operation(self, number: int) -> admin_pb2.Operation:
         view = self._cluster.metadata.view
-        found = queries.operation(view, number)
+        found = lookup.operation(view, number)
         if found is None:
             raise Refused("UNKNOWN_OPERATION", str(number))
         return self._shown(found)
@@ -290,7 +299,7 @@ class AdminOperations:
 
     def _wished(self, *, comes: str, goes: str, zone: str = "") -> dict[int, Wished]:
         """Return who is to have each shard once one has come, to that zone if it is said, and one gone."""
-        places = places_of(queries.nodes(self._cluster.metadata.view), comes=comes, goes=goes, zone=zone)
+        places = places_of(lookup.nodes(self._cluster.metadata.view), comes=comes, goes=goes, zone=zone)
         return {number: wished_members(places, number, self._cluster.copies) for number in self._cluster.shards}
 
     def _held_up(self) -> str:
@@ -308,7 +317,7 @@ class AdminOperations:
         return f"new copies wait for room on the disks of {', '.join(sorted(full))}" if full else ""
 
     def _steps_back(self, number: int, copies: Sequence[plans.Copies]) -> list[plans.Step]:
-        found = queries.operation(self._cluster.metadata.view, number)
+        found = lookup.operation(self._cluster.metadata.view, number)
         assert found is not None, "the rules have just let it be cancelled"
         unwanted, wanted = _undone(found)
         steps = self._steps(copies, comes=wanted, goes=unwanted, joins=False)

@@ -7,16 +7,24 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies import group_queues as queues_of_group
-from tallymq.service.copies import shards_of, topic_queues
-from tallymq.service.errors import clipped
-from tallymq.service.host import HEALTHY, Shard
-from tallymq.service.survey import known
-from tallymq.txn import queries
-from tallymq.txn.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, HalfInfo, OperationInfo, QueueInfo, TopicInfo
-from tallymq.txn.group import on_topic
-from tallymq.txn.types import Coordinator, NodeStage, OperationKind, OperationStage, TransactionState, View
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import clipped
+from tallymq.service.core.host import HEALTHY, Shard
+from tallymq.service.core.survey import known
+from tallymq.service.peers.replica_queries import group_queues as queues_of_group
+from tallymq.service.peers.replica_queries import shards_of, topic_queues
+from tallymq.txn.consumption.group import on_topic
+from tallymq.txn.model.answers import (
+    DeadLetterInfo,
+    GroupInfo,
+    GroupQueueInfo,
+    HalfInfo,
+    OperationInfo,
+    QueueInfo,
+    TopicInfo,
+)
+from tallymq.txn.model.types import Coordinator, NodeStage, OperationKind, OperationStage, TransactionState, View
+from tallymq.txn.queries import lookup
 
 HEALTH_BYTES_MAX = 1_024
 TEXT_BYTES_MAX = 1_024
@@ -176,7 +184,7 @@ def dead_letter(info: DeadLetterInfo) -> admin_pb2.DeadLetter:
 def nodes(cluster: Cluster) -> list[admin_pb2.NodeStatus]:
     """Return all nodes, which of them this one is connected to, and what the registry says of them."""
     connected = cluster.host.connected_peers() | {cluster.node}
-    registered = {info.name: info for info in queries.nodes(cluster.metadata.view)}
+    registered = {info.name: info for info in lookup.nodes(cluster.metadata.view)}
     reply = []
     for node in cluster.nodes:
         info = registered.get(node.node)
@@ -195,7 +203,7 @@ def nodes(cluster: Cluster) -> list[admin_pb2.NodeStatus]:
 
 def operation(info: OperationInfo, view: View) -> admin_pb2.Operation:
     """Return an operation; the end of its token is that of the node it waits for."""
-    awaited = queries.node(view, info.waits_for) if info.waits_for else None
+    awaited = lookup.node(view, info.waits_for) if info.waits_for else None
     return admin_pb2.Operation(
         operation=info.operation,
         kind=_KINDS[info.kind],
@@ -216,7 +224,7 @@ def operation(info: OperationInfo, view: View) -> admin_pb2.Operation:
 def shard_report(info: Shard, cluster: Cluster) -> admin_pb2.ShardReport:
     """Return a shard's copy on this node, and what is known of the others where this node leads it."""
     connected = cluster.host.connected_peers()
-    oldest = queries.halves(info.view, (0, 0), in_doubt_only=True, limit=1)
+    oldest = lookup.halves(info.view, (0, 0), in_doubt_only=True, limit=1)
     return admin_pb2.ShardReport(
         status=shard(info, cluster),
         leads=info.is_leader,
@@ -226,7 +234,7 @@ def shard_report(info: Shard, cluster: Cluster) -> admin_pb2.ShardReport:
         waiting_bytes=info.waiting_bytes,
         oldest_in_doubt_time_ms=oldest[0].prepared_ms if oldest else 0,
         time_ms=info.clock_ms,
-        unanswered=queries.unanswered_total(info.view),
+        unanswered=lookup.unanswered_total(info.view),
         peers=[
             admin_pb2.PeerCopy(
                 node=copy.member,
@@ -252,7 +260,7 @@ def shard(info: Shard, cluster: Cluster) -> admin_pb2.ShardStatus:
         majority_index=info.majority_index,
         applied_index=info.applied_index,
         last_index=info.last_index,
-        in_doubt=queries.in_doubt_total(info.view),
+        in_doubt=lookup.in_doubt_total(info.view),
         health=clipped(info.health, HEALTH_BYTES_MAX),
     )
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from tallymq.proto import admin_pb2
-from tallymq.service.admin_replies import coordinator_id
-from tallymq.service.errors import clipped
-from tallymq.txn.answers import GroupStanding, HalfInfo, MessageStanding
-from tallymq.txn.types import StandingStage
+from tallymq.service.core.errors import clipped
+from tallymq.service.fronts.native.admin_replies import coordinator_id
+from tallymq.txn.model.answers import GroupStanding, HalfInfo, MessageStanding
+from tallymq.txn.model.types import StandingStage
 
 TEXT_BYTES_MAX = 1_024
 

@@ -13,18 +13,15 @@ from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.slices import cut, positions_of
-from tallymq.service import admin_replies as replies
-from tallymq.service.admin_timeline import timeline
-from tallymq.service.calls import Calls
-from tallymq.service.checks import Checks
-from tallymq.service.cluster import Cluster
-from tallymq.service.copies_transactions import decisions_of, halves_of, knows, totals
-from tallymq.service.errors import Refused, clipped, from_outcome
-from tallymq.service.host import Shard
-from tallymq.service.operators import Operators
-from tallymq.service.survey import known
-from tallymq.service.tasks import Tasks
-from tallymq.service.validation import (
+from tallymq.service.auth.operators import Operators
+from tallymq.service.controllers.watching import hear_out
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused, clipped, from_outcome
+from tallymq.service.core.host import Shard
+from tallymq.service.core.survey import known
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.transactions.checks import Checks
+from tallymq.service.core.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
     check_id,
@@ -32,14 +29,17 @@ from tallymq.service.validation import (
     check_range,
     check_text,
 )
-from tallymq.service.watching import hear_out
-from tallymq.txn import queries, queries_joint
-from tallymq.txn.answers import DecisionInfo, HalfInfo
-from tallymq.txn.bits import of
-from tallymq.txn.commands import CheckSent, Decide, Decision, RecordChecks
-from tallymq.txn.outcomes import Decided, DecisionOutcome
-from tallymq.txn.queries_transactions import Listed
-from tallymq.txn.types import TransactionState
+from tallymq.service.fronts.grpc.calls import Calls
+from tallymq.service.fronts.native import admin_replies as replies
+from tallymq.service.fronts.native.admin_timeline import timeline
+from tallymq.service.peers.transaction_queries import decisions_of, halves_of, knows, totals
+from tallymq.txn.model.answers import DecisionInfo, HalfInfo
+from tallymq.txn.model.bits import of
+from tallymq.txn.model.commands import CheckSent, Decide, Decision, RecordChecks
+from tallymq.txn.model.outcomes import Decided, DecisionOutcome
+from tallymq.txn.model.types import TransactionState
+from tallymq.txn.queries import cross_shard, lookup
+from tallymq.txn.queries.transactions import Listed
 
 HALVES_SCANNED_MAX = 20_000
 """Half batches looked at for one reply, so that a filter that matches little cannot go on for ever."""
@@ -73,7 +73,7 @@ class AdminTransactions:
         """Return a message by its id; its record only once it is committed or was published."""
         check_id(request.message_id, "message_id")
         async for shard in self._up_to_date(request.message_id):
-            info = queries.message(shard.view, request.message_id, with_decisions=False)
+            info = lookup.message(shard.view, request.message_id, with_decisions=False)
             if info is None:
                 continue
             reply = admin_pb2.GetMessageReply(topic=info.topic, queue=info.queue)
@@ -123,7 +123,7 @@ class AdminTransactions:
         """Return one transaction, and what is kept of what happened to it."""
         shard, half, bit = await self._find(request.transaction_id)
         half = await _with_decision(self._cluster, shard, half, bit)
-        events = timeline(half, bit, queries.standing(shard.view, half, bit))
+        events = timeline(half, bit, lookup.standing(shard.view, half, bit))
         return admin_pb2.GetTransactionReply(
             transaction=replies.transaction(half, bit, shard.number), events=list(events)
         )
@@ -133,7 +133,7 @@ class AdminTransactions:
     ) -> admin_pb2.CheckTransactionReply:
         """Ask the producer group now."""
         shard, half, bit = await self._find(request.transaction_id)
-        half, bit = queries_joint.decided_by(shard.view, half, bit)
+        half, bit = cross_shard.decided_by(shard.view, half, bit)
         if half.in_doubt >> bit & 1:
             now = CheckSent(half.index, half.batch, shard.clock_ms, counted=False)
             await self._cluster.require(shard, RecordChecks((now,)))
@@ -147,7 +147,7 @@ class AdminTransactions:
         check_text(request.operator, 1, OPERATOR_BYTES_MAX, "operator")
         check_text(request.reason, 1, REASON_BYTES_MAX, "reason")
         shard, half, bit = await self._find(request.transaction_id)
-        half, bit = queries_joint.decided_by(shard.view, half, bit)
+        half, bit = cross_shard.decided_by(shard.view, half, bit)
         if half.coordinator is not None:
             raise Refused("NOT_COORDINATOR", f"its transaction is {replies.coordinator_id(half.coordinator).hex()}")
         bits = 1 << bit
@@ -170,7 +170,7 @@ class AdminTransactions:
             operator=_operator(request, principal),
             reason=request.reason,
         )
-        after = queries.half(shard.view, half.index, half.batch, with_decisions=False) or half
+        after = lookup.half(shard.view, half.index, half.batch, with_decisions=False) or half
         # It is decided: where the lead of the shard is lost meanwhile nobody may say by whom, and that is no refusal.
         with suppress(Refused):
             after = await _with_decision(self._cluster, shard, after, bit)
@@ -180,7 +180,7 @@ class AdminTransactions:
         """Return where a transaction is, without decisions; a shard led here has applied all that was answered."""
         check_id(transaction_id, "transaction_id")
         async for shard in self._up_to_date(transaction_id):
-            found = queries.transaction(shard.view, transaction_id, with_decisions=False)
+            found = lookup.transaction(shard.view, transaction_id, with_decisions=False)
             if found is not None:
                 return shard, found[0], found[1]
         raise Refused("UNKNOWN_TRANSACTION", transaction_id.hex())

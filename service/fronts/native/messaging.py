@@ -8,18 +8,18 @@ from dataclasses import dataclass, field
 from google.protobuf.message import Message
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.calls import Calls, Context, Draining, GenericHandler
-from tallymq.service.checks import Checks
-from tallymq.service.cluster import Cluster
-from tallymq.service.consumers import Consumers
-from tallymq.service.errors import Refused
-from tallymq.service.fields import RECEIVE_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, singles_of_frame
-from tallymq.service.frames import Frames, Pending
-from tallymq.service.leases import Leases
-from tallymq.service.metrics import Metrics
-from tallymq.service.produce import ProduceStream
-from tallymq.service.unheard import Unheard
-from tallymq.service.validation import check_items, check_name
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.consumers import Consumers
+from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.produce.frames import Frames, Pending
+from tallymq.service.core.produce.metadata_wait import Unheard
+from tallymq.service.core.transactions.checks import Checks
+from tallymq.service.core.validation import check_items, check_name
+from tallymq.service.fronts.grpc.calls import Calls, Context, Draining, GenericHandler
+from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, singles_of_frame
+from tallymq.service.fronts.native.produce import ProduceStream
+from tallymq.service.observability.metrics import Metrics
 
 SERVICE = "tallymq.v1.Messaging"
 ROUTE_TOPICS_MAX = 256

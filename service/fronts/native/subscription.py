@@ -7,15 +7,15 @@ from collections import deque
 from itertools import islice
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.calls import END, Context, Draining, Writer, read_first
-from tallymq.service.cluster import Cluster
-from tallymq.service.errors import Refused, from_exception, to_message
-from tallymq.service.fields import decode
-from tallymq.service.leases import Leases
-from tallymq.service.member import Member
-from tallymq.service.metrics import Metrics
-from tallymq.service.tasks import Tasks
-from tallymq.service.unsent import STALLED_S
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.unsent import STALLED_S
+from tallymq.service.core.errors import Refused, from_exception, to_message
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.fronts.grpc.calls import END, Context, Draining, Writer, read_first
+from tallymq.service.fronts.grpc.fields import decode
+from tallymq.service.observability.metrics import Metrics
 
 CREDIT_RECORDS_MAX = 1_000_000
 CREDIT_BYTES_MAX = 1 << 30

@@ -1,8 +1,8 @@
 """Many callers become one entry, in order, within bounds."""
 
-from tallymq.raftlog.proposals import COMMANDS_MAX, Proposals, command_bytes
-from tallymq.txn.commands import Acknowledge, Barrier, Decide, Decision, LeasedRange, NegativeAcknowledge
-from tallymq.txn.queries_effort import EFFORT_MAX
+from tallymq.raftlog.apply.proposals import COMMANDS_MAX, Proposals, command_bytes
+from tallymq.txn.model.commands import Acknowledge, Barrier, Decide, Decision, LeasedRange, NegativeAcknowledge
+from tallymq.txn.queries.apply_cost import EFFORT_MAX
 
 SMALL = command_bytes(Barrier())
 

@@ -4,14 +4,14 @@ import random
 
 import pytest
 
-from tallymq.raftlog.codec import UnknownEntry, encode_entry
-from tallymq.raftlog.keys import applied_key, decode_applied
-from tallymq.raftlog.replica import Overlay, Replica
-from tallymq.raftlog.store import MemoryStore
-from tallymq.txn import queries
-from tallymq.txn.commands import CreateTopic
-from tallymq.txn.outcomes import Refusal, TopicMade
-from tallymq.txn.types import MetadataChanged
+from tallymq.raftlog.apply.replica import Overlay, Replica
+from tallymq.raftlog.storage.keys import applied_key, decode_applied
+from tallymq.raftlog.storage.store import MemoryStore
+from tallymq.raftlog.transport.codec import UnknownEntry, encode_entry
+from tallymq.txn.model.commands import CreateTopic
+from tallymq.txn.model.outcomes import Refusal, TopicMade
+from tallymq.txn.model.types import MetadataChanged
+from tallymq.txn.queries import lookup
 from tests.raftlog.raft.memory_log import MemoryLog
 
 
@@ -46,7 +46,7 @@ def test_an_entry_is_one_batch_with_its_effects_its_place_and_the_applied_index(
     assert len(store.batches) == 1
     assert decode_applied(store.batches[0][applied_key(0)]) == 1
     assert log.location_pair(0, 1)[0] in store.batches[0]
-    assert queries.topic(replica.view, "orders") is not None
+    assert lookup.topic(replica.view, "orders") is not None
     assert MetadataChanged() in heard
 
 
@@ -63,7 +63,7 @@ def test_a_restart_goes_on_behind_what_the_store_has() -> None:
     replica.apply(1, 1, create("orders"))
     again = made(store)[3]
     assert again.applied_index == 1
-    assert again.apply(2, 1, create("orders")) == (TopicMade(queries.topic(again.view, "orders").topic_id, True),)
+    assert again.apply(2, 1, create("orders")) == (TopicMade(lookup.topic(again.view, "orders").topic_id, True),)
     for index in (1, 2, 4):
         with pytest.raises(ValueError, match="after 2"):
             again.apply(index, 1, b"")
@@ -74,7 +74,7 @@ def test_shards_share_a_store_and_see_nothing_of_each_other() -> None:
     second = made(store, shard=1)[3]
     assert isinstance(first.apply(1, 1, create("orders"))[0], TopicMade)
     assert second.apply(1, 1, create("orders")) == (Refusal.NOT_METADATA_SHARD,)
-    assert queries.topic(second.view, "orders") is None
+    assert lookup.topic(second.view, "orders") is None
 
 
 def test_effects_are_readable_while_the_store_is_stalled_and_written_entry_by_entry_after() -> None:
@@ -83,14 +83,14 @@ def test_effects_are_readable_while_the_store_is_stalled_and_written_entry_by_en
     for index, name in enumerate(("a", "b", "c"), 1):
         replica.apply(index, 1, create(name))
     assert store.batches == []
-    assert [topic.name for topic in queries.topics(replica.view, "", 10)] == ["a", "b", "c"]
+    assert [topic.name for topic in lookup.topics(replica.view, "", 10)] == ["a", "b", "c"]
     assert not replica.flush_writes()
     assert replica.pending_bytes > 0
     store.stalled = False
     assert replica.flush_writes()
     assert replica.pending_bytes == 0
     assert [decode_applied(batch[applied_key(0)]) for batch in store.batches] == [1, 2, 3]
-    assert [topic.name for topic in queries.topics(replica.view, "", 10)] == ["a", "b", "c"]
+    assert [topic.name for topic in lookup.topics(replica.view, "", 10)] == ["a", "b", "c"]
 
 
 def test_a_store_that_is_stalled_for_long_is_offered_little_again_and_again() -> None:

@@ -2,32 +2,43 @@
 
 import pytest
 
-from tallymq.raftlog import codec, state_format
-from tallymq.raftlog.codec import UnknownEntry, encode_entry
+from tallymq.raftlog.apply import state_format
+from tallymq.raftlog.apply.replica import Replica
+from tallymq.raftlog.apply.state_format import bring_up_to_date
 from tallymq.raftlog.errors import DirectoryFormatUnknown, LogDamaged, StoreFailed
-from tallymq.raftlog.keys import log_mark_key, state_format_key, state_key
-from tallymq.raftlog.log_mark import BEGINNING, decode_mark, encode_mark
-from tallymq.raftlog.replica import Replica
-from tallymq.raftlog.state_format import bring_up_to_date
-from tallymq.txn import keys, queries
-from tallymq.txn.commands import (
+from tallymq.raftlog.storage.keys import log_mark_key, state_format_key, state_key
+from tallymq.raftlog.transport import codec
+from tallymq.raftlog.transport.codec import UnknownEntry, encode_entry
+from tallymq.raftlog.wal.checkpoint import BEGINNING, decode_mark, encode_mark
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import (
+    BeginAdd,
     Command,
     Decide,
     Decision,
+    DropDeadLetters,
     EnsureQueue,
     Lease,
     LeasedRange,
     NegativeAcknowledge,
     Prepare,
     Publish,
+    PutGroup,
+    PutNode,
     RaiseRules,
 )
-from tallymq.txn.commands_groups import DropDeadLetters, PutGroup
-from tallymq.txn.commands_nodes import BeginAdd, PutNode
-from tallymq.txn.draft import reading
-from tallymq.txn.outcomes import DeadLettersDropped, Decided, DecisionOutcome, HalfBatchStored, OperationBegun, Prepared
-from tallymq.txn.state import FrameState, HalfState
-from tallymq.txn.types import Batch, Identity, Role
+from tallymq.txn.model.draft import reading
+from tallymq.txn.model.outcomes import (
+    DeadLettersDropped,
+    Decided,
+    DecisionOutcome,
+    HalfBatchStored,
+    OperationBegun,
+    Prepared,
+)
+from tallymq.txn.model.state import FrameState, HalfState
+from tallymq.txn.model.types import Batch, Identity, Role
+from tallymq.txn.queries import lookup
 from tests.raftlog.raft.memory_log import MemoryLog
 from tests.raftlog.snapshot.pair import is_done, started
 from tests.support.power_cut_store import PowerCutStore
@@ -84,7 +95,7 @@ def old_store() -> tuple[list[tuple[bytes, bytes]], PowerCutStore]:
         for index, command in enumerate(history(), 1):
             bodies = [b""] * len(getattr(command, "batches", ()))
             replica.apply(index, 1, b"".join(encode_entry(NOW_MS, [(command, bodies)])))
-        assert queries.needed_bodies(replica.view, 0, 100) == [3, 4, 5, 6, 7]
+        assert lookup.needed_bodies(replica.view, 0, 100) == [3, 4, 5, 6, 7]
     prefixes = tuple(state_key(shard, 0, keys.BODIES) for shard in SHARDS)
     old = [pair for pair in before_lines(whole) if not pair[0].startswith((*prefixes, state_format_key()))]
     assert len(old) == len(whole.pairs()) - 1 - 5 * len(SHARDS)
@@ -111,8 +122,8 @@ def test_checks_of_format_2_stand_in_their_groups_line_and_the_counts_stay() -> 
     assert store.pairs() == whole
     for shard in SHARDS:
         view = Replica(shard, store, MemoryLog()).view
-        assert [(line.producer_group, line.principal) for line in queries.check_lines(view, None, 9)] == [("p", "x")]
-        assert [(half.index, half.batch) for half in queries.checks_due(view, NOW_MS + 6_000, 9)] == [(7, 0)]
+        assert [(line.producer_group, line.principal) for line in lookup.check_lines(view, None, 9)] == [("p", "x")]
+        assert [(half.index, half.batch) for half in lookup.checks_due(view, NOW_MS + 6_000, 9)] == [(7, 0)]
 
 
 def test_old_state_is_counted_as_if_it_had_been_counted_along() -> None:

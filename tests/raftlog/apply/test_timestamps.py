@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from tallymq.raftlog.stamps import LOOK_MS, SLEWED_PART, STRAY_MS_MAX, Stamps, median_ms
+from tallymq.raftlog.apply.timestamps import LOOK_MS, SLEWED_PART, STRAY_MS_MAX, Stamps, median_ms
 
 HOUR_MS = 3_600_000
 START_MS = 1_700_000_000_000

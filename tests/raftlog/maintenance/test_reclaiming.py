@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallymq.raftlog import places
+from tallymq.raftlog.maintenance import entry_locations
 from tests.support.reclaim_machine import ReclaimMachine
 
 CUTS = {"freed": 0, "carried": 0, "skipped": 0}
@@ -11,7 +11,7 @@ CUTS = {"freed": 0, "carried": 0, "skipped": 0}
 @pytest.fixture(autouse=True)
 def _short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """So that a pass is many pages, and the first place moves."""
-    monkeypatch.setattr(places, "SPAN", 5)
+    monkeypatch.setattr(entry_locations, "SPAN", 5)
 
 
 @pytest.mark.parametrize("seed", range(60))

@@ -4,13 +4,13 @@ from collections.abc import Iterable, Iterator
 
 import pytest
 
-from tallymq.raftlog import reclaiming
-from tallymq.raftlog.locations import Location
-from tallymq.raftlog.log_bodies import BodyReader
-from tallymq.raftlog.reclaiming import SEGMENTS_AT_ONCE, Reclaiming, _Survey
-from tallymq.raftlog.store import Pair
-from tests.raftlog.storage.test_freeing import BODY_BYTES, SEGMENT_BYTES, OneShard
-from tests.raftlog.storage.test_scrubbing import damage
+from tallymq.raftlog.maintenance import reclaiming
+from tallymq.raftlog.maintenance.reclaiming import SEGMENTS_AT_ONCE, Reclaiming, _Survey
+from tallymq.raftlog.storage.locations import Location
+from tallymq.raftlog.storage.store import Pair
+from tallymq.raftlog.wal.bodies import BodyReader
+from tests.raftlog.maintenance.test_scrubbing import damage
+from tests.raftlog.wal.test_freeing import BODY_BYTES, SEGMENT_BYTES, OneShard
 from tests.support.logs import append, apply_all, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk, MemoryFile
 from tests.support.power_cut_store import PowerCutStore

@@ -7,13 +7,13 @@ from random import Random
 
 import pytest
 
-from tallymq.raftlog import places, scrubbing
-from tallymq.raftlog.keys import first_place_key, location_key, scrub_key
-from tallymq.raftlog.locations import Location
-from tallymq.raftlog.records import BLOCK_BYTES, HEADER_BYTES
-from tallymq.raftlog.scrubbing import Scrubbing, Work
-from tallymq.raftlog.segments import segment_name
-from tests.raftlog.storage.test_freeing import BODY_BYTES, COUNT, OneShard
+from tallymq.raftlog.maintenance import entry_locations, scrubbing
+from tallymq.raftlog.maintenance.scrubbing import Scrubbing, Work
+from tallymq.raftlog.storage.keys import first_place_key, location_key, scrub_key
+from tallymq.raftlog.storage.locations import Location
+from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES
+from tallymq.raftlog.wal.segments import segment_name
+from tests.raftlog.wal.test_freeing import BODY_BYTES, COUNT, OneShard
 from tests.support.memory_disk import MemoryDisk, MemoryFile
 
 NEEDED = (1, 7, 50)
@@ -21,7 +21,7 @@ NEEDED = (1, 7, 50)
 
 @pytest.fixture(autouse=True)
 def _short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(places, "SPAN", 10)
+    monkeypatch.setattr(entry_locations, "SPAN", 10)
     monkeypatch.setattr(scrubbing, "WORK_BYTES", 3 * BODY_BYTES)
 
 

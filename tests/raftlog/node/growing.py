@@ -8,13 +8,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from tallymq.raftlog.errors import OutcomeUnknown
-from tallymq.raftlog.host import Host, ShardHandle
-from tallymq.raftlog.host_opening import close
 from tallymq.raftlog.membership import Change, Configuration, Remove, node_of
-from tallymq.raftlog.placement import Wished, is_as_wished, next_change
+from tallymq.raftlog.node.host import Host, ShardHandle
+from tallymq.raftlog.node.opening import close
+from tallymq.raftlog.node.placement import Wished, is_as_wished, next_change
 from tallymq.raftlog.settings import Member
-from tests.raftlog.host.test_three_nodes import NAMES, Cluster
-from tests.raftlog.host.traffic import Ear, body_of, digest, ensure_queue, settings_for, stored
+from tests.raftlog.node.test_three_nodes import NAMES, Cluster
+from tests.raftlog.node.traffic import Ear, body_of, digest, ensure_queue, settings_for, stored
 from tests.support.ports import free_ports
 from tests.support.waiting import until
 

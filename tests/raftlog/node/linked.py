@@ -8,10 +8,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from tallymq.proto.hello_pb2 import Hello
-from tallymq.raftlog.framing import HEADER, KIND_HELLO, Frame
-from tallymq.raftlog.links import Links
-from tallymq.raftlog.links_hello import Identity
 from tallymq.raftlog.settings import HostSettings, Member, TlsFiles
+from tallymq.raftlog.transport.framing import HEADER, KIND_HELLO, Frame
+from tallymq.raftlog.transport.handshake import Identity
+from tallymq.raftlog.transport.links import Links
 from tests.support.ports import free_ports
 
 

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.raftlog.host.program import LINE_BYTES_MAX
+from tests.raftlog.node.program import LINE_BYTES_MAX
 from tests.support.certificates import Authority
 from tests.support.ports import free_ports
 
@@ -53,7 +53,7 @@ class Process:
         environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONSAFEPATH": "1"}
         # -P keeps the room folders of the checkout from hiding anything; PYTHONPATH is for the tests alone.
         self._process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "tests.raftlog.host.program", json.dumps(self._wanted), env=environment, cwd="/"
+            sys.executable, "-m", "tests.raftlog.node.program", json.dumps(self._wanted), env=environment, cwd="/"
         )
         async with asyncio.timeout(60):
             while True:

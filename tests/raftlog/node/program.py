@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from tallymq.raftlog.errors import NotLeader, OutcomeUnknown, RaftLogError
-from tallymq.raftlog.host import Host, ShardHandle
+from tallymq.raftlog.node.host import Host, ShardHandle
 from tallymq.raftlog.settings import Member, TlsFiles
-from tallymq.txn.outcomes import Refusal
-from tests.raftlog.host.traffic import Ear, digest, ensure_queue, publish, settings_for, stored
+from tallymq.txn.model.outcomes import Refusal
+from tests.raftlog.node.traffic import Ear, digest, ensure_queue, publish, settings_for, stored
 
 LINE_BYTES_MAX = 64 << 20
 

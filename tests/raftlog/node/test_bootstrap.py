@@ -10,17 +10,17 @@ from typing import cast
 
 import pytest
 
-from tallymq.raftlog import host_founding, host_opening
-from tallymq.raftlog.host_founding import Founding
-from tallymq.raftlog.host_members import HostMembers, PeerLinks
-from tallymq.raftlog.links_hello import Greeting
 from tallymq.raftlog.membership import Configuration, Place
+from tallymq.raftlog.node import bootstrap, opening
+from tallymq.raftlog.node.bootstrap import Founding
+from tallymq.raftlog.node.members import HostMembers, PeerLinks
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import Member
-from tests.raftlog.host.growing import ALL, SHARDS
-from tests.raftlog.host.test_founders import bound
-from tests.raftlog.host.test_spread_shards import COPIES, Spread
-from tests.raftlog.host.traffic import ensure_queue, running, settings_for
+from tallymq.raftlog.transport.handshake import Greeting
+from tests.raftlog.node.growing import ALL, SHARDS
+from tests.raftlog.node.test_bootstrap_members import bound
+from tests.raftlog.node.test_spread_shards import COPIES, Spread
+from tests.raftlog.node.traffic import ensure_queue, running, settings_for
 from tests.support.ports import free_ports
 from tests.support.waiting import until
 
@@ -165,7 +165,7 @@ async def test_a_cluster_that_ran_with_a_founder_of_another_mind_goes_on_with_it
         await cluster.start(name)
 
     try:
-        for module in (host_founding, host_opening):
+        for module in (bootstrap, opening):
             monkeypatch.setattr(module, "digest_of_founders", lambda settings: b"")
         for name in three:
             await start(name)

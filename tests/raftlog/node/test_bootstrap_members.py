@@ -9,18 +9,18 @@ from typing import cast
 
 import pytest
 
-from tallymq.raftlog import host as host_module
-from tallymq.raftlog import host_opening
-from tallymq.raftlog.host_members import HostMembers, PeerLinks
-from tallymq.raftlog.host_opening import close, open_node
-from tallymq.raftlog.links_hello import Greeting, Identity
+from tallymq.raftlog.apply.state_format import format_of
 from tallymq.raftlog.membership import Bind, Configuration, Place
+from tallymq.raftlog.node import host as host_module
+from tallymq.raftlog.node import opening
+from tallymq.raftlog.node.members import HostMembers, PeerLinks
+from tallymq.raftlog.node.opening import close, open_node
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member, SettingsRefused
-from tallymq.raftlog.starts import STARTS_FILE, Start
-from tallymq.raftlog.state_format import format_of
-from tests.raftlog.host.growing import NAMES, SHARDS, Growing, growing
-from tests.raftlog.host.traffic import Ear, running, settings_for
+from tallymq.raftlog.storage.starts import STARTS_FILE, Start
+from tallymq.raftlog.transport.handshake import Greeting, Identity
+from tests.raftlog.node.growing import NAMES, SHARDS, Growing, growing
+from tests.raftlog.node.traffic import Ear, running, settings_for
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
@@ -321,7 +321,7 @@ async def test_where_earlier_versions_let_seven_found_a_cluster_all_seven_still_
     """A node that counted other founders than those not upgraded yet would find a majority that shares none of them."""
     names = [f"n{number}" for number in range(1, 8)]
     settings = settings_for(tmp_path, "n1", [Member(name, "127.0.0.1", free_port()) for name in names])
-    monkeypatch.setattr(host_opening, "nodes_max", lambda copies: 7)
+    monkeypatch.setattr(opening, "nodes_max", lambda copies: 7)
     close(open_node(settings))
     monkeypatch.undo()
     async with running(settings) as host:

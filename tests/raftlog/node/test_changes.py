@@ -2,8 +2,8 @@
 
 import asyncio
 
-from tallymq.raftlog.host_changes import MemberChanges
 from tallymq.raftlog.membership import DIRECTORY_BYTES, AddLearner
+from tallymq.raftlog.node.config_changes import MemberChanges
 from tallymq.raftlog.raft.consensus import ProposalOutcome
 from tests.raftlog.raft.test_transfer import led, settle
 from tests.raftlog.raft.world import World

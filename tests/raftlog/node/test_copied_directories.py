@@ -12,17 +12,17 @@ import pytest
 
 from tallymq.proto.hello_pb2 import TurnedAway
 from tallymq.raftlog.errors import DirectoryFormatUnknown, DirectoryRefused
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.host_members import HostMembers, PeerLinks
-from tallymq.raftlog.links_connection import PeerConnection
-from tallymq.raftlog.links_copies import Copies
-from tallymq.raftlog.links_hello import Greeting, HelloRefused, OtherCopy, OtherDirectory
 from tallymq.raftlog.membership import AddLearner, Configuration, Place, address
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.node.members import HostMembers, PeerLinks
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.raft.messages import TimeoutNow
-from tallymq.raftlog.starts import EARLIER_RUNS_MAX, STARTS_FILE, count_start
-from tests.raftlog.host.growing import NAMES, SHARDS, Growing, Load, growing
-from tests.raftlog.host.traffic import settings_for
+from tallymq.raftlog.storage.starts import EARLIER_RUNS_MAX, STARTS_FILE, count_start
+from tallymq.raftlog.transport.connection import PeerConnection
+from tallymq.raftlog.transport.duplicates import Copies
+from tallymq.raftlog.transport.handshake import Greeting, HelloRefused, OtherCopy, OtherDirectory
+from tests.raftlog.node.growing import NAMES, SHARDS, Growing, Load, growing
+from tests.raftlog.node.traffic import settings_for
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
@@ -179,7 +179,7 @@ async def add_again(cluster: Growing) -> None:
 async def test_a_node_that_is_added_again_is_cut_off_with_its_old_directory(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    caplog.set_level(logging.INFO, "tallymq.raftlog.links")
+    caplog.set_level(logging.INFO, "tallymq.raftlog.transport.links")
     async with growing(tmp_path) as cluster:
         old = await with_the_old_directory_of_n1(cluster, tmp_path)
         lasts = [shard.last_index for shard in old.shards.values()]

@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from tallymq.raftlog import processor
-from tallymq.raftlog.processor import CROWDED_S, LOOK_S, Processor
+from tallymq.raftlog.node import cpu
+from tallymq.raftlog.node.cpu import CROWDED_S, LOOK_S, Processor
 
 
 def compute(seconds: float) -> None:
@@ -42,7 +42,7 @@ def test_without_the_kernels_count_the_threads_own_has_to_do(monkeypatch: pytest
     def refuse(*_: object) -> int:
         raise FileNotFoundError
 
-    monkeypatch.setattr(processor.os, "open", refuse)
+    monkeypatch.setattr(cpu.os, "open", refuse)
     looked = Processor()
     compute(2 * LOOK_S)
     assert looked.share(time.monotonic()) > 0

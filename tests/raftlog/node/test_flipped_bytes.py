@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, LogDamaged
-from tallymq.raftlog.host import Host
+from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.settings import HostSettings
-from tallymq.txn import queries
-from tallymq.txn.types import Reference
-from tests.raftlog.host.traffic import TOPIC, Ear, ensure_queue, publish, running, settings_for, stored, transfer
+from tallymq.txn.model.types import Reference
+from tallymq.txn.queries import lookup
+from tests.raftlog.node.traffic import TOPIC, Ear, ensure_queue, publish, running, settings_for, stored, transfer
 from tests.support.waiting import until
 
 LOG_BYTES = 1 << 20
@@ -51,7 +51,7 @@ async def filled(folder: Path) -> Template:
             if not is_flushed and host._opened.log.flushes.bytes_since > LOG_BYTES * 0.45:
                 await host._upkeep.flush()
                 is_flushed = True
-        pieces = queries.browse(shard.view, TOPIC, 0, 0, 10_000)
+        pieces = lookup.browse(shard.view, TOPIC, 0, 0, 10_000)
         bodies = {piece.reference: shard.read(piece.reference) for piece in pieces}
         offsets = stored(shard)
         # Before that the last round may be one that was never synced, and is cut off like one.
@@ -72,7 +72,7 @@ async def judge(template: Template, settings: HostSettings) -> str:
         await until(lambda: shard.is_leader or shard.health != "ok")
         if shard.health != "ok":
             return "refused"
-        assert [piece.reference for piece in queries.browse(shard.view, TOPIC, 0, 0, 10_000)] == list(template.bodies)
+        assert [piece.reference for piece in lookup.browse(shard.view, TOPIC, 0, 0, 10_000)] == list(template.bodies)
         damaged = 0
         for reference, body in template.bodies.items():
             try:

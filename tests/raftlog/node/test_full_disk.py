@@ -10,21 +10,30 @@ from unittest.mock import patch
 import pytest
 
 from tallymq.raftlog.errors import DiskFull, LogFull, Taken
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.host_rounds import FULL_RETRY_S, Rounds
-from tallymq.raftlog.host_shard import is_taken
-from tallymq.raftlog.host_shards import IN_FLIGHT_BYTES_MAX
-from tallymq.raftlog.host_space import BALLAST, SCARCE_SHARE, SETTLE_ELECTIONS, Ballast, Room, Settling, make_way
-from tallymq.raftlog.host_worker import Worker
-from tallymq.raftlog.log import NodeLog
+from tallymq.raftlog.maintenance.disk_space import (
+    BALLAST,
+    SCARCE_SHARE,
+    SETTLE_ELECTIONS,
+    Ballast,
+    Room,
+    Settling,
+    make_way,
+)
+from tallymq.raftlog.node.group_commit import FULL_RETRY_S, Rounds
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.node.shard import is_taken
+from tallymq.raftlog.node.shard_builder import IN_FLIGHT_BYTES_MAX
+from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings, Space
-from tallymq.raftlog.recovery import ROOMY_FILES, SMALL_SHARE
-from tallymq.raftlog.rocks import MERGE_BYTES_MAX
 from tallymq.raftlog.settings import HostSettings
-from tallymq.txn import commands, commands_nodes
-from tallymq.txn.outcomes import Stored
-from tests.raftlog.host.test_three_nodes import a_cluster
-from tests.raftlog.host.traffic import Ear, ensure_queue, publish, running, settings_for
+from tallymq.raftlog.storage.rocks import MERGE_BYTES_MAX
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.recovery import ROOMY_FILES, SMALL_SHARE
+from tallymq.txn.model import commands
+from tallymq.txn.model import commands as commands_nodes
+from tallymq.txn.model.outcomes import Stored
+from tests.raftlog.node.test_three_nodes import a_cluster
+from tests.raftlog.node.traffic import Ear, ensure_queue, publish, running, settings_for
 from tests.support.logs import append, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore

@@ -4,14 +4,13 @@ import contextlib
 from pathlib import Path
 
 from tallymq.raftlog.errors import OutcomeUnknown
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.host_shard import ShardHandle
-from tallymq.txn import queries
-from tallymq.txn.commands import Lease, LeasedRange, NegativeAcknowledge, TrimQueue
-from tallymq.txn.commands_groups import DropDeadLetters
-from tallymq.txn.group import default_group
-from tallymq.txn.outcomes import DeadLettersDropped, Leased, QueueTrimmed
-from tests.raftlog.host.traffic import TOPIC, body_of, ensure_queue, publish, running, settings_for, stored, transfer
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.node.shard import ShardHandle
+from tallymq.txn.consumption.group import default_group
+from tallymq.txn.model.commands import DropDeadLetters, Lease, LeasedRange, NegativeAcknowledge, TrimQueue
+from tallymq.txn.model.outcomes import DeadLettersDropped, Leased, QueueTrimmed
+from tallymq.txn.queries import lookup
+from tests.raftlog.node.traffic import TOPIC, body_of, ensure_queue, publish, running, settings_for, stored, transfer
 from tests.support.waiting import until
 
 MIB = 1 << 20
@@ -34,7 +33,7 @@ async def fill(shard: ShardHandle, count: int) -> None:
 
 
 def check(shard: ShardHandle, count: int) -> None:
-    pieces = queries.browse(shard.view, TOPIC, shard.number, 0, 100)
+    pieces = lookup.browse(shard.view, TOPIC, shard.number, 0, 100)
     assert [piece.first_offset for piece in pieces] == list(range(count - KEPT, count))
     for piece in pieces:
         assert shard.read(piece.reference) == body_of(piece.first_offset, BODY_BYTES)
@@ -63,7 +62,7 @@ async def test_the_log_takes_no_more_room_than_what_is_kept_needs(tmp_path: Path
         assert host.reclaiming.freed_bytes >= 12 * MIB
         assert host.reclaiming.carried_bytes < 2 * MIB
         check(shard, count)
-        kept = queries.half(shard.view, half.batches[0].index, 0)
+        kept = lookup.half(shard.view, half.batches[0].index, 0)
         assert kept is not None
         assert shard.read(kept.reference) == body_of(5_000)
     async with running(settings) as host:
@@ -88,7 +87,7 @@ async def test_what_was_stored_with_dead_letters_goes_with_them(tmp_path: Path) 
         assert await trim(shard, count) == count
         # Nobody can be given these 9 MB any more, and all of them are needed still.
         assert files_bytes(host) >= count * BODY_BYTES
-        assert len(queries.needed_bodies(shard.view, 0, 100)) == count
+        assert len(lookup.needed_bodies(shard.view, 0, 100)) == count
         drop = DropDeadLetters("bank", TOPIC, 1, 1, shard.clock_ms, 1_000)
         assert await shard.propose(drop) == DeadLettersDropped(count, 0, complete=True)
         await until(lambda: files_bytes(host) <= 3 * MIB, "the log's files to be given back")

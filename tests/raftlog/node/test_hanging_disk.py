@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import NotLeader, OutcomeUnknown
-from tests.raftlog.host.test_three_nodes import a_cluster
-from tests.raftlog.host.test_transfer import with_peers
-from tests.raftlog.host.traffic import ensure_queue, publish
+from tests.raftlog.node.test_three_nodes import a_cluster
+from tests.raftlog.node.test_transfer import with_peers
+from tests.raftlog.node.traffic import ensure_queue, publish
 from tests.support.waiting import until
 
 SHARDS = range(4)

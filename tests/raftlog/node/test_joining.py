@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import DiskFull
-from tallymq.raftlog.host_space import Room
-from tallymq.raftlog.links_hello import Identity
+from tallymq.raftlog.maintenance.disk_space import Room
 from tallymq.raftlog.membership import Remove
 from tallymq.raftlog.settings import METADATA_SHARD, Member, SettingsRefused
-from tests.raftlog.host.growing import ALL, SHARDS, Growing, Load, growing
-from tests.raftlog.host.test_three_nodes import NAMES
-from tests.raftlog.host.traffic import publish, settings_for
+from tallymq.raftlog.transport.handshake import Identity
+from tests.raftlog.node.growing import ALL, SHARDS, Growing, Load, growing
+from tests.raftlog.node.test_three_nodes import NAMES
+from tests.raftlog.node.traffic import publish, settings_for
 from tests.raftlog.snapshot.test_three_nodes_snapshot import filled, forget
 from tests.support.ports import free_port
 from tests.support.waiting import until

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.membership import Refusal
-from tests.raftlog.host.growing import NAMES, SHARDS, Growing, Load, growing
+from tests.raftlog.node.growing import NAMES, SHARDS, Growing, Load, growing
 
 FOUR = (*NAMES, "n4")
 

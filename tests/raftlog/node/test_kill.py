@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from tests.raftlog.host.processes import Gone, Process, Refused, processes
-from tests.raftlog.host.traffic import body_of
+from tests.raftlog.node.processes import Gone, Process, Refused, processes
+from tests.raftlog.node.traffic import body_of
 from tests.support.waiting import until
 
 NAMES = ("n1", "n2", "n3")

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.codec import HEADER_BYTES_MAX, encode_entry
-from tallymq.txn.commands import Command, Decide, Decision
-from tallymq.txn.outcomes import Decided, Refusal
-from tests.raftlog.host.traffic import running, settings_for
+from tallymq.raftlog.transport.codec import HEADER_BYTES_MAX, encode_entry
+from tallymq.txn.model.commands import Command, Decide, Decision
+from tallymq.txn.model.outcomes import Decided, Refusal
+from tests.raftlog.node.traffic import running, settings_for
 
 RECORDS = 16_384
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallymq.raftlog.company import CLOCK_S, ENOUGH_BYTES, SILENCE_S, WAIT_S_MAX, Company
+from tallymq.raftlog.node.linger import CLOCK_S, ENOUGH_BYTES, SILENCE_S, WAIT_S_MAX, Company
 
 KIB = 1024
 

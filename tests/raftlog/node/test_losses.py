@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import LogDamaged, NotLeader, ShardStopped
-from tallymq.raftlog.host import Host
+from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.raft.rejoin import LOST
-from tallymq.raftlog.records import Kind
-from tests.raftlog.host.test_three_nodes import Cluster, a_cluster
-from tests.raftlog.host.traffic import Ear, ensure_queue, publish, publish_all, running, settings_for
+from tallymq.raftlog.wal.records import Kind
+from tests.raftlog.node.test_three_nodes import Cluster, a_cluster
+from tests.raftlog.node.traffic import Ear, ensure_queue, publish, publish_all, running, settings_for
 from tests.support.damage import flip
 from tests.support.waiting import until
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import RaftLogError
-from tallymq.raftlog.host_opening import close, open_node
+from tallymq.raftlog.node.opening import close, open_node
 from tallymq.raftlog.settings import HostSettings, Member
-from tests.raftlog.host.traffic import settings_for
+from tests.raftlog.node.traffic import settings_for
 
 MEMBERS = tuple(Member(f"n{number}", "127.0.0.1", 7070 + number) for number in range(1, 4))
 REPLACED = "`tallymq node replace n1 n1`, and start it anew with the command that this prints"

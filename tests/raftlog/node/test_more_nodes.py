@@ -4,11 +4,11 @@ import asyncio
 from pathlib import Path
 
 from tallymq.raftlog.membership import Demote, Promote
-from tallymq.raftlog.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, wished_voters
 from tallymq.raftlog.settings import METADATA_SHARD, Member
-from tests.raftlog.host.growing import SHARDS
-from tests.raftlog.host.test_spread_shards import COPIES, Spread
-from tests.raftlog.host.traffic import ensure_queue
+from tests.raftlog.node.growing import SHARDS
+from tests.raftlog.node.test_spread_shards import COPIES, Spread
+from tests.raftlog.node.traffic import ensure_queue
 from tests.support.ports import free_ports
 from tests.support.waiting import until
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog import host_shard
+from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.errors import (
     BodyDamaged,
     DirectoryInUse,
@@ -17,15 +17,14 @@ from tallymq.raftlog.errors import (
     ShardStopped,
     SyncFailed,
 )
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.replica import Replica
-from tallymq.txn import queries
-from tallymq.txn.commands import Barrier, DeleteTopic, Publish
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.outcomes import Done, Stored
-from tallymq.txn.types import QueueGrew
-from tests.raftlog.host.traffic import (
+from tallymq.raftlog.node import shard as host_shard
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.txn.model.commands import Barrier, DeleteTopic, Publish, PutGroup
+from tallymq.txn.model.outcomes import Done, Stored
+from tallymq.txn.model.types import QueueGrew
+from tallymq.txn.queries import lookup
+from tests.raftlog.node.traffic import (
     Ear,
     batch_of,
     body_of,
@@ -278,7 +277,7 @@ async def test_damaged_bytes_are_found_and_not_served(tmp_path: Path) -> None:
             hurt += 1
     assert hurt == 1
     async with running(settings) as host:
-        pieces = queries.browse(host.shards[0].view, "ledger", 0, 0, 100)
+        pieces = lookup.browse(host.shards[0].view, "ledger", 0, 0, 100)
         damaged = []
         for piece in pieces:
             try:

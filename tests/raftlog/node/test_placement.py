@@ -17,7 +17,7 @@ from tallymq.raftlog.membership import (
     changed,
     node_of,
 )
-from tallymq.raftlog.placement import (
+from tallymq.raftlog.node.placement import (
     NodePlace,
     Wished,
     is_as_wished,

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from tallymq.raftlog.answer import Answer
-from tallymq.txn.outcomes import Done
+from tallymq.raftlog.node.proposal_future import Answer
+from tallymq.txn.model.outcomes import Done
 
 
 async def test_an_answer_is_told_the_moment_it_is_known_and_a_failure_when_its_reason_is() -> None:

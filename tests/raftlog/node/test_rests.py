@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from tallymq.raftlog.disk import total_bytes
-from tallymq.raftlog.host_reclaiming import REST_S_MAX, ROUND_S, STALLED_S_MAX, HostReclaiming
 from tallymq.raftlog.membership import Configuration, Place
-from tests.raftlog.host.traffic import settings_for
-from tests.raftlog.storage.test_freeing import OneShard
+from tallymq.raftlog.node.reclaimer import REST_S_MAX, ROUND_S, STALLED_S_MAX, HostReclaiming
+from tallymq.raftlog.storage.disk import total_bytes
+from tests.raftlog.node.traffic import settings_for
+from tests.raftlog.wal.test_freeing import OneShard
 from tests.support.logs import finish_round
 from tests.support.reclaim_machine import StoredState
 from tests.support.waiting import until

@@ -4,21 +4,21 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.keys import location_key
-from tallymq.raftlog.locations import decode_location
-from tallymq.raftlog.records import HEADER_BYTES
-from tallymq.txn import queries
-from tallymq.txn.types import Reference
-from tests.raftlog.host.test_giving_back import fill
-from tests.raftlog.host.test_three_nodes import a_cluster
-from tests.raftlog.host.traffic import TOPIC, body_of, ensure_queue, publish, running, settings_for, stored, transfer
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.storage.keys import location_key
+from tallymq.raftlog.storage.locations import decode_location
+from tallymq.raftlog.wal.records import HEADER_BYTES
+from tallymq.txn.model.types import Reference
+from tallymq.txn.queries import lookup
+from tests.raftlog.node.test_giving_back import fill
+from tests.raftlog.node.test_three_nodes import a_cluster
+from tests.raftlog.node.traffic import TOPIC, body_of, ensure_queue, publish, running, settings_for, stored, transfer
 from tests.support.waiting import until
 
 
 def spoil(host: Host, offset: int) -> None:
     """Flip a bit of a message of shard 1 in the node's log, where a body is that nobody is about to read."""
-    flip(host, queries.browse(host.shards[1].view, TOPIC, 1, offset, 1)[0].reference)
+    flip(host, lookup.browse(host.shards[1].view, TOPIC, 1, offset, 1)[0].reference)
 
 
 def flip(host: Host, reference: Reference) -> None:
@@ -99,7 +99,7 @@ async def test_what_keeps_a_file_for_its_damage_is_repaired_though_no_scrub_come
         await cluster.agree()
         for host in cluster.hosts.values():
             if host.shards[1] is not leader:
-                half = queries.half(host.shards[1].view, kept.index, kept.batch)
+                half = lookup.half(host.shards[1].view, kept.index, kept.batch)
                 assert half is not None
                 flip(host, half.reference)
         await fill(leader, 20)

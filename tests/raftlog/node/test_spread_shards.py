@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import DirectoryOfAnotherNode
-from tallymq.raftlog.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, wished_voters
 from tallymq.raftlog.settings import METADATA_SHARD
-from tests.raftlog.host.growing import ALL, SHARDS, Growing
-from tests.raftlog.host.traffic import ensure_queue, publish
+from tests.raftlog.node.growing import ALL, SHARDS, Growing
+from tests.raftlog.node.traffic import ensure_queue, publish
 from tests.support.waiting import until
 
 COPIES = 3

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from tallymq.raftlog.apply.proposals import Proposals
 from tallymq.raftlog.errors import NotLeader, OutcomeUnknown, Overloaded, ShardStopped
-from tallymq.raftlog.host import Host, ShardHandle
-from tallymq.raftlog.proposals import Proposals
+from tallymq.raftlog.node.host import Host, ShardHandle
 from tallymq.raftlog.settings import Member
-from tallymq.txn.commands import Barrier
-from tallymq.txn.outcomes import Done, Result, Stored
-from tests.raftlog.host.traffic import (
+from tallymq.txn.model.commands import Barrier
+from tallymq.txn.model.outcomes import Done, Result, Stored
+from tests.raftlog.node.traffic import (
     Ear,
     body_of,
     digest,

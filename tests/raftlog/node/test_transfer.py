@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import NotLeader
-from tallymq.raftlog.host import ShardHandle
 from tallymq.raftlog.membership import AddLearner, Promote, Refusal, Remove
-from tests.raftlog.host.test_three_nodes import NAMES, Cluster, a_cluster
-from tests.raftlog.host.traffic import body_of, ensure_queue, publish, stored
+from tallymq.raftlog.node.host import ShardHandle
+from tests.raftlog.node.test_three_nodes import NAMES, Cluster, a_cluster
+from tests.raftlog.node.traffic import body_of, ensure_queue, publish, stored
 from tests.support.waiting import until
 
 # A transfer is given up after an election time-out, and nobody else may campaign meanwhile: these are about who leads

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import google_crc32c
 
-from tallymq.raftlog.host import Host, HostSettings, ShardHandle
+from tallymq.raftlog.node.host import Host, HostSettings, ShardHandle
 from tallymq.raftlog.settings import Member, TlsFiles
-from tallymq.txn import queries
-from tallymq.txn.commands import Decide, Decision, EnsureQueue, Prepare, Publish
-from tallymq.txn.outcomes import Decided, Done, Prepared, Stored
-from tallymq.txn.types import Batch, Effect, Identity
+from tallymq.txn.model.commands import Decide, Decision, EnsureQueue, Prepare, Publish
+from tallymq.txn.model.outcomes import Decided, Done, Prepared, Stored
+from tallymq.txn.model.types import Batch, Effect, Identity
+from tallymq.txn.queries import lookup
 from tests.support.waiting import until
 
 TOPIC = "ledger"
@@ -137,7 +137,7 @@ def stored(shard: ShardHandle) -> dict[int, bytes]:
     found: dict[int, bytes] = {}
     offset = 0
     while True:
-        pieces = queries.browse(shard.view, TOPIC, shard.number, offset, 500)
+        pieces = lookup.browse(shard.view, TOPIC, shard.number, offset, 500)
         if not pieces:
             return found
         for piece in pieces:

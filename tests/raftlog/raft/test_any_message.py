@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from tallymq.proto import raft_pb2
-from tallymq.raftlog.codec import LENGTH, DecodeError, decode_addressed
 from tallymq.raftlog.membership import Place, encode_configuration, founding, node_of
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, VoteReply
+from tallymq.raftlog.transport.codec import LENGTH, DecodeError, decode_addressed
 from tests.raftlog.raft.world import SHARD, World
 
 PEER = "c"

@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from tallymq.raftlog.codec import decode_message, encode_message
-from tallymq.raftlog.host_stopping import fittest
+from tallymq.raftlog.node.stopping import fittest
 from tallymq.raftlog.raft.consensus import Space
 from tallymq.raftlog.raft.messages import AppendReply, TimeoutNow
+from tallymq.raftlog.transport.codec import decode_message, encode_message
 from tests.raftlog.raft.test_membership import beat, settle
 from tests.raftlog.raft.world import SETTINGS, SHARD, Node, World
 

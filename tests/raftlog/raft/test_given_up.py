@@ -6,10 +6,10 @@ import pytest
 
 from tallymq.raftlog.errors import BodyDamaged
 from tallymq.raftlog.membership import AddLearner, Demote, Promote, Remove, node_of
-from tallymq.raftlog.payloads import GIVEN_UP
-from tallymq.raftlog.placement import Wished, is_as_wished, next_change
+from tallymq.raftlog.node.placement import Wished, is_as_wished, next_change
 from tallymq.raftlog.raft.messages import AppendEntries, RemovalNotice, RequestVote
 from tallymq.raftlog.settings import Member
+from tallymq.raftlog.wal.payloads import GIVEN_UP
 from tests.raftlog.raft.test_added_again import redone
 from tests.raftlog.raft.test_membership import beat, change, settle
 from tests.raftlog.raft.test_rejoin import lose, promises, regained, started

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.host_shards import _consensus_settings
 from tallymq.raftlog.membership import AddLearner
+from tallymq.raftlog.node.shard_builder import _consensus_settings
 from tallymq.raftlog.raft.consensus import ProposalOutcome
 from tallymq.raftlog.raft.messages import AppendEntries, LogEntry
 from tallymq.raftlog.raft.progress import Progress
 from tallymq.raftlog.raft.raft import APPLY_RETRY_MS
 from tallymq.raftlog.raft.replication import SEND_MS_MAX, Replicator
-from tests.raftlog.host.traffic import settings_for
+from tests.raftlog.node.traffic import settings_for
 from tests.raftlog.raft.world import SETTINGS, Node, World
 
 

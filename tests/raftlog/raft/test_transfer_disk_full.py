@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from tallymq.proto import raft_pb2
-from tallymq.raftlog.codec import decode_message, encode_message
 from tallymq.raftlog.membership import AddLearner
 from tallymq.raftlog.raft.consensus import ProposalKind, Space
 from tallymq.raftlog.raft.messages import AppendReply, RequestVote, TimeoutNow
+from tallymq.raftlog.transport.codec import decode_message, encode_message
 from tests.raftlog.raft.test_membership import beat, change, settle
 from tests.raftlog.raft.world import SETTINGS, World
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from tallymq.raftlog.codec import DecodeError, decode_message
 from tallymq.raftlog.raft.consensus import ProposalKind
+from tallymq.raftlog.transport.codec import DecodeError, decode_message
 from tests.raftlog.raft.stock import StockWorld
 from tests.raftlog.raft.world import SETTINGS, SHARD, World
 

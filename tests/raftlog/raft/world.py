@@ -9,13 +9,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import cast
 
-from tallymq.raftlog.codec import decode_addressed, encode_message
 from tallymq.raftlog.membership import MARK, member_and_memory, node_of
 from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings, ProposalKind, ProposalOutcome
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message
-from tallymq.raftlog.removal import Removal
-from tallymq.raftlog.snapshot_settings import Parts
+from tallymq.raftlog.snapshot.removal import Removal
+from tallymq.raftlog.snapshot.settings import Parts
+from tallymq.raftlog.transport.codec import decode_addressed, encode_message
 from tests.raftlog.raft.checks import SHARD, Checks, Violation
 from tests.raftlog.raft.memory_log import MemoryLog
 

@@ -9,22 +9,22 @@ from random import Random
 
 import google_crc32c
 
-from tallymq.raftlog.codec import encode_entry
+from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.errors import Taken
-from tallymq.raftlog.keys import applied_range, location_range, stage_key, state_range
-from tallymq.raftlog.log import LogSettings, NodeLog
-from tallymq.raftlog.payloads import GIVEN_UP
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.raftlog.replica import Replica
-from tallymq.raftlog.snapshot import Parts, Rate, Slots, Snapshots, SnapshotSettings
-from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot
-from tallymq.raftlog.snapshot_intake import Intake
-from tallymq.raftlog.snapshot_messages import BodyFound, Envelope, SnapshotMessage
-from tallymq.txn import queries
-from tallymq.txn.commands import Command, Decide, Decision, EnsureQueue, Prepare, Publish
-from tallymq.txn.outcomes import Refusal
-from tallymq.txn.types import Batch, Identity
+from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
+from tallymq.raftlog.snapshot.messages import BodyFound, Envelope, SnapshotMessage
+from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapshots, SnapshotSettings
+from tallymq.raftlog.storage.keys import applied_range, location_range, stage_key, state_range
+from tallymq.raftlog.transport.codec import encode_entry
+from tallymq.raftlog.wal.log import LogSettings, NodeLog
+from tallymq.raftlog.wal.payloads import GIVEN_UP
+from tallymq.txn.model.commands import Command, Decide, Decision, EnsureQueue, Prepare, Publish
+from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.queries import lookup
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import CountingStore, PowerCutStore
 
@@ -189,7 +189,7 @@ class Node:
         """Every visible message, and every half: place to the bytes of its batch."""
         found: dict[int, bytes] = {}
         view = self.replica.view
-        for piece in queries.browse(view, TOPIC, SHARD, 0, 10_000):
+        for piece in lookup.browse(view, TOPIC, SHARD, 0, 10_000):
             found[piece.first_offset] = self.read(piece.reference)
         return found
 

@@ -3,8 +3,8 @@
 import pytest
 
 from tallymq.raftlog.errors import Taken
-from tallymq.raftlog.snapshot_intake import FULL_MS_MAX, MARGIN_COPIES, MARGIN_SHARE, Intake
-from tallymq.raftlog.snapshot_messages import Ack, Offer, Pieces, Refused
+from tallymq.raftlog.snapshot.admission import FULL_MS_MAX, MARGIN_COPIES, MARGIN_SHARE, Intake
+from tallymq.raftlog.snapshot.messages import Ack, Offer, Pieces, Refused
 from tests.raftlog.snapshot.pair import Pair2, check_equal, fill, is_done, started
 
 GIB = 1 << 30

@@ -5,15 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog import snapshot_receiver, snapshot_source
-from tallymq.raftlog.keys import state_key, state_range_end
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.raftlog.rocks import RocksStore
-from tallymq.raftlog.snapshot_messages import Offer, Pieces
-from tallymq.raftlog.snapshot_receiver import Phase
-from tallymq.raftlog.snapshot_tombstones import TOMBSTONES_MAX, TombstoneSweep, middle
-from tallymq.raftlog.store import StoreReader
-from tallymq.txn.commands import EnsureQueue
+from tallymq.raftlog.snapshot import receiver, source
+from tallymq.raftlog.snapshot.messages import Offer, Pieces
+from tallymq.raftlog.snapshot.receiver import Phase
+from tallymq.raftlog.snapshot.tombstones import TOMBSTONES_MAX, TombstoneSweep, middle
+from tallymq.raftlog.storage.keys import state_key, state_range_end
+from tallymq.raftlog.storage.rocks import RocksStore
+from tallymq.raftlog.storage.store import StoreReader
+from tallymq.txn.model.commands import EnsureQueue
 from tests.raftlog.snapshot.pair import (
     SETTINGS,
     SHARD,
@@ -35,7 +35,7 @@ def pass_time(node: Node, count: int) -> None:
 
 def test_a_snapshot_gets_past_a_long_stretch_that_nobody_needs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is sent for as long as that takes, and the follower owes no answer."""
-    monkeypatch.setattr(snapshot_source, "SPAN", 1)
+    monkeypatch.setattr(source, "SPAN", 1)
     pair = Pair2(replace(SETTINGS, patience_ms=100, progress_ms_max=100))
     fill(pair.a, 3)
     pass_time(pair.a, 300)
@@ -52,14 +52,14 @@ def test_a_snapshot_gets_past_a_long_stretch_that_nobody_needs(monkeypatch: pyte
 def test_one_turn_looks_at_a_bounded_part_of_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """However few of the entries there are needed: a message has room for many bodies."""
     looks: list[int] = []
-    needed_bodies = snapshot_source.needed_bodies
+    needed_bodies = source.needed_bodies
 
     def noting(view: object, after: int, limit: int, until: int) -> list[int]:
         looks.append(until - after)
         return needed_bodies(view, after, limit, until)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(snapshot_source, "SPAN", 4)
-    monkeypatch.setattr(snapshot_source, "needed_bodies", noting)
+    monkeypatch.setattr(source, "SPAN", 4)
+    monkeypatch.setattr(source, "needed_bodies", noting)
     pair = Pair2()
     for number in range(20):
         fill(pair.a, 1, first=number)
@@ -127,7 +127,7 @@ def test_a_new_leader_offers_nothing_before_it_has_applied_what_an_earlier_one_m
 
 def test_a_link_that_comes_up_has_nothing_offered_whose_size_is_not_known(monkeypatch: pytest.MonkeyPatch) -> None:
     """A follower that is short of room would begin with what does not fit."""
-    monkeypatch.setattr(snapshot_source, "RUNS_READ", 1)
+    monkeypatch.setattr(source, "RUNS_READ", 1)
     pair = started()
     pair.a.snapshots.tick()
     pair.heal()
@@ -138,7 +138,7 @@ def test_a_link_that_comes_up_has_nothing_offered_whose_size_is_not_known(monkey
 
 
 def test_a_follower_may_check_for_as_long_as_there_are_pairs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_receiver, "PAIRS_MAX", 32)
+    monkeypatch.setattr(receiver, "PAIRS_MAX", 32)
     pair = started(400, replace(SETTINGS, retry_ms=20, patience_ms=40, progress_ms_max=40))
     pair.b.place.heard_leader_ms = 1 << 40
     pair.run(lambda: pair.b.snapshots.receiver.phase is Phase.CHECKING)

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tallymq.raftlog.keys import location_key, location_range, state_key
-from tallymq.raftlog.reclaiming import Reclaiming
-from tallymq.raftlog.snapshot_messages import Ack
-from tallymq.raftlog.snapshot_receiver import Phase
+from tallymq.raftlog.maintenance.reclaiming import Reclaiming
+from tallymq.raftlog.snapshot.messages import Ack
+from tallymq.raftlog.snapshot.receiver import Phase
+from tallymq.raftlog.storage.keys import location_key, location_range, state_key
 from tests.raftlog.snapshot.pair import SETTINGS, SHARD, CrashError, Node, Pair2, check_equal, fill, is_done
 from tests.raftlog.snapshot.test_snapshot_crashes import Fuse, disarm
 

@@ -6,23 +6,23 @@ from dataclasses import replace
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.keys import location_key
-from tallymq.raftlog.locations import decode_location
-from tallymq.raftlog.records import HEADER_BYTES
-from tallymq.raftlog.repair import LEFT_OUT_AT_ONCE, WANTED_MAX
-from tallymq.raftlog.segments import segment_name
-from tallymq.raftlog.snapshot_awaited import WAIT_MS_MAX
-from tallymq.raftlog.snapshot_messages import BodyFound, BodyWanted, Envelope, Offer
-from tallymq.raftlog.snapshot_settings import NEVER_MS, SnapshotSettings
-from tallymq.txn import queries
-from tallymq.txn.types import Reference
+from tallymq.raftlog.snapshot.awaited import WAIT_MS_MAX
+from tallymq.raftlog.snapshot.messages import BodyFound, BodyWanted, Envelope, Offer
+from tallymq.raftlog.snapshot.repair import LEFT_OUT_AT_ONCE, WANTED_MAX
+from tallymq.raftlog.snapshot.settings import NEVER_MS, SnapshotSettings
+from tallymq.raftlog.storage.keys import location_key
+from tallymq.raftlog.storage.locations import decode_location
+from tallymq.raftlog.wal.records import HEADER_BYTES
+from tallymq.raftlog.wal.segments import segment_name
+from tallymq.txn.model.types import Reference
+from tallymq.txn.queries import lookup
 from tests.raftlog.snapshot.pair import SETTINGS, SHARD, TERM, TOPIC, Node, Pair2, fill, is_done, started
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import CountingStore
 
 
 def references(node: Node) -> list[Reference]:
-    return [piece.reference for piece in queries.browse(node.replica.view, TOPIC, SHARD, 0, 1_000)]
+    return [piece.reference for piece in lookup.browse(node.replica.view, TOPIC, SHARD, 0, 1_000)]
 
 
 def damage(node: Node, reference: Reference) -> None:

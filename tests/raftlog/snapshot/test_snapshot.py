@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from tallymq.raftlog import snapshot_receiver
+from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX, STATE_FORMAT_MIN
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.keys import location_key
-from tallymq.raftlog.snapshot import SnapshotSettings
-from tallymq.raftlog.snapshot_messages import Ack, BodyPiece, Ending, Envelope, Installed, Offer, Pieces, Refused, Want
-from tallymq.raftlog.snapshot_receiver import Phase
-from tallymq.raftlog.state_format import STATE_FORMAT_MAX, STATE_FORMAT_MIN
+from tallymq.raftlog.snapshot import receiver
+from tallymq.raftlog.snapshot.messages import Ack, BodyPiece, Ending, Envelope, Installed, Offer, Pieces, Refused, Want
+from tallymq.raftlog.snapshot.receiver import Phase
+from tallymq.raftlog.snapshot.shard_snapshots import SnapshotSettings
+from tallymq.raftlog.storage.keys import location_key
 from tests.raftlog.snapshot.pair import SETTINGS, SHARD, TERM, Pair2, check_equal, fill, is_done, revived, started
 
 
@@ -369,7 +369,7 @@ def test_a_base_already_there_is_what_the_sender_starts_from() -> None:
 def test_a_follower_whose_shard_stopped_says_so_and_nothing_is_kept_for_it(
     phase: Phase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot_receiver, "PAIRS_MAX", 32)
+    monkeypatch.setattr(receiver, "PAIRS_MAX", 32)
     pair = started(80)
     pair.run(lambda: pair.b.snapshots.receiver.phase is phase)
     pair.b.place.is_stopped = True
@@ -384,7 +384,7 @@ def test_a_follower_whose_shard_stopped_says_so_and_nothing_is_kept_for_it(
 
 
 def test_a_follower_that_answers_and_comes_no_further_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_receiver, "PAIRS_MAX", 32)
+    monkeypatch.setattr(receiver, "PAIRS_MAX", 32)
     pair = started(80, replace(SETTINGS, progress_ms_max=5_000))
     pair.run(lambda: pair.b.snapshots.receiver.phase is Phase.CHECKING)
     pair.b.store.stalled = True

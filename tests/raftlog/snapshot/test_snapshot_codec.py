@@ -7,10 +7,9 @@ import google_crc32c
 import pytest
 
 from tallymq.proto import snapshot_pb2
-from tallymq.raftlog.codec import DecodeError
 from tallymq.raftlog.settings import PAYLOAD_BYTES_MAX
-from tallymq.raftlog.snapshot_codec import KEY_BYTES_MAX, PIECES_MAX, decode_snapshot, encode_snapshot
-from tallymq.raftlog.snapshot_messages import (
+from tallymq.raftlog.snapshot.codec import KEY_BYTES_MAX, PIECES_MAX, decode_snapshot, encode_snapshot
+from tallymq.raftlog.snapshot.messages import (
     Ack,
     BodyFound,
     BodyPiece,
@@ -24,6 +23,7 @@ from tallymq.raftlog.snapshot_messages import (
     SnapshotMessage,
     Want,
 )
+from tallymq.raftlog.transport.codec import DecodeError
 
 MESSAGES: tuple[SnapshotMessage, ...] = (
     Offer(1, 900, 4, b"configuration", 1_700_000_000_000),

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.raftlog.host.processes import Process, processes
-from tests.raftlog.host.test_kill import NAMES, Load, check_nothing_lost, leader_of, make_queues
+from tests.raftlog.node.processes import Process, processes
+from tests.raftlog.node.test_kill import NAMES, Load, check_nothing_lost, leader_of, make_queues
 
 BYTES_PER_S = 150_000
 """Of snapshots: slow enough for one to be met in the middle."""

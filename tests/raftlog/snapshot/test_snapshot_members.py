@@ -8,16 +8,16 @@ from typing import Any
 import pytest
 
 from tallymq.raftlog.errors import DiskFull, Taken
-from tallymq.raftlog.framing import KIND_SNAPSHOT, Frame
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.host_snapshots import HostSnapshots
 from tallymq.raftlog.membership import Configuration, Place
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.node.snapshots import HostSnapshots
 from tallymq.raftlog.settings import HostSettings
-from tallymq.raftlog.snapshot import Snapshots
-from tallymq.raftlog.snapshot_codec import decode_snapshot, encode_snapshot
-from tallymq.raftlog.snapshot_messages import BodyWanted, Envelope, Offer, Refused, Want
-from tallymq.txn.types import Reference
-from tests.raftlog.host.traffic import Ear, settings_for
+from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
+from tallymq.raftlog.snapshot.messages import BodyWanted, Envelope, Offer, Refused, Want
+from tallymq.raftlog.snapshot.shard_snapshots import Snapshots
+from tallymq.raftlog.transport.framing import KIND_SNAPSHOT, Frame
+from tallymq.txn.model.types import Reference
+from tests.raftlog.node.traffic import Ear, settings_for
 from tests.raftlog.snapshot import pair as pairs
 
 GIB = 1 << 30

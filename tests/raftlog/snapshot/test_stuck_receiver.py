@@ -6,7 +6,7 @@ import errno
 import pytest
 
 from tallymq.raftlog.errors import LogFull
-from tallymq.raftlog.snapshot_messages import Ack, Pieces
+from tallymq.raftlog.snapshot.messages import Ack, Pieces
 from tests.raftlog.snapshot.pair import SETTINGS, check_equal, fill, is_done, started
 
 

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.host import Host
-from tallymq.raftlog.keys import location_key
-from tallymq.raftlog.locations import decode_location
-from tallymq.raftlog.records import HEADER_BYTES
-from tallymq.txn import queries
-from tallymq.txn.types import Reference
-from tests.raftlog.host.test_three_nodes import NAMES, Cluster, a_cluster
-from tests.raftlog.host.traffic import TOPIC, digest, stored
+from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.storage.keys import location_key
+from tallymq.raftlog.storage.locations import decode_location
+from tallymq.raftlog.wal.records import HEADER_BYTES
+from tallymq.txn.model.types import Reference
+from tallymq.txn.queries import lookup
+from tests.raftlog.node.test_three_nodes import NAMES, Cluster, a_cluster
+from tests.raftlog.node.traffic import TOPIC, digest, stored
 from tests.support.waiting import until
 
 
@@ -105,7 +105,7 @@ async def test_damaged_bodies_on_every_node_are_repaired_and_stop_nothing(tmp_pa
         await cluster.agree()
         for host in cluster.hosts.values():
             await host._upkeep.flush()
-        places = [piece.reference for piece in queries.browse(cluster.hosts["n1"].shards[1].view, TOPIC, 1, 0, 100)]
+        places = [piece.reference for piece in lookup.browse(cluster.hosts["n1"].shards[1].view, TOPIC, 1, 0, 100)]
         whole = stored(cluster.hosts["n1"].shards[1])
         assert len({reference.index for reference in places}) >= 10
         for place, reference in enumerate(places):

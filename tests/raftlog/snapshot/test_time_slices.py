@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tallymq.raftlog.keys import state_range
-from tallymq.raftlog.snapshot_messages import Ack, Pieces
-from tallymq.raftlog.snapshot_receiver import Phase
+from tallymq.raftlog.snapshot.messages import Ack, Pieces
+from tallymq.raftlog.snapshot.receiver import Phase
+from tallymq.raftlog.storage.keys import state_range
 from tests.raftlog.snapshot.pair import SHARD, check_equal, fill, is_done, started
 
 

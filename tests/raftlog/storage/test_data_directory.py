@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.data_directory import DataDirectory
 from tallymq.raftlog.errors import (
     DirectoryDamaged,
     DirectoryFormatUnknown,
@@ -17,6 +16,7 @@ from tallymq.raftlog.errors import (
     DirectoryOfAnotherNode,
     DirectoryRefused,
 )
+from tallymq.raftlog.storage.data_directory import DataDirectory
 
 
 def contents(folder: Path) -> dict[str, bytes]:
@@ -49,7 +49,7 @@ def test_a_directory_in_use_is_refused_also_to_another_process(tmp_path: Path) -
         DataDirectory(tmp_path, node="a", cluster="c", shard_count=4, founders=["a"])
     program = (
         "import sys, pathlib\n"
-        "from tallymq.raftlog.data_directory import DataDirectory\n"
+        "from tallymq.raftlog.storage.data_directory import DataDirectory\n"
         "from tallymq.raftlog.errors import DirectoryInUse\n"
         "try: DataDirectory(pathlib.Path(sys.argv[1]), node='a', cluster='c', shard_count=4, founders=['a'])\n"
         "except DirectoryInUse: sys.exit(7)\n"

@@ -10,12 +10,13 @@ from pathlib import Path
 import pytest
 from rocksdict import ReadOptions
 
-from tallymq.raftlog import gaps, replica, rocks
-from tallymq.raftlog.keys import state_key
-from tallymq.raftlog.replica import LOOKS_MAX, Overlay, ShardView
-from tallymq.raftlog.store import MemoryStore
-from tallymq.txn import keys
-from tests.raftlog.host.traffic import running, settings_for
+from tallymq.raftlog.apply import replica
+from tallymq.raftlog.apply.replica import LOOKS_MAX, Overlay, ShardView
+from tallymq.raftlog.storage import empty_ranges, rocks
+from tallymq.raftlog.storage.keys import state_key
+from tallymq.raftlog.storage.store import MemoryStore
+from tallymq.txn.model import keys
+from tests.raftlog.node.traffic import running, settings_for
 
 SHARD, GENERATION = 3, 1
 SEAT = keys.seat_of(1, 0, 1)
@@ -43,7 +44,7 @@ class Marking(MemoryStore):
         self._marks = sorted({*self._marks, *marks})
 
 
-def put(store: MemoryStore, known: gaps.Gaps, *written: bytes, shard: int = SHARD) -> None:
+def put(store: MemoryStore, known: empty_ranges.Gaps, *written: bytes, shard: int = SHARD) -> None:
     """Write keys of a shard as the replica does."""
     for key in written:
         if key[0] in keys.SEARCHED:
@@ -81,10 +82,10 @@ def test_a_look_finds_what_is_there_whatever_was_written_and_deleted(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chooser = random.Random(seed)
-    monkeypatch.setattr(gaps, "GAPS_MAX", chooser.choice((1, 5, 100)))
+    monkeypatch.setattr(empty_ranges, "GAPS_MAX", chooser.choice((1, 5, 100)))
     monkeypatch.setattr(replica, "LOOKS_MAX", chooser.choice((1, 2, 100)))
     monkeypatch.setattr(replica, "FIRST_LOOKS_MAX", chooser.choice((1, 2, 100)))
-    store, known = MemoryStore(), gaps.Gaps()
+    store, known = MemoryStore(), empty_ranges.Gaps()
     shards = {shard: (ShardView(Overlay(store), shard, GENERATION, known), MemoryStore()) for shard in (0, SHARD)}
     for _ in range(4_000):
         shard, key = chooser.choice((0, SHARD)), made(chooser)
@@ -103,7 +104,7 @@ def test_a_look_finds_what_is_there_whatever_was_written_and_deleted(
 
 def test_what_was_used_up_from_the_front_is_passed_over_once() -> None:
     store = Marking()
-    known = gaps.Gaps()
+    known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     timers = [keys.timer_key(due_ms, keys.Timer.HALF, b"") for due_ms in range(1_000)]
     put(store, known, *timers)
@@ -120,7 +121,7 @@ def test_what_was_used_up_from_the_front_is_passed_over_once() -> None:
 @pytest.mark.parametrize("step", [1, -1], ids=["from below", "from above"])
 def test_what_is_gone_behind_one_that_stays_is_passed_over_once_wherever_looks_begin(step: int) -> None:
     store = Marking()
-    known = gaps.Gaps()
+    known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     pieces = [keys.piece_key(SEAT, offset) for offset in range(1_000)]
     put(store, known, *pieces)
@@ -133,7 +134,7 @@ def test_what_is_gone_behind_one_that_stays_is_passed_over_once_wherever_looks_b
 
 def test_who_looks_for_the_first_of_each_line_passes_over_what_is_gone_of_them_once() -> None:
     store = Marking()
-    known = gaps.Gaps()
+    known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     put(store, known, *[keys.carried_key(shard, index, 0, 1, 0) for shard in range(5) for index in range(100)])
     store.delete(*[keys.carried_key(shard, index, 0, 1, 0) for shard in range(5) for index in range(99)])
@@ -148,7 +149,7 @@ def test_who_looks_for_the_first_of_each_line_passes_over_what_is_gone_of_them_o
 
 def test_who_looks_over_thousands_of_gaps_asks_the_store_a_few_times() -> None:
     store = Marking()
-    known = gaps.Gaps()
+    known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     turns = [keys.turn_key(SEAT, key_hash, 0) for key_hash in range(5_000)]
     put(store, known, *turns[::5])
@@ -166,9 +167,9 @@ def test_who_looks_over_thousands_of_gaps_asks_the_store_a_few_times() -> None:
 
 
 def test_what_is_of_use_is_remembered_while_much_else_is_looked_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gaps, "GAPS_MAX", 10)
+    monkeypatch.setattr(empty_ranges, "GAPS_MAX", 10)
     store = Marking()
-    known = gaps.Gaps()
+    known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     timers = [keys.timer_key(due_ms, keys.Timer.HALF, b"") for due_ms in range(100)]
     put(store, known, *timers)
@@ -204,7 +205,7 @@ def test_what_comes_to_one_line_makes_nobody_pass_over_what_is_gone_of_the_other
     made: Callable[[int, int], bytes],
 ) -> None:
     store = Marking()
-    known = gaps.Gaps()
+    known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
 
     def first() -> list[bytes]:
@@ -225,7 +226,7 @@ def test_what_comes_to_one_line_makes_nobody_pass_over_what_is_gone_of_the_other
 
 def test_what_came_to_many_lines_since_the_last_look_makes_nobody_pass_over_what_is_gone_of_them() -> None:
     """A thousand producer groups whose checks are all decided."""
-    store, known = Marking(), gaps.Gaps()
+    store, known = Marking(), empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     lines = range(3 * LOOKS_MAX)
     gone = [keys.inquiry_key(line, number, 1, 0) for line in lines for number in range(20)]
@@ -246,7 +247,7 @@ def test_who_looks_for_the_next_key_behind_thousands_of_gaps_asks_the_store_so_o
 ) -> None:
     """Each message behind one that is stuck may leave a gap."""
     monkeypatch.setattr(replica, "FIRST_LOOKS_MAX", 10)
-    store, known = Marking(), gaps.Gaps()
+    store, known = Marking(), empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     turns = [keys.turn_key(SEAT, key_hash, 0) for key_hash in range(100)]
     put(store, known, *turns)
@@ -262,7 +263,7 @@ def test_who_looks_for_the_next_key_behind_thousands_of_gaps_asks_the_store_so_o
 async def test_what_a_node_remembers_does_not_grow_with_its_shards(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gaps, "GAPS_MAX", 10)
+    monkeypatch.setattr(empty_ranges, "GAPS_MAX", 10)
     async with running(settings_for(tmp_path)) as host:
         for shard in host.shards.values():
             for key_hash in range(0, 100, 2):

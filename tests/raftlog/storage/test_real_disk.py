@@ -9,10 +9,10 @@ from random import Random
 
 import pytest
 
-from tallymq.raftlog.disk import PIECES_MAX, SMALL_WRITES_MIN, ZEROS_BYTES, RealDisk
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.records import BLOCK_BYTES
-from tallymq.raftlog.rocks import RocksStore
+from tallymq.raftlog.storage.disk import PIECES_MAX, SMALL_WRITES_MIN, ZEROS_BYTES, RealDisk
+from tallymq.raftlog.storage.rocks import RocksStore
+from tallymq.raftlog.wal.records import BLOCK_BYTES
 from tests.support import log_writer_program
 from tests.support.log_writer_program import SHARDS, body
 from tests.support.logs import append, apply_all, finish_round, open_log

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tallymq.raftlog.rocks import RocksSettings, RocksStore
+from tallymq.raftlog.storage.rocks import RocksSettings, RocksStore
 
 
 def logged_options(folder, *, create, **settings):

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from tallymq.raftlog.errors import StoreFailed, TooManyTombstones
-from tallymq.raftlog.keys import (
+from tallymq.raftlog.storage.keys import (
     applied_key,
     location_key,
     location_range,
@@ -19,8 +19,8 @@ from tallymq.raftlog.keys import (
     state_range,
     state_range_end,
 )
-from tallymq.raftlog.rocks import MERGE_BYTES_MAX, RocksSettings, RocksStore
-from tallymq.raftlog.store import MemoryStore, Pair, Store
+from tallymq.raftlog.storage.rocks import MERGE_BYTES_MAX, RocksSettings, RocksStore
+from tallymq.raftlog.storage.store import MemoryStore, Pair, Store
 from tests.support.waiting import wait_for
 
 

@@ -7,8 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from tallymq.raftlog.links_acceptor import BACKLOG, HANDSHAKES_MAX, Acceptor
-from tallymq.raftlog.tls import accepting_context
+from tallymq.raftlog.transport.acceptor import BACKLOG, HANDSHAKES_MAX, Acceptor
+from tallymq.raftlog.transport.tls import accepting_context
 from tests.support.certificates import Authority
 from tests.support.ports import free_port
 from tests.support.waiting import until

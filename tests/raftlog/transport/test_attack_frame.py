@@ -9,7 +9,7 @@ import pytest
 from pysyncobj.poller import createPoller
 from pysyncobj.tcp_connection import TcpConnection
 
-from tests.raftlog.host.linked import Node, client_context, members, running, settings_of, told
+from tests.raftlog.node.linked import Node, client_context, members, running, settings_of, told
 from tests.support.certificates import Authority
 from tests.support.waiting import wait_for
 

@@ -6,16 +6,6 @@ import msgspec
 import pytest
 
 from tallymq.proto import raft_pb2, replicated_pb2
-from tallymq.raftlog.codec import (
-    LENGTH,
-    DecodeError,
-    UnknownEntry,
-    decode_addressed,
-    decode_entry,
-    decode_message,
-    encode_entry,
-    encode_message,
-)
 from tallymq.raftlog.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -25,11 +15,30 @@ from tallymq.raftlog.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from tallymq.txn import commands as c
-from tallymq.txn.commands_nodes import needs_more_nodes
-from tallymq.txn.draft import decode, encode
-from tallymq.txn.state import Counts, FrameState, HalfState, Source
-from tallymq.txn.types import RULES_VERSION, Batch, Coordinator, Identity, Participant, Reference, Role, TopicPolicy
+from tallymq.raftlog.transport.codec import (
+    LENGTH,
+    DecodeError,
+    UnknownEntry,
+    decode_addressed,
+    decode_entry,
+    decode_message,
+    encode_entry,
+    encode_message,
+)
+from tallymq.txn.model import commands as c
+from tallymq.txn.model.commands import needs_more_nodes
+from tallymq.txn.model.draft import decode, encode
+from tallymq.txn.model.state import Counts, FrameState, HalfState, Source
+from tallymq.txn.model.types import (
+    RULES_VERSION,
+    Batch,
+    Coordinator,
+    Identity,
+    Participant,
+    Reference,
+    Role,
+    TopicPolicy,
+)
 
 MESSAGES = [
     AppendEntries(3, 4, 5, 2, 5),

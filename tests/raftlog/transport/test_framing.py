@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tallymq.raftlog.framing import (
+from tallymq.raftlog.transport.framing import (
     HEADER,
     JOIN_BYTES_MAX,
     KIND_HELLO,

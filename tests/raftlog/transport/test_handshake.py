@@ -6,12 +6,12 @@ from pathlib import Path
 import pytest
 
 from tallymq.proto.hello_pb2 import Hello
-from tallymq.raftlog.host_opening import identity_of
-from tallymq.raftlog.links_hello import HELLO_BYTES_MAX, HelloRefused, Identity
 from tallymq.raftlog.membership import VOTERS_MAX
+from tallymq.raftlog.node.opening import identity_of
 from tallymq.raftlog.settings import Member
-from tallymq.raftlog.starts import EARLIER_RUNS_MAX, Start
-from tests.raftlog.host.traffic import settings_for
+from tallymq.raftlog.storage.starts import EARLIER_RUNS_MAX, Start
+from tallymq.raftlog.transport.handshake import HELLO_BYTES_MAX, HelloRefused, Identity
+from tests.raftlog.node.traffic import settings_for
 
 
 def identity(node: str, other: str, *, admits: bool = False, copies: int = VOTERS_MAX) -> Identity:

@@ -7,13 +7,13 @@ from typing import cast
 
 import pytest
 
-from tallymq.raftlog.framing import HEADER
-from tallymq.raftlog.host_members import HostMembers, PeerLinks
-from tallymq.raftlog.links_acceptor import HANDSHAKES_MAX
-from tallymq.raftlog.links_hello import Greeting
+from tallymq.raftlog.node.members import HostMembers, PeerLinks
 from tallymq.raftlog.settings import SettingsRefused
-from tallymq.raftlog.tls import check_own
-from tests.raftlog.host.linked import Node, a_hello, client_context, members, running, settings_of, told
+from tallymq.raftlog.transport.acceptor import HANDSHAKES_MAX
+from tallymq.raftlog.transport.framing import HEADER
+from tallymq.raftlog.transport.handshake import Greeting
+from tallymq.raftlog.transport.tls import check_own
+from tests.raftlog.node.linked import Node, a_hello, client_context, members, running, settings_of, told
 from tests.support.certificates import Authority
 from tests.support.waiting import until
 

@@ -9,15 +9,21 @@ from pathlib import Path
 import pytest
 
 from tallymq.proto.hello_pb2 import Hello
-from tallymq.raftlog.framing import HEADER, KIND_HELLO, KIND_MESSAGE, KIND_TURNED_AWAY
-from tallymq.raftlog.links import UNGREETED_MAX, Nobody
-from tallymq.raftlog.links_connection import PeerConnection
-from tallymq.raftlog.links_dialler import Dialler
-from tallymq.raftlog.links_hello import HELLO_BYTES_MAX, Greeting, HelloRefused, OtherDirectory, encode_turned_away
-from tallymq.raftlog.links_refusals import Refusals
 from tallymq.raftlog.settings import FRAME_BYTES_MAX, Member, SettingsRefused, TlsFiles
-from tallymq.raftlog.tls import accepting_context
-from tests.raftlog.host.linked import Node, a_hello, client_context, members, running, settings_of, told
+from tallymq.raftlog.transport.connection import PeerConnection
+from tallymq.raftlog.transport.dialer import Dialler
+from tallymq.raftlog.transport.failure_log import Refusals
+from tallymq.raftlog.transport.framing import HEADER, KIND_HELLO, KIND_MESSAGE, KIND_TURNED_AWAY
+from tallymq.raftlog.transport.handshake import (
+    HELLO_BYTES_MAX,
+    Greeting,
+    HelloRefused,
+    OtherDirectory,
+    encode_turned_away,
+)
+from tallymq.raftlog.transport.links import UNGREETED_MAX, Nobody
+from tallymq.raftlog.transport.tls import accepting_context
+from tests.raftlog.node.linked import Node, a_hello, client_context, members, running, settings_of, told
 from tests.support.certificates import Authority
 from tests.support.waiting import until
 

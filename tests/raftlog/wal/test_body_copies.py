@@ -3,11 +3,11 @@
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.keys import location_key
-from tallymq.raftlog.locations import Location, decode_location, encode_location
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.log_bodies import BodyCopy
-from tallymq.raftlog.payloads import Base
+from tallymq.raftlog.storage.keys import location_key
+from tallymq.raftlog.storage.locations import Location, decode_location, encode_location
+from tallymq.raftlog.wal.bodies import BodyCopy
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.payloads import Base
 from tests.support.logs import append, apply_all, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore

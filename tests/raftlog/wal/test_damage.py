@@ -10,13 +10,13 @@ from typing import cast
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, DirectoryFormatUnknown, LogDamaged
-from tallymq.raftlog.keys import applied_key, location_key, log_mark_key
-from tallymq.raftlog.log_mark import decode_mark, encode_mark
-from tallymq.raftlog.records import BLOCK_BYTES, HEADER_BYTES, Kind, encode_header, peek_header
-from tallymq.raftlog.segments import parse_segment_name, segment_name
-from tallymq.raftlog.store import MemoryStore
-from tests.raftlog.storage.test_freeing import OneShard
-from tests.raftlog.storage.test_scrubbing import location_of
+from tallymq.raftlog.storage.keys import applied_key, location_key, log_mark_key
+from tallymq.raftlog.storage.store import MemoryStore
+from tallymq.raftlog.wal.checkpoint import decode_mark, encode_mark
+from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, encode_header, peek_header
+from tallymq.raftlog.wal.segments import parse_segment_name, segment_name
+from tests.raftlog.maintenance.test_scrubbing import location_of
+from tests.raftlog.wal.test_freeing import OneShard
 from tests.support.log_machine import Model, observed
 from tests.support.logs import append, apply_all, entries, finish_round, open_log
 from tests.support.memory_disk import Content, MemoryDisk, MemoryFile

@@ -6,13 +6,13 @@ from random import Random
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, LogDamaged
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.log_mark import LogMark
-from tallymq.raftlog.log_reader import LogReader
-from tallymq.raftlog.payloads import NOWHERE, Position
-from tallymq.raftlog.records import BLOCK_BYTES, Kind, round_up
-from tallymq.raftlog.segments import Segments
-from tallymq.raftlog.store import MemoryStore
+from tallymq.raftlog.storage.store import MemoryStore
+from tallymq.raftlog.wal.checkpoint import LogMark
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.payloads import NOWHERE, Position
+from tallymq.raftlog.wal.reader import LogReader
+from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind, round_up
+from tallymq.raftlog.wal.segments import Segments
 from tests.support.logs import append, apply_all, finish_round, open_log
 from tests.support.memory_disk import Content, MemoryDisk
 

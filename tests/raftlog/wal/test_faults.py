@@ -5,7 +5,7 @@ import errno
 import pytest
 
 from tallymq.raftlog.errors import LogFull, LogWriteFailed, SyncFailed
-from tallymq.raftlog.store import MemoryStore
+from tallymq.raftlog.storage.store import MemoryStore
 from tests.support.logs import append, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 

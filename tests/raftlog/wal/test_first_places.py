@@ -5,16 +5,17 @@ from random import Random
 
 import pytest
 
-from tallymq.raftlog import keys, places
-from tallymq.raftlog.keys import INDEX_MAX, first_place_key, location_key, location_range
-from tallymq.raftlog.locations import Location, encode_location
-from tallymq.raftlog.payloads import GIVEN_UP, Base
-from tallymq.raftlog.places import about_bytes, first_place, note_first_place
-from tallymq.raftlog.scrubbing import Scrubbing
-from tallymq.raftlog.store import MemoryStore
-from tallymq.txn import queries
-from tallymq.txn.keys import body_key
-from tests.raftlog.storage.test_freeing import BODY_BYTES, COUNT, OneShard
+from tallymq.raftlog.maintenance import entry_locations
+from tallymq.raftlog.maintenance.entry_locations import about_bytes, first_place, note_first_place
+from tallymq.raftlog.maintenance.scrubbing import Scrubbing
+from tallymq.raftlog.storage import keys
+from tallymq.raftlog.storage.keys import INDEX_MAX, first_place_key, location_key, location_range
+from tallymq.raftlog.storage.locations import Location, encode_location
+from tallymq.raftlog.storage.store import MemoryStore
+from tallymq.raftlog.wal.payloads import GIVEN_UP, Base
+from tallymq.txn.model.keys import body_key
+from tallymq.txn.queries import lookup
+from tests.raftlog.wal.test_freeing import BODY_BYTES, COUNT, OneShard
 from tests.support.logs import append, finish_round
 
 SPAN = 10
@@ -22,7 +23,7 @@ SPAN = 10
 
 @pytest.fixture(autouse=True)
 def _short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(places, "SPAN", SPAN)
+    monkeypatch.setattr(entry_locations, "SPAN", SPAN)
 
 
 def reclaim(shard: OneShard) -> None:
@@ -131,7 +132,7 @@ def test_a_needed_body_without_a_place_holds_the_beginning(monkeypatch: pytest.M
     shard.store.write([(location_key(0, 3), None)])
     shard.reclaim()
     assert first_place(shard.store, 0, 0) <= 3
-    assert queries.needed_bodies(shard.reclaiming._states[0].view, 0, 10) == [3, 60]
+    assert lookup.needed_bodies(shard.reclaiming._states[0].view, 0, 10) == [3, 60]
 
 
 def test_the_first_place_lies_apart_from_all_other_keys_and_none_means_the_beginning() -> None:

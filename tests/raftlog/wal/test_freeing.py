@@ -3,15 +3,15 @@
 import pytest
 
 from tallymq.raftlog.errors import LogDamaged
-from tallymq.raftlog.keys import applied_key, encode_applied, log_mark_key, state_key
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.log_mark import decode_mark, encode_mark
-from tallymq.raftlog.payloads import GIVEN_UP, Base
-from tallymq.raftlog.reclaiming import FREE_SHARE, Reclaiming
-from tallymq.raftlog.segments import segment_name
-from tallymq.txn import keys
-from tallymq.txn.draft import encode
-from tallymq.txn.state import BodyState
+from tallymq.raftlog.maintenance.reclaiming import FREE_SHARE, Reclaiming
+from tallymq.raftlog.storage.keys import applied_key, encode_applied, log_mark_key, state_key
+from tallymq.raftlog.wal.checkpoint import decode_mark, encode_mark
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.payloads import GIVEN_UP, Base
+from tallymq.raftlog.wal.segments import segment_name
+from tallymq.txn.model import keys
+from tallymq.txn.model.draft import encode
+from tallymq.txn.model.state import BodyState
 from tests.support.logs import append, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore

@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
-from tallymq.raftlog.keys import applied_key, encode_applied, state_key
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.reclaiming import Reclaiming
-from tallymq.raftlog.store import Pair
-from tallymq.txn import keys
-from tallymq.txn.draft import encode
-from tallymq.txn.state import BodyState
+from tallymq.raftlog.maintenance.reclaiming import Reclaiming
+from tallymq.raftlog.storage.keys import applied_key, encode_applied, state_key
+from tallymq.raftlog.storage.store import Pair
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.txn.model import keys
+from tallymq.txn.model.draft import encode
+from tallymq.txn.model.state import BodyState
 from tests.support.logs import append, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import CountingStore

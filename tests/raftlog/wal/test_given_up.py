@@ -2,9 +2,9 @@
 
 import pytest
 
-from tallymq.raftlog import places
-from tallymq.raftlog.log_mark import LogMark, ShardMark, decode_mark, encode_mark
-from tallymq.raftlog.payloads import GIVEN_UP, Base, Position
+from tallymq.raftlog.maintenance import entry_locations
+from tallymq.raftlog.wal.checkpoint import LogMark, ShardMark, decode_mark, encode_mark
+from tallymq.raftlog.wal.payloads import GIVEN_UP, Base, Position
 from tests.support.logs import append, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore
@@ -15,7 +15,7 @@ from tests.support.removal_machine import RemovalMachine
 def test_copies_that_go_and_come_back_keep_what_is_needed_through_power_cuts(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(places, "SPAN", 3)
+    monkeypatch.setattr(entry_locations, "SPAN", 3)
     machine = RemovalMachine(seed)
     for _ in range(6):
         for _ in range(machine.random.randint(20, 150)):

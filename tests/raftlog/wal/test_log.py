@@ -5,10 +5,10 @@ from random import Random
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.keys import applied_key, encode_applied
-from tallymq.raftlog.log_shard import ShardLog
-from tallymq.raftlog.payloads import Base
-from tallymq.raftlog.store import MemoryStore
+from tallymq.raftlog.storage.keys import applied_key, encode_applied
+from tallymq.raftlog.storage.store import MemoryStore
+from tallymq.raftlog.wal.payloads import Base
+from tallymq.raftlog.wal.shard_log import ShardLog
 from tests.support.logs import append, apply_all, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore

@@ -4,16 +4,16 @@ from random import Random
 
 import pytest
 
-from tallymq.raftlog.disk import Disk
 from tallymq.raftlog.errors import BodyDamaged, LogDamaged
-from tallymq.raftlog.keys import applied_key, encode_applied, log_mark_key
-from tallymq.raftlog.log import LogSettings, NodeLog
-from tallymq.raftlog.log_mark import decode_mark
-from tallymq.raftlog.log_reader import LogReader
-from tallymq.raftlog.payloads import COUNTED_MAX
-from tallymq.raftlog.records import HEADER_BYTES, RAFT_KINDS, Kind, Record
-from tallymq.raftlog.segments import Segments
-from tallymq.raftlog.store import MemoryStore, Store
+from tallymq.raftlog.storage.disk import Disk
+from tallymq.raftlog.storage.keys import applied_key, encode_applied, log_mark_key
+from tallymq.raftlog.storage.store import MemoryStore, Store
+from tallymq.raftlog.wal.checkpoint import decode_mark
+from tallymq.raftlog.wal.log import LogSettings, NodeLog
+from tallymq.raftlog.wal.payloads import COUNTED_MAX
+from tallymq.raftlog.wal.reader import LogReader
+from tallymq.raftlog.wal.records import HEADER_BYTES, RAFT_KINDS, Kind, Record
+from tallymq.raftlog.wal.segments import Segments
 from tests.support.logs import append, apply_all, finish_round
 from tests.support.memory_disk import MemoryDisk
 

@@ -5,16 +5,16 @@ from itertools import pairwise
 import pytest
 
 from tallymq.raftlog.errors import LogDamaged
-from tallymq.raftlog.host_space import Ballast, make_way
-from tallymq.raftlog.log_damage import DamagedLogReader
-from tallymq.raftlog.log_mark import BEGINNING
-from tallymq.raftlog.log_reader import LogReader
-from tallymq.raftlog.payloads import Position
-from tallymq.raftlog.records import BLOCK_BYTES, Kind, Record
-from tallymq.raftlog.segments import Segments
-from tallymq.raftlog.store import MemoryStore
-from tests.raftlog.storage.test_damage import BadBlocks
-from tests.raftlog.storage.test_losses import SHARDS, busy_log, opened, places
+from tallymq.raftlog.maintenance.disk_space import Ballast, make_way
+from tallymq.raftlog.storage.store import MemoryStore
+from tallymq.raftlog.wal.checkpoint import BEGINNING
+from tallymq.raftlog.wal.damage import DamagedLogReader
+from tallymq.raftlog.wal.payloads import Position
+from tallymq.raftlog.wal.reader import LogReader
+from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind, Record
+from tallymq.raftlog.wal.segments import Segments
+from tests.raftlog.wal.test_damage import BadBlocks
+from tests.raftlog.wal.test_losses import SHARDS, busy_log, opened, places
 from tests.support.logs import append, apply_all, finish_round
 from tests.support.memory_disk import MemoryDisk
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tallymq.raftlog import places
-from tallymq.raftlog.keys import applied_key, encode_applied, location_key
-from tallymq.raftlog.payloads import Base
-from tests.raftlog.storage.test_freeing import COUNT, OneShard
+from tallymq.raftlog.maintenance import entry_locations
+from tallymq.raftlog.storage.keys import applied_key, encode_applied, location_key
+from tallymq.raftlog.wal.payloads import Base
+from tests.raftlog.wal.test_freeing import COUNT, OneShard
 from tests.support.logs import append, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore
@@ -16,8 +16,8 @@ from tests.support.power_cut_store import PowerCutStore
 def test_needed_bodies_keep_their_places_beside_needed_ones_that_have_none(
     monkeypatch: pytest.MonkeyPatch, page: int, lost: tuple[int, ...]
 ) -> None:
-    monkeypatch.setattr(places, "PAGE", page)
-    monkeypatch.setattr(places, "SPAN", 7)
+    monkeypatch.setattr(entry_locations, "PAGE", page)
+    monkeypatch.setattr(entry_locations, "SPAN", 7)
     shard = OneShard(*range(1, COUNT + 1))
     # As after a snapshot whose sender could not read these.
     shard.store.write([(location_key(0, index), None) for index in lost])

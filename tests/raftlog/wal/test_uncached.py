@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
-from tallymq.raftlog.disk import RealDisk
-from tallymq.raftlog.log_writer import UNCACHED_BYTES_MIN
-from tallymq.raftlog.store import MemoryStore
+from tallymq.raftlog.storage.disk import RealDisk
+from tallymq.raftlog.storage.store import MemoryStore
+from tallymq.raftlog.wal.writer import UNCACHED_BYTES_MIN
 from tests.support.logs import append, open_log
 
 LED, FOLLOWED = 1, 2

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.log import NodeLog
-from tallymq.raftlog.log_scan_start import REPEATED_MAX
+from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.scan_start import REPEATED_MAX
 from tests.support.logs import append, apply_all, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore

@@ -21,8 +21,8 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, DecodeError, HalfMessage, Message, RetryLater, Tally, exceptions
-from tallymq._encoding import encode_body
-from tallymq._records import outgoing, readable
+from tallymq._base.encoding import encode_body
+from tallymq._base.records import outgoing, readable
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.support.waiting import wait_for

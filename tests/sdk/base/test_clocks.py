@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from tallymq import AsyncTally
-from tallymq._clock import ServiceClock
+from tallymq._transport.clock import ServiceClock
 from tallymq.proto import admin_pb2
-from tallymq.service.node import now_ms
+from tallymq.service.server.node import now_ms
 from tests.service.running import SECONDS, Running, running
 
 WRONG_S = pytest.mark.parametrize("wrong_s", [-86_400, -900, 900, 86_400], ids=["-1 day", "-15 min", "15 min", "1 day"])
@@ -20,7 +20,7 @@ WRONG_S = pytest.mark.parametrize("wrong_s", [-86_400, -900, 900, 86_400], ids=[
 def set_wrong(monkeypatch: pytest.MonkeyPatch, wrong_s: int) -> None:
     """Set the client's wall clock, and leave that of the service, which is in this process, as it is."""
     wrong = SimpleNamespace(time_ns=lambda: time.time_ns() + wrong_s * 10**9, monotonic_ns=time.monotonic_ns)
-    monkeypatch.setattr("tallymq._clock.time", wrong)
+    monkeypatch.setattr("tallymq._transport.clock.time", wrong)
 
 
 async def stored(node: Running) -> list[bytes]:
@@ -62,7 +62,7 @@ async def test_a_leader_whose_time_is_not_that_of_the_node_asked_corrects_the_cl
 
 
 def test_a_leader_is_believed_before_other_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tallymq._clock._steady_ms", lambda: 1_000)
+    monkeypatch.setattr("tallymq._transport.clock._steady_ms", lambda: 1_000)
     clock = ServiceClock()
     clock.told(0, by_leader=False)
     assert abs(clock.deadline_ms(clock.ahead_ms, 0) - now_ms()) < 60_000

@@ -10,9 +10,11 @@ import lz4.frame
 import pytest
 import zstandard
 
-from tallymq import ConfigurationError, DecodeError, HalfMessage, Message, Retry, Tally, _consumer, _flows, _received
-from tallymq._compression import COMPRESS_BYTES_MIN, PLAIN_BYTES_MAX, plain_body
-from tallymq._records import RECORD_BYTES_MAX, Outgoing, outgoing
+from tallymq import ConfigurationError, DecodeError, HalfMessage, Message, Retry, Tally
+from tallymq._base.compression import COMPRESS_BYTES_MIN, PLAIN_BYTES_MAX, plain_body
+from tallymq._base.records import RECORD_BYTES_MAX, Outgoing, outgoing
+from tallymq._consume import consumer, received
+from tallymq._transactions import flows
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tallymq.types import Decision
@@ -138,14 +140,14 @@ def test_handlers_get_what_was_published(place: Place, topic: str, bank: Bank, n
 def test_a_handler_gets_no_more_at_once_than_there_is_room_for_decompressed(
     place: Place, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_consumer, "BATCH_BYTES_MAX", 2 * len(PLAIN))
+    monkeypatch.setattr(consumer, "BATCH_BYTES_MAX", 2 * len(PLAIN))
     threads: list[str] = []
 
     def plain_body_and_note(record: messaging_pb2.Record) -> bytes:
         threads.append(threading.current_thread().name)
         return plain_body(record)
 
-    monkeypatch.setattr(_received, "plain_body", plain_body_and_note)
+    monkeypatch.setattr(received, "plain_body", plain_body_and_note)
     batches: list[list[bytes]] = []
     with Tally(place.url, compression="zstd") as tally:
         for number in range(9):
@@ -170,7 +172,7 @@ def test_a_body_that_does_not_decompress_becomes_a_dead_letter_and_stops_nobody(
         tally.consumer(topic, group="readers", concurrency=1, batch=10, retry=Retry(1))(seen.extend)
         for body in (b"damaged", COMPRESS[name][0](PLAIN)):
             record = compressed(name, body, len(PLAIN)).SerializeToString()
-            tally._drive(_flows.publish(Outgoing(topic, b"", record), 30))
+            tally._drive(flows.publish(Outgoing(topic, b"", record), 30))
         tally.start()
         wait_for("the good one", lambda: seen)
         wait_for("the dead letter", lambda: place.dead_letters(topic, "readers"))

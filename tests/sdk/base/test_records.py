@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tallymq import exceptions
-from tallymq._records import outgoing
+from tallymq._base.records import outgoing
 from tallymq.proto import messaging_pb2
 
 BAD = {

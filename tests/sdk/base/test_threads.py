@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from tallymq._threads import DaemonThreads
+from tallymq._base.threads import DaemonThreads
 from tests.support.waiting import wait_for
 
 

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 
 import tallymq
 from tallymq import HalfMessage, Message, Tally
-from tallymq._checks import Checks
-from tallymq._received import message_of
-from tallymq._records import outgoing
+from tallymq._base.records import outgoing
+from tallymq._consume.received import message_of
+from tallymq._transactions.checks import Checks
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for

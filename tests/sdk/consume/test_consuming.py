@@ -15,7 +15,7 @@ from tests.sdk.conftest import Bank, ask, balance
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
-CONSUMER = Path(__file__).with_name("consumer_program.py")
+CONSUMER = Path(__file__).parents[1] / "consumer_program.py"
 
 
 def group_queues(cluster: Cluster, group: str) -> list[admin_pb2.GroupQueue]:

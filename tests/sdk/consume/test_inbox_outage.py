@@ -10,13 +10,14 @@ import psycopg
 import pytest
 from django.db import connections
 
-from tallymq import Message, Retry, Tally, _reach
+from tallymq import Message, Retry, Tally
+from tallymq._consume import inbox_outage
 from tallymq.memory import Broker
-from tests.sdk import stacks
+from tests.sdk import adapters
 from tests.sdk.conftest import Bank
-from tests.sdk.test_django import POSTGRES, World, mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.test_shutdown import GIVEN_UP, LONG_LEASE_S, attempts_seen
-from tests.sdk.test_stacks import WAIT_S, Running, bank_of, publish
+from tests.sdk.databases.test_adapters import WAIT_S, Running, bank_of, publish
+from tests.sdk.databases.test_django import POSTGRES, World, mariadb, postgres, project, world  # noqa: F401 - fixtures
+from tests.sdk.runtime.test_shutdown import GIVEN_UP, LONG_LEASE_S, attempts_seen
 from tests.support.nodes import Cluster
 from tests.support.servers import Postgres, Server
 from tests.support.waiting import until, wait_for
@@ -33,7 +34,7 @@ STACKS = [
 
 
 @contextlib.contextmanager
-def away(bank: stacks.Bank, server: Server | None) -> Iterator[None]:
+def away(bank: adapters.Bank, server: Server | None) -> Iterator[None]:
     """The server is killed and comes back; a file, which has none, is without our table."""
     if server is None:
         bank.ask("ALTER TABLE tallymq_inbox RENAME TO elsewhere")
@@ -52,7 +53,7 @@ async def test_a_database_that_is_away_costs_no_message_an_attempt(
 ) -> None:
     bank = bank_of(request, tmp_path, name)
     fixture = {"sqlite": None, "postgresql": "postgres", "mysql": "mariadb"}[bank.dialect]
-    kit = await stacks.make(name, bank)
+    kit = await adapters.make(name, bank)
     attempts: list[int] = []
 
     def seen(messages: list[Message]) -> None:
@@ -136,7 +137,7 @@ def test_what_waits_for_the_database_is_handled_in_order(
 def test_while_it_lasts_the_log_says_so_again(
     bank: Bank, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_reach, "WARN_S", 0.0)
+    monkeypatch.setattr(inbox_outage, "WARN_S", 0.0)
     with Broker() as place, Tally(place.url, inbox=Moody(bank("hanmeimei"))) as tally:
         tally.consumer("transfers", group="bank-b", concurrency=1)(lambda _message, _db: None)
         tally.publish("transfers", 1)
@@ -168,7 +169,7 @@ def test_what_waits_for_the_database_is_released_when_the_client_closes(
 @pytest.mark.needs_postgres
 def test_a_message_that_alone_cannot_be_begun_holds_up_no_other(postgres: Postgres) -> None:  # noqa: F811 - fixtures
     """Another consumer, which was paused in the middle, has its claim: the database is there for all others."""
-    own = stacks.postgres_bank(postgres)
+    own = adapters.postgres_bank(postgres)
     own.prepare()
     handled: list[str] = []
     with Broker() as place, psycopg.connect(postgres.url) as paused:

@@ -6,11 +6,11 @@ import sys
 from pathlib import Path
 
 from tallymq import Tally
-from tallymq._isolation import Isolation
+from tallymq._consume.isolation import Isolation
 from tests.sdk.brokers import RealNode
 from tests.support.waiting import wait_for
 
-POISONED = Path(__file__).with_name("poisoned_program.py")
+POISONED = Path(__file__).parents[1] / "poisoned_program.py"
 
 
 async def may_run(*slots):

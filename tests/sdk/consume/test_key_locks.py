@@ -22,7 +22,7 @@ from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb
 from tests.support.waiting import wait_for
 
-PAUSED = Path(__file__).with_name("paused_program.py")
+PAUSED = Path(__file__).parents[1] / "paused_program.py"
 TOPIC = "balances"
 
 

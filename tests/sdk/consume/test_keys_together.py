@@ -7,10 +7,10 @@ from typing import cast
 from unittest.mock import patch
 
 from tallymq import Message, Retry, Tally
-from tallymq._channel import Channels
-from tallymq._failures import Failures
-from tallymq._leases import LeaseCalls, Leased, LeaseLane, Negative
-from tallymq._routes import Routes
+from tallymq._consume.failures import Failures
+from tallymq._consume.leases import LeaseCalls, Leased, LeaseLane, Negative
+from tallymq._transport.channel import Channels
+from tallymq._transport.routes import Routes
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.sdk.conftest import Bank, ask

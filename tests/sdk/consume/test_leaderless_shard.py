@@ -5,9 +5,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tallymq import AsyncTally, Message, _leases
+from tallymq import AsyncTally, Message
+from tallymq._consume import leases
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
-from tests.sdk.test_routes import serving
+from tests.sdk.transport.test_routes import serving
 from tests.support.waiting import until
 
 TOPIC = "transfers"
@@ -53,7 +54,7 @@ class Node(messaging_pb2_grpc.MessagingServicer):
 
 
 async def test_leases_of_a_led_shard_are_extended_while_another_has_no_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_leases, "GIVE_UP_S", 3_600.0)
+    monkeypatch.setattr(leases, "GIVE_UP_S", 3_600.0)
     node = Node(each=1)
     async with (
         serving(node) as node.address,
@@ -90,7 +91,7 @@ async def test_a_client_that_closes_releases_messages_though_another_shard_has_n
         # Of the leaderless shard one is done, which cannot be said, and one under way; behind it the others wait.
         await until(lambda: len(handled) == 2 and len(consumer._held) == 3, "what is held")
     (released,) = node.extended
-    assert released.lease_ms == _leases.SHORTEST_LEASE_MS
+    assert released.lease_ms == leases.SHORTEST_LEASE_MS
     assert [(leased.queue, leased.first_offset, leased.count) for leased in released.ranges] == [(1, 0, 2)]
 
 
@@ -119,7 +120,7 @@ class NodeWithKeys(Node):
 
 
 async def test_what_failed_of_a_key_is_not_forgotten_by_another_shard(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_leases, "GIVE_UP_S", 3_600.0)
+    monkeypatch.setattr(leases, "GIVE_UP_S", 3_600.0)
     node = NodeWithKeys(each=0)
     handled: list[bytes] = []
     async with (

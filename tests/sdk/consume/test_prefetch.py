@@ -5,9 +5,10 @@ import threading
 
 import pytest
 
-from tallymq import AsyncTally, ConfigurationError, Retry, Tally, _consumer
-from tallymq._credit import NODE_RECORDS_MIN, Prefetch
-from tallymq._handlers import ConsumerSpec
+from tallymq import AsyncTally, ConfigurationError, Retry, Tally
+from tallymq._consume import consumer as _consumer
+from tallymq._consume.credit import NODE_RECORDS_MIN, Prefetch
+from tallymq._consume.handlers import ConsumerSpec
 from tests.sdk.conftest import balance
 from tests.support.waiting import until, wait_for
 

@@ -4,7 +4,7 @@ import pytest
 
 from tallymq import Retry, Tally
 from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tests.sdk.test_memory_conformance import place, topic  # noqa: F401 - fixtures
+from tests.sdk.memory.test_conformance import place, topic  # noqa: F401 - fixtures
 from tests.support.waiting import wait_for
 
 

@@ -9,8 +9,8 @@ from typing import Any, cast
 import pytest
 
 from tallymq import Message, Tally
-from tallymq._received import Work
-from tallymq._work_queue import WorkQueue
+from tallymq._consume.received import Work
+from tallymq._consume.work_queue import WorkQueue
 from tallymq.memory import Broker
 from tests.support.waiting import wait_for
 

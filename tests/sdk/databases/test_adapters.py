@@ -9,23 +9,23 @@ from pathlib import Path
 import pytest
 
 from tallymq import Message, Retry, StaleAttempt
-from tallymq._handlers import ConsumerSpec, Worker
-from tallymq._turns import NotTogether
+from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.key_locks import NotTogether
 from tallymq.databases import turns
 from tallymq.databases.checker import Checker
 from tallymq.databases.sources import source_of
 from tallymq.databases.steps import now_ms
 from tallymq.memory import Broker, DeadLetter, SimulatedCrash
-from tests.sdk import stacks
-from tests.sdk.stacks import Bank, Kit, delivered
+from tests.sdk import adapters
+from tests.sdk.adapters import Bank, Kit, delivered
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import wait_for
 
 WAIT_S = 60.0
 NAMES = [
-    *stacks.SQLITE,
-    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in stacks.POSTGRESQL),
-    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in stacks.MYSQL),
+    *adapters.SQLITE,
+    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in adapters.POSTGRESQL),
+    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in adapters.MYSQL),
 ]
 
 ONE_EACH = [
@@ -43,19 +43,19 @@ def place() -> Iterator[Broker]:
 
 
 def bank_of(request: pytest.FixtureRequest, tmp_path: Path, name: str) -> Bank:
-    if name in stacks.SQLITE:
-        made = stacks.sqlite_bank(tmp_path / "bank.db")
-    elif name in stacks.POSTGRESQL:
-        made = stacks.postgres_bank(request.getfixturevalue("postgres"))
+    if name in adapters.SQLITE:
+        made = adapters.sqlite_bank(tmp_path / "bank.db")
+    elif name in adapters.POSTGRESQL:
+        made = adapters.postgres_bank(request.getfixturevalue("postgres"))
     else:
-        made = stacks.mariadb_bank(request.getfixturevalue("mariadb"))
+        made = adapters.mariadb_bank(request.getfixturevalue("mariadb"))
     made.prepare()
     return made
 
 
 @pytest.fixture(params=NAMES)
 async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kit]:
-    made = await stacks.make(request.param, bank_of(request, tmp_path, request.param))
+    made = await adapters.make(request.param, bank_of(request, tmp_path, request.param))
     yield made
     await made.close()
 
@@ -175,7 +175,7 @@ async def letters_of(kit: Kit, place: Broker, handler: object) -> list[DeadLette
 
 async def test_a_handler_that_catches_the_databases_error_loses_no_effect(kit: Kit, place: Broker) -> None:
     """PostgreSQL keeps nothing of a transaction that had an error; elsewhere only the statement had no effect."""
-    letters = await letters_of(kit, place, kit.careless(lambda db: kit.run(db, stacks.DUPLICATE)))
+    letters = await letters_of(kit, place, kit.careless(lambda db: kit.run(db, adapters.DUPLICATE)))
     found = (
         [letter.attempts for letter in letters],
         kit.bank.balance(),
@@ -190,7 +190,7 @@ async def test_a_handler_that_catches_the_databases_error_loses_no_effect(kit: K
 
 async def test_a_handler_that_rolls_back_by_itself_is_not_acknowledged(kit: Kit, place: Broker) -> None:
     # What comes next begins another transaction, on most stacks.
-    handler = kit.careless(stacks.roll_back, lambda db: kit.run(db, "SELECT balance FROM account"))
+    handler = kit.careless(adapters.roll_back, lambda db: kit.run(db, "SELECT balance FROM account"))
     letters = await letters_of(kit, place, handler)
     assert [letter.attempts for letter in letters] == [2]
     assert "its transaction was rolled back" in letters[0].reason
@@ -199,7 +199,7 @@ async def test_a_handler_that_rolls_back_by_itself_is_not_acknowledged(kit: Kit,
 
 @pytest.mark.parametrize("kit", ONE_EACH, indirect=True)
 async def test_a_handler_that_commits_by_itself_has_done_its_message(kit: Kit, place: Broker) -> None:
-    handler = kit.careless(lambda db: db.commit(), lambda db: kit.run(db, stacks.ADD + "1"))
+    handler = kit.careless(lambda db: db.commit(), lambda db: kit.run(db, adapters.ADD + "1"))
     assert await letters_of(kit, place, handler) == []
     assert (kit.bank.balance(), kit.bank.ask("SELECT count(*) FROM tallymq_inbox")) == (1_101, [(1,)])
 
@@ -314,12 +314,12 @@ async def test_whoever_is_late_while_the_next_of_its_key_is_handled_waits_and_is
             connection.begin = begin_and_look
         return connection
 
-    kit = Kit(bank, connect_after_a_look, bank.connect, stacks.on_cursor)
+    kit = Kit(bank, connect_after_a_look, bank.connect, adapters.on_cursor)
     given, other = Turns(kit), Turns(kit)
     in_handler, go_on = threading.Event(), threading.Event()
 
     def slow(message: Message, db: object) -> None:
-        stacks.on_cursor(db, stacks.ADD + "2")
+        adapters.on_cursor(db, adapters.ADD + "2")
         in_handler.set()
         assert go_on.wait(WAIT_S)
 
@@ -340,9 +340,9 @@ async def test_whoever_is_late_while_the_next_of_its_key_is_handled_waits_and_is
 
 @pytest.mark.needs_mariadb
 async def test_a_pool_gets_its_connections_back_as_they_were(mariadb: MariaDb, tmp_path: Path) -> None:
-    bank = stacks.mariadb_bank(mariadb)
+    bank = adapters.mariadb_bank(mariadb)
     bank.prepare()
-    kit = await stacks.make("aiomysql-pool", bank)
+    kit = await adapters.make("aiomysql-pool", bank)
     try:
         checker = Checker(source_of(kit.where), None)
         ask = "SELECT @@autocommit, @@innodb_lock_wait_timeout, @@lock_wait_timeout"
@@ -365,7 +365,7 @@ def test_a_block_of_psycopgs_own_in_ours_is_a_savepoint(postgres: Postgres, plac
 
     from tallymq import Tally
 
-    bank = stacks.postgres_bank(postgres)
+    bank = adapters.postgres_bank(postgres)
     bank.prepare()
     with (  # noqa: SIM117
         Tally(place.url, group="bank-a", checker=bank.url()) as tally,
@@ -374,6 +374,6 @@ def test_a_block_of_psycopgs_own_in_ours_is_a_savepoint(postgres: Postgres, plac
         with pytest.raises(KeyError), tally.transaction(connection):  # noqa: PT012
             # First in the block: were nothing begun yet, leaving it would commit.
             with connection.transaction():
-                connection.execute(stacks.SUBTRACT)
+                connection.execute(adapters.SUBTRACT)
             raise KeyError
     assert bank.balance() == 1_000

@@ -8,13 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from tallymq import StaleAttempt, _inbox
-from tallymq._inbox import Inbox
+from tallymq import StaleAttempt
+from tallymq._consume import inbox as _inbox
+from tallymq._consume.inbox import Inbox
 from tallymq.databases import steps, turns
 from tallymq.databases.sources import source_of
 from tallymq.databases.stack import drive, stack_of
-from tests.sdk import stacks
-from tests.sdk.stacks import ADD, delivered
+from tests.sdk import adapters
+from tests.sdk.adapters import ADD, delivered
 from tests.support.waiting import DEADLINE_S, wait_for
 
 SERIALIZABLE = "?options=-c%20default_transaction_isolation%3Dserializable"
@@ -28,7 +29,7 @@ FAIL_AT_COMMIT = """
 
 @pytest.fixture
 def bank(postgres):
-    made = stacks.postgres_bank(postgres)
+    made = adapters.postgres_bank(postgres)
     made.prepare()
     return made
 
@@ -100,7 +101,7 @@ def test_a_late_delivery_is_detected_at_serializable_by_its_key_and_by_the_floor
 async def test_a_conflict_at_commit_is_retried_in_place(bank, name, state):
     with bank.connect() as connection:
         connection.execute(FAIL_AT_COMMIT.format(times=2, state=state))
-    kit, calls = await stacks.make(name, bank), []
+    kit, calls = await adapters.make(name, bank), []
     worker = Inbox(source_of(kit.sessions or kit.where), "bank-b", "transfers")
 
     def handler(db):
@@ -141,7 +142,7 @@ def test_a_conflict_in_the_handlers_own_statement_is_its_failure(bank, inbox):
 
 @pytest.mark.needs_mariadb
 def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox):
-    bank = stacks.mariadb_bank(mariadb)
+    bank = adapters.mariadb_bank(mariadb)
     bank.prepare()
     message = delivered(1, token=5)
     waiting = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'"
@@ -150,7 +151,7 @@ def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox):
         # InnoDB aborts the transaction that has changed fewer rows.
         other.cursor().executemany("INSERT INTO account VALUES (%s, 0)", [(f"z{each}",) for each in range(20)])
         drive(stack, other, turns.take("mysql", "bank-b", "transfers", [turns.Turn(1, message.key_hash, 4)]))
-        handled = thread.submit(inbox(bank.url()).handle, [message], lambda db: stacks.on_cursor(db, ADD + "1"))
+        handled = thread.submit(inbox(bank.url()).handle, [message], lambda db: adapters.on_cursor(db, ADD + "1"))
         wait_for("the worker's lock wait", lambda: bank.ask(waiting)[0][1] != "0")
         assert drive(stack, other, steps.claim("mysql", [("bank-b", message.id, "transfers", 1, 1)], 0)) == 1
         other.rollback()

@@ -16,10 +16,10 @@ from django.db.transaction import TransactionManagementError
 from django.test.utils import override_settings
 
 from tallymq import ConfigurationError, Message, Retry, StaleAttempt, Tally, Way
-from tallymq._handlers import Worker
+from tallymq._consume.handlers import Worker
 from tallymq.databases.schema import table_names
 from tallymq.memory import Broker, SimulatedCrash
-from tests.sdk.stacks import delivered
+from tests.sdk.adapters import delivered
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, Postgres
 

@@ -10,13 +10,13 @@ from django.db.utils import OperationalError
 from django.test.utils import override_settings
 
 from tallymq import Decision, HalfMessage
-from tallymq._outbox import Outbox
-from tallymq._records import outgoing
+from tallymq._base.records import outgoing
+from tallymq._transactions.outbox import Outbox
 from tallymq.databases import outbox, steps
 from tallymq.databases.checker import Checker
 from tallymq.databases.stack import drive, stack_of
-from tests.sdk.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.test_outbox_checks import leave_unheard
+from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
+from tests.sdk.outbox.test_checks import leave_unheard
 from tests.support.waiting import wait_for
 
 TOPICS = "SELECT topic FROM tallymq_outbox ORDER BY row_id"

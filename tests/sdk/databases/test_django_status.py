@@ -8,8 +8,8 @@ from django.test.utils import override_settings
 
 from tallymq import ConfigurationError
 from tallymq.memory import Broker
-from tests.sdk.stacks import DUPLICATE
-from tests.sdk.test_django import World, postgres, project  # noqa: F401 - fixtures
+from tests.sdk.adapters import DUPLICATE
+from tests.sdk.databases.test_django import World, postgres, project  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.needs_postgres
 

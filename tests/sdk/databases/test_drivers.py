@@ -18,13 +18,13 @@ from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from tallymq import ConfigurationError, Tally
-from tallymq._threads import DaemonThreads
+from tallymq._base.threads import DaemonThreads
 from tallymq.databases import sources
 from tallymq.databases.checker import Checker
 from tallymq.databases.sources import source_of
 from tests.conftest import PYTHON312
-from tests.sdk import stacks
-from tests.sdk.stacks import SUBTRACT, on_cursor
+from tests.sdk import adapters
+from tests.sdk.adapters import SUBTRACT, on_cursor
 from tests.support.servers import MariaDb, PgBouncer
 
 ID = "a" * 32
@@ -32,7 +32,7 @@ ID = "a" * 32
 
 @pytest.fixture
 def pg(postgres):
-    bank = stacks.postgres_bank(postgres)
+    bank = adapters.postgres_bank(postgres)
     bank.prepare()
     return bank
 
@@ -58,7 +58,7 @@ def mariadb(certificates):
 
 @pytest.fixture
 def mysql(mariadb):
-    bank = stacks.mariadb_bank(mariadb)
+    bank = adapters.mariadb_bank(mariadb)
     bank.prepare()
     return bank
 

@@ -15,8 +15,8 @@ from tallymq import Tally
 from tallymq.databases import checker, schema, sources, steps
 from tallymq.databases.stack import drive, stack_of
 from tests.sdk.conftest import Bank, ask
-from tests.sdk.test_markers import MARKERS
-from tests.sdk.test_outbox import Seen, client, put, spend
+from tests.sdk.outbox.test_outbox import Seen, client, put, spend
+from tests.sdk.transactions.test_markers import MARKERS
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import wait_for

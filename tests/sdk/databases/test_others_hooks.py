@@ -16,10 +16,10 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
 from tallymq import ConfigurationError, Tally
 from tallymq.memory import Broker
-from tests.sdk import stacks
-from tests.sdk.stacks import Bank
-from tests.sdk.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.test_undone_sending import AFTER, TAKE, UNDOES
+from tests.sdk import adapters
+from tests.sdk.adapters import Bank
+from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
+from tests.sdk.databases.test_undone_sending import AFTER, TAKE, UNDOES
 
 
 class Base(DeclarativeBase):
@@ -41,7 +41,7 @@ class Elsewhere(SQLiteDialect_pysqlite):
 
 @pytest.fixture
 def bank(tmp_path: Path) -> Bank:
-    made = stacks.sqlite_bank(tmp_path / "bank.db")
+    made = adapters.sqlite_bank(tmp_path / "bank.db")
     made.prepare()
     return made
 
@@ -127,10 +127,10 @@ def test_what_the_database_undid_is_not_told_where_a_listener_of_the_users_raise
 
     def work() -> None:
         with engine.connect() as connection, tally.transaction(connection) as tx:
-            stacks.on_session(connection, TAKE)
+            adapters.on_session(connection, TAKE)
             with pytest.raises(LookupError):
-                stacks.on_session(connection, UNDOES)
-            stacks.on_session(connection, AFTER)
+                adapters.on_session(connection, UNDOES)
+            adapters.on_session(connection, AFTER)
             tx.publish("transfers", 100)
 
     with pytest.raises(ConfigurationError, match="the database undid it"):

@@ -14,8 +14,8 @@ import pytest
 from tallymq import AsyncTally, Message, Tally
 from tallymq.databases import sources
 from tallymq.memory import Broker, SimulatedCrash
-from tests.sdk import stacks
-from tests.sdk.test_stacks import WAIT_S, place  # noqa: F401 - fixtures
+from tests.sdk import adapters
+from tests.sdk.databases.test_adapters import WAIT_S, place  # noqa: F401 - fixtures
 from tests.support.servers import Postgres
 
 pytestmark = pytest.mark.needs_postgres
@@ -24,13 +24,13 @@ PREPARED = "SELECT count(*) FROM pg_prepared_statements"
 
 
 @pytest.fixture
-def bank(postgres: Postgres) -> stacks.Bank:
-    made = stacks.postgres_bank(postgres)
+def bank(postgres: Postgres) -> adapters.Bank:
+    made = adapters.postgres_bank(postgres)
     made.prepare()
     return made
 
 
-def test_a_raw_cursor_of_the_users_is_not_used_for_our_statements(bank: stacks.Bank, place: Broker) -> None:  # noqa: F811 - fixtures
+def test_a_raw_cursor_of_the_users_is_not_used_for_our_statements(bank: adapters.Bank, place: Broker) -> None:  # noqa: F811 - fixtures
     def connect() -> psycopg.Connection:
         return psycopg.connect(bank.url(), cursor_factory=psycopg.RawCursor)
 
@@ -42,13 +42,13 @@ def test_a_raw_cursor_of_the_users_is_not_used_for_our_statements(bank: stacks.B
 
         tally.start()
         with contextlib.closing(connect()) as connection, tally.transaction(connection) as tx:
-            connection.execute(stacks.SUBTRACT)
+            connection.execute(adapters.SUBTRACT)
             tx.publish("transfers", 1)
         place.wait_until_idle(WAIT_S)
     assert bank.balance() == 901
 
 
-async def test_nor_is_an_async_one(bank: stacks.Bank, place: Broker) -> None:  # noqa: F811 - fixtures
+async def test_nor_is_an_async_one(bank: adapters.Bank, place: Broker) -> None:  # noqa: F811 - fixtures
     async def connect() -> psycopg.AsyncConnection:
         return await psycopg.AsyncConnection.connect(bank.url(), cursor_factory=psycopg.AsyncRawCursor)
 
@@ -60,7 +60,7 @@ async def test_nor_is_an_async_one(bank: stacks.Bank, place: Broker) -> None:  #
 
         await tally.start()
         async with await connect() as connection, tally.transaction(connection) as tx:
-            await connection.execute(stacks.SUBTRACT)
+            await connection.execute(adapters.SUBTRACT)
             tx.publish("transfers", 1)
         await place.until_idle(WAIT_S)
     assert bank.balance() == 901
@@ -68,7 +68,7 @@ async def test_nor_is_an_async_one(bank: stacks.Bank, place: Broker) -> None:  #
 
 @pytest.mark.parametrize("autocommit", [True, False])
 def test_in_a_pipeline_what_was_fetched_commits_with_its_messages_and_without(
-    bank: stacks.Bank,
+    bank: adapters.Bank,
     place: Broker,  # noqa: F811 - fixtures
     autocommit: bool,
 ) -> None:
@@ -78,17 +78,17 @@ def test_in_a_pipeline_what_was_fetched_commits_with_its_messages_and_without(
         connection.pipeline(),
     ):
         with tally.transaction(connection) as tx:
-            assert connection.execute(stacks.SUBTRACT + RETURNING).fetchone() == (900,)
+            assert connection.execute(adapters.SUBTRACT + RETURNING).fetchone() == (900,)
             tx.publish("transfers", 100)
         assert bank.balance() == 900
         with tally.transaction(connection):
-            assert connection.execute(stacks.SUBTRACT + RETURNING).fetchone() == (800,)
+            assert connection.execute(adapters.SUBTRACT + RETURNING).fetchone() == (800,)
         assert bank.balance() == 800
     assert len(place.messages("transfers")) == 1
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
-async def test_so_it_does_in_an_async_one(bank: stacks.Bank, place: Broker, autocommit: bool) -> None:  # noqa: F811 - fixtures
+async def test_so_it_does_in_an_async_one(bank: adapters.Bank, place: Broker, autocommit: bool) -> None:  # noqa: F811 - fixtures
     async def connect() -> psycopg.AsyncConnection:
         return await psycopg.AsyncConnection.connect(bank.url(), autocommit=autocommit)
 
@@ -98,11 +98,11 @@ async def test_so_it_does_in_an_async_one(bank: stacks.Bank, place: Broker, auto
         connection.pipeline(),
     ):
         async with tally.transaction(connection) as tx:
-            assert await (await connection.execute(stacks.SUBTRACT + RETURNING)).fetchone() == (900,)
+            assert await (await connection.execute(adapters.SUBTRACT + RETURNING)).fetchone() == (900,)
             tx.publish("transfers", 100)
         assert bank.balance() == 900
         async with tally.transaction(connection):
-            assert await (await connection.execute(stacks.SUBTRACT + RETURNING)).fetchone() == (800,)
+            assert await (await connection.execute(adapters.SUBTRACT + RETURNING)).fetchone() == (800,)
         assert bank.balance() == 800
     assert len(place.messages("transfers")) == 1
 
@@ -129,7 +129,7 @@ class PgBouncer(socketserver.BaseRequestHandler):
 
 
 @pytest.fixture
-def behind_pgbouncer(bank: stacks.Bank) -> Iterator[stacks.Bank]:
+def behind_pgbouncer(bank: adapters.Bank) -> Iterator[adapters.Bank]:
     handler = type("Handler", (PgBouncer,), {"port": bank.port})
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.serve_forever).start()
@@ -171,7 +171,7 @@ def test_a_database_without_an_encoding_is_read_like_any_other(
     with contextlib.closing(postgres.connect()) as server:
         server.execute(f"CREATE DATABASE {name} ENCODING 'SQL_ASCII' TEMPLATE template0")
     url = f"postgresql://bank@127.0.0.1:{postgres.port}/{name}"
-    bank = stacks.Bank("postgresql", lambda: psycopg.connect(url), port=postgres.port)
+    bank = adapters.Bank("postgresql", lambda: psycopg.connect(url), port=postgres.port)
     bank.prepare()
     with Tally(place.url, group="bank-a", checker=url if by_url else bank.connect) as tally:
         place.crash_after("database_commit")
@@ -179,7 +179,7 @@ def test_a_database_without_an_encoding_is_read_like_any_other(
             assert connection.execute("SELECT 'text'").fetchone() == (b"text",)
             connection.rollback()
             with pytest.raises(SimulatedCrash), tally.transaction(connection) as tx:  # noqa: PT012
-                connection.execute(stacks.SUBTRACT)
+                connection.execute(adapters.SUBTRACT)
                 tx.publish("transfers", 1)
         # Only the marker knows of it.
         place.advance(6.1)

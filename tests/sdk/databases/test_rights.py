@@ -6,7 +6,7 @@ import pytest
 
 from tallymq import ConfigurationError, Tally
 from tallymq.memory import Broker
-from tests.sdk import stacks
+from tests.sdk import adapters
 from tests.support.servers import Postgres
 
 
@@ -14,7 +14,7 @@ from tests.support.servers import Postgres
 def test_a_role_that_may_not_write_as_a_check_does_is_refused_at_start(
     postgres: Postgres, place: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:
-    bank = stacks.postgres_bank(postgres)
+    bank = adapters.postgres_bank(postgres)
     bank.prepare()
     url = bank.url().replace("bank@", "reader@")
 

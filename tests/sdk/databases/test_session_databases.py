@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from tallymq import ConfigurationError, Tally
 from tallymq.memory import Broker
 from tests.sdk.conftest import Bank, balance
-from tests.sdk.test_sqlalchemy import Account
+from tests.sdk.databases.test_sqlalchemy import Account
 
 
 @pytest.fixture

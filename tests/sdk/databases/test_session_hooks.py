@@ -9,8 +9,8 @@ from sqlalchemy.orm import Session, SessionTransaction, sessionmaker
 from tallymq import ConfigurationError, Tally, Unavailable, UnknownTopic, Way
 from tallymq.memory import Broker
 from tests.sdk.conftest import Bank
-from tests.sdk.test_sqlalchemy import Account, begin_by_ourselves, bodies
-from tests.sdk.test_transactions import transactions, wait_decided
+from tests.sdk.databases.test_sqlalchemy import Account, begin_by_ourselves, bodies
+from tests.sdk.transactions.test_transactions import transactions, wait_decided
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 

@@ -14,7 +14,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sess
 from tallymq import AsyncTally, ConfigurationError, Tally, UnknownTopic, Way
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import ask, balance
-from tests.sdk.test_transactions import received, transactions, wait_decided
+from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 

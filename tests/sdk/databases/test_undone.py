@@ -16,16 +16,16 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Message, Tally
-from tallymq._handlers import ConsumerSpec, Worker
-from tallymq._inbox import RolledBack
+from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.inbox import RolledBack
 from tallymq.databases import steps
 from tallymq.databases.sources import source_of
 from tallymq.databases.sqlite import SqliteStack
 from tallymq.databases.stack import drive
 from tallymq.memory import Broker
-from tests.sdk import stacks
-from tests.sdk.stacks import Bank, Kit, delivered
-from tests.sdk.test_stacks import WAIT_S, WAITING
+from tests.sdk import adapters
+from tests.sdk.adapters import Bank, Kit, delivered
+from tests.sdk.databases.test_adapters import WAIT_S, WAITING
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import wait_for
 
@@ -40,9 +40,9 @@ databases = {"default": {**server, "NAME": "postgres"}, "by hand": {**server, "N
 settings.configure(DATABASES=databases, INSTALLED_APPS=["tallymq.django"], TALLYMQ={})
 django.setup()
 
-from tallymq._handlers import ConsumerSpec, Worker
+from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq.databases.django import source_of_alias
-from tests.sdk.stacks import DUPLICATE, Kit, delivered
+from tests.sdk.adapters import DUPLICATE, Kit, delivered
 
 
 def run(connection, sql):
@@ -74,7 +74,7 @@ BY_DRIVER = {"connect_args": {"autocommit": True}}
 
 @pytest.fixture
 def sqlite(tmp_path: Path) -> Bank:
-    made = stacks.sqlite_bank(tmp_path / "bank.db")
+    made = adapters.sqlite_bank(tmp_path / "bank.db")
     made.prepare()
     return made
 
@@ -94,26 +94,26 @@ def worker_of(kit: Kit, attempts: list[int]) -> Worker:
 @pytest.mark.needs_mariadb
 async def test_a_handler_that_catches_a_deadlock_is_not_acknowledged(mariadb: MariaDb) -> None:
     """MariaDB rolls back all that the handler did, and its next statement begins another transaction."""
-    bank = stacks.mariadb_bank(mariadb)
+    bank = adapters.mariadb_bank(mariadb)
     bank.prepare()
     in_handler = threading.Event()
 
     def handler(_message: Message, db: pymysql.Connection) -> None:
-        stacks.on_cursor(db, stacks.ADD + "100 WHERE id = 'it'")
+        adapters.on_cursor(db, adapters.ADD + "100 WHERE id = 'it'")
         in_handler.set()
         wait_for("the other waiting", lambda: bank.ask(WAITING["pymysql"]) != [(0,)])
         with pytest.raises(pymysql.OperationalError, match="Deadlock"):
-            stacks.on_cursor(db, "INSERT INTO account VALUES ('other', 0)")
+            adapters.on_cursor(db, "INSERT INTO account VALUES ('other', 0)")
 
     spec = ConsumerSpec("transfers", "bank-b", handler, None, 1, None, 30_000, True, source_of(bank.connect))
     worker = Worker(spec, 0)
     with contextlib.closing(bank.connect()) as other:
         # It has changed more, so the handler's transaction is the one that is given up.
-        stacks.on_cursor(other, "INSERT INTO account SELECT seq, 0 FROM seq_1_to_100")
-        stacks.on_cursor(other, "INSERT INTO account VALUES ('other', 0)")
+        adapters.on_cursor(other, "INSERT INTO account SELECT seq, 0 FROM seq_1_to_100")
+        adapters.on_cursor(other, "INSERT INTO account VALUES ('other', 0)")
         running = asyncio.create_task(worker.handle([delivered(100, token=0)]))
         assert await asyncio.to_thread(in_handler.wait, WAIT_S)
-        await asyncio.to_thread(stacks.on_cursor, other, stacks.ADD + "1 WHERE id = 'it'")
+        await asyncio.to_thread(adapters.on_cursor, other, adapters.ADD + "1 WHERE id = 'it'")
         with pytest.raises(RolledBack):
             await running
         other.rollback()
@@ -142,15 +142,15 @@ async def test_an_inbox_that_cannot_roll_back_is_refused_before_anything_is_clai
     if driver.endswith("sqlite"):
         bank = request.getfixturevalue("sqlite")
     elif driver.endswith("mysql"):
-        bank = stacks.mariadb_bank(request.getfixturevalue("mariadb"))
+        bank = adapters.mariadb_bank(request.getfixturevalue("mariadb"))
     else:
-        bank = stacks.postgres_bank(request.getfixturevalue("postgres"))
+        bank = adapters.postgres_bank(request.getfixturevalue("postgres"))
     bank.prepare()
     is_async = driver.startswith("a")
     engine = (create_async_engine if is_async else create_engine)(bank.url(driver), **options)
     maker = async_sessionmaker if is_async else sessionmaker
     attempts: list[int] = []
-    kit = Kit(bank, maker(engine) if with_sessions else engine, engine.connect, stacks.on_session, is_async=is_async)
+    kit = Kit(bank, maker(engine) if with_sessions else engine, engine.connect, adapters.on_session, is_async=is_async)
     worker = worker_of(kit, attempts)
     for _again in range(2):
         with pytest.raises(ConfigurationError, match="AUTOCOMMIT"):
@@ -168,7 +168,7 @@ async def test_an_engine_whose_listener_begins_is_an_inbox(sqlite: Bank) -> None
     event.listen(engine, "connect", lambda connection, _record: setattr(connection, "isolation_level", None))
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
     attempts: list[int] = []
-    worker = worker_of(Kit(sqlite, engine, engine.connect, stacks.on_session), attempts)
+    worker = worker_of(Kit(sqlite, engine, engine.connect, adapters.on_session), attempts)
     with pytest.raises(ConnectionError):
         await worker.handle([delivered(100, token=0)])
     assert sqlite.balance() == 1_000
@@ -225,7 +225,7 @@ async def test_a_bound_session_that_cannot_roll_back_is_refused_before_it_change
                     if not is_first:
                         session.execute(read)
                     tally.publish(session, "transfers", 100)
-                    session.execute(text(stacks.SUBTRACT))
+                    session.execute(text(adapters.SUBTRACT))
                 # A session that only reads may do so.
                 with sessions.begin() as session:
                     assert session.scalar(read) == 1_000
@@ -238,7 +238,7 @@ async def test_a_bound_session_that_cannot_roll_back_is_refused_before_it_change
                     if not is_first:
                         await session.execute(read)
                     await tally.publish(session, "transfers", 100)
-                    await session.execute(text(stacks.SUBTRACT))
+                    await session.execute(text(adapters.SUBTRACT))
         assert (sqlite.balance(), place.transactions()) == (1_000, [])
     blocking.dispose()
     await awaiting.dispose()
@@ -257,10 +257,10 @@ def test_where_turns_are_noted_it_is_refused_at_start(sqlite: Bank) -> None:
 @pytest.mark.needs_postgres
 def test_django_acknowledges_nothing_that_was_rolled_back_or_not_committed(postgres: Postgres) -> None:
     """Django itself knows of an error in a block of its own or of a model, not of one that a cursor raised."""
-    bank = stacks.postgres_bank(postgres)
+    bank = adapters.postgres_bank(postgres)
     bank.prepare()
     command = [sys.executable, "-c", DJANGO, str(postgres.port)]
-    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[2])}
+    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[3])}
     ran = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False, env=environment)
     assert ran.stdout.split() == ["True", "RolledBack", "RolledBack", "ConfigurationError"], ran.stderr
     assert (bank.balance(), bank.ask("SELECT count(*) FROM tallymq_inbox")) == (1_001, [(1,)])

@@ -20,10 +20,10 @@ from sqlalchemy.orm import Session, sessionmaker
 from tallymq import AsyncTally, ConfigurationError, Tally
 from tallymq.databases.undone import has_undone
 from tallymq.memory import Broker
-from tests.sdk import stacks
-from tests.sdk.stacks import ADD, Bank, Kit
-from tests.sdk.test_django import MARIADB, POSTGRES, World, mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.test_stacks import WAITING, Running, bank_of, place  # noqa: F401 - fixtures
+from tests.sdk import adapters
+from tests.sdk.adapters import ADD, Bank, Kit
+from tests.sdk.databases.test_adapters import WAITING, Running, bank_of, place  # noqa: F401 - fixtures
+from tests.sdk.databases.test_django import MARIADB, POSTGRES, World, mariadb, postgres, project, world  # noqa: F401 - fixtures
 from tests.support.servers import Postgres
 from tests.support.waiting import wait_for
 
@@ -34,10 +34,10 @@ AFTER = "INSERT INTO account VALUES ('after', 0)"
 CONNECTION = "sqlalchemy-connection-"
 """A connection of SQLAlchemy's, not a session."""
 NAMES = [
-    *stacks.SQLITE,
+    *adapters.SQLITE,
     CONNECTION + "pysqlite",
     "sqlalchemy-async-aiosqlite",
-    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in (*stacks.MYSQL, CONNECTION + "pymysql")),
+    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in (*adapters.MYSQL, CONNECTION + "pymysql")),
 ]
 Undo = Callable[[], str]
 
@@ -45,11 +45,11 @@ Undo = Callable[[], str]
 @pytest.fixture(params=NAMES)
 async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kit]:
     if request.param.endswith("sqlite") or request.param == "sqlite3":
-        bank = stacks.sqlite_bank(tmp_path / "bank.db")
+        bank = adapters.sqlite_bank(tmp_path / "bank.db")
         bank.prepare()
     else:
-        bank = bank_of(request, tmp_path, stacks.MYSQL[0])
-    made = await stacks.make(request.param, bank)
+        bank = bank_of(request, tmp_path, adapters.MYSQL[0])
+    made = await adapters.make(request.param, bank)
     yield replace(made, sessions=None) if request.param.startswith(CONNECTION) else made
     await made.close()
 
@@ -62,9 +62,9 @@ def undoing(bank: Bank) -> Iterator[Undo]:
         return
     with contextlib.closing(bank.connect()) as other:
         # It has changed more, so the program's transaction is the one that is given up.
-        stacks.on_cursor(other, "INSERT INTO account SELECT seq, 0 FROM seq_1_to_100")
-        stacks.on_cursor(other, DEADLOCKS)
-        waiting = threading.Thread(target=stacks.on_cursor, args=(other, ADD + "0 WHERE id = 'it'"))
+        adapters.on_cursor(other, "INSERT INTO account SELECT seq, 0 FROM seq_1_to_100")
+        adapters.on_cursor(other, DEADLOCKS)
+        waiting = threading.Thread(target=adapters.on_cursor, args=(other, ADD + "0 WHERE id = 'it'"))
 
         def undo() -> str:
             waiting.start()
@@ -129,7 +129,7 @@ def test_nor_by_a_session_that_joins_the_transaction_once_it_is_undone(
     tmp_path: Path,
     place: Broker,  # noqa: F811 - a fixture
 ) -> None:
-    bank = stacks.sqlite_bank(tmp_path / "bank.db")
+    bank = adapters.sqlite_bank(tmp_path / "bank.db")
     bank.prepare()
     engine, sessions = create_engine(bank.url("pysqlite")), sessionmaker()
 
@@ -151,7 +151,7 @@ def test_nor_by_a_session_that_joins_the_transaction_once_it_is_undone(
 
 
 async def test_nor_by_an_async_one(tmp_path: Path, place: Broker) -> None:  # noqa: F811 - a fixture
-    bank = stacks.sqlite_bank(tmp_path / "bank.db")
+    bank = adapters.sqlite_bank(tmp_path / "bank.db")
     bank.prepare()
     engine, sessions = create_async_engine(bank.url("aiosqlite")), async_sessionmaker()
 
@@ -178,7 +178,7 @@ def test_nor_where_a_listener_catches_an_error_of_postgresql_behind_the_markers(
     place: Broker,  # noqa: F811 - fixtures
 ) -> None:
     """COMMIT rolls back then, and says nothing of it."""
-    bank = stacks.postgres_bank(postgres)
+    bank = adapters.postgres_bank(postgres)
     bank.prepare()
     engine = create_engine(bank.url("psycopg"), pool_size=1, max_overflow=0)
     sessions = sessionmaker(engine)
@@ -188,7 +188,7 @@ def test_nor_where_a_listener_catches_an_error_of_postgresql_behind_the_markers(
         @event.listens_for(sessions, "before_commit")
         def audit(session: Session) -> None:
             with pytest.raises(IntegrityError):
-                session.execute(text(stacks.DUPLICATE))
+                session.execute(text(adapters.DUPLICATE))
 
         with sessions() as session:
             session.execute(text(TAKE))
@@ -214,8 +214,8 @@ def test_a_deadlock_is_known_by_its_number_wherever_a_driver_has_it() -> None:
 
 def bank_of_world(world: World, request: pytest.FixtureRequest) -> Bank:  # noqa: F811 - a fixture
     if world.alias == "mysql":
-        return stacks.mariadb_bank(request.getfixturevalue("mariadb"))
-    return stacks.sqlite_bank(Path())
+        return adapters.mariadb_bank(request.getfixturevalue("mariadb"))
+    return adapters.sqlite_bank(Path())
 
 
 @pytest.mark.parametrize("is_ours", [True, False])
@@ -278,7 +278,7 @@ def test_nor_where_postgresql_answers_commit_by_rolling_back(world: World) -> No
         world.ask(TAKE)
         publish("transfers", "undone")
         with pytest.raises(Error):
-            world.ask(stacks.DUPLICATE)
+            world.ask(adapters.DUPLICATE)
     assert (world.balance(), world.bodies()) == (1_000, [])
     world.place.advance(6.1)
     assert (world.settled(), world.bodies()) == ([("rolled back", "check")], [])

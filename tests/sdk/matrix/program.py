@@ -13,7 +13,8 @@ import sys
 import traceback
 from functools import partial
 
-from tallymq import AsyncTally, ConfigurationError, Retry, Tally, _relay
+from tallymq import AsyncTally, ConfigurationError, Retry, Tally
+from tallymq._transactions import relay
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.matrix.setups import SETUPS, done
 from tests.support.waiting import wait_for
@@ -190,7 +191,7 @@ async def observe(setup, url):
 
 def main():
     sys.modules.update(dict.fromkeys(sys.argv[1:]))
-    _relay.PAUSE_S = 0.01
+    relay.PAUSE_S = 0.01
     for line in sys.stdin:
         name, url = json.loads(line)
         faulthandler.dump_traceback_later(DEADLINE_S, exit=True)

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.conftest import PYTHON312, ROOT
-from tests.sdk import stacks
+from tests.sdk import adapters
 from tests.sdk.matrix.program import BINARY
 from tests.sdk.matrix.setups import SETUPS
 
@@ -52,11 +52,11 @@ def observe():
 def database(name, request, tmp_path):
     dialect = SETUPS[name].dialect
     if dialect == "sqlite":
-        made = stacks.sqlite_bank(tmp_path / "bank.db")
+        made = adapters.sqlite_bank(tmp_path / "bank.db")
     elif dialect == "postgresql":
-        made = stacks.postgres_bank(request.getfixturevalue("postgres"))
+        made = adapters.postgres_bank(request.getfixturevalue("postgres"))
     else:
-        made = stacks.mariadb_bank(request.getfixturevalue("mariadb"))
+        made = adapters.mariadb_bank(request.getfixturevalue("mariadb"))
     made.prepare()
     return made
 

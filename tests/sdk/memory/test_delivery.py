@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from tallymq import AsyncTally
-from tallymq._channel import ADMIN, MESSAGING
+from tallymq._transport.channel import ADMIN, MESSAGING
 from tallymq.exceptions import UnknownTopic
 from tallymq.memory import Broker
 from tallymq.proto import admin_pb2, messaging_pb2

@@ -18,7 +18,7 @@ from tallymq import (
     Unavailable,
     UnknownTopic,
 )
-from tallymq._credit import Credit
+from tallymq._consume.credit import Credit
 from tallymq.memory import Broker, MemoryFull, broker, broker_of
 from tallymq.memory.channel import MemoryChannels
 from tests.sdk.conftest import Bank

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tallymq import Message, Reject, Retry, Tally
-from tallymq._handlers import Ordered
+from tallymq._consume.handlers import Ordered
 from tallymq.exceptions import Refused
 from tallymq.memory import Broker
 from tests.sdk.brokers import Memory, Place, RealNode

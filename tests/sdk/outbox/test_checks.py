@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from tallymq import Decision, HalfMessage, Message, Tally, Way
-from tallymq._records import HEADERS_MAX, outgoing, relayed
+from tallymq._base.records import HEADERS_MAX, outgoing, relayed
 from tallymq.databases import outbox
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank, ask
-from tests.sdk.test_doubt import dispatcher_of
-from tests.sdk.test_outbox import FOR_EVER_S, ROWS, client, put, spend
-from tests.sdk.test_outbox_shipping import dies  # noqa: F401 - a fixture
-from tests.sdk.test_transactions import received, transactions, wait_decided
+from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, client, put, spend
+from tests.sdk.outbox.test_shipping import dies  # noqa: F401 - a fixture
+from tests.sdk.transactions.test_doubt import dispatcher_of
+from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 

@@ -5,9 +5,10 @@ from contextlib import closing
 
 import pytest
 
-from tallymq import Tally, _relay
+from tallymq import Tally
+from tallymq._transactions import relay
 from tests.sdk.conftest import Bank, ask
-from tests.sdk.test_outbox import FOR_EVER_S, Seen, client, put
+from tests.sdk.outbox.test_outbox import FOR_EVER_S, Seen, client, put
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -16,7 +17,7 @@ LEFT = "SELECT row_id, refusal FROM tallymq_outbox"
 
 @pytest.fixture(autouse=True)
 def short_rest(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_relay, "REST_S", 0.5)
+    monkeypatch.setattr(relay, "REST_S", 0.5)
 
 
 def name_as(path: object, transactions: list[tuple[str, int]]) -> None:
@@ -64,7 +65,7 @@ def test_what_was_shipped_and_rolled_back_in_the_service_is_kept_and_can_be_sent
 def test_what_nobody_decides_in_time_is_set_aside(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_relay, "FOREIGN_S", 4.0)
+    monkeypatch.setattr(relay, "FOREIGN_S", 4.0)
     path = bank("lilei")
     numbers = [*range(1, 21)]
     put(path, "bank", *((topic, number, "") for number in [*numbers, 21]))

@@ -3,13 +3,13 @@
 import pytest
 
 from tallymq import Way
-from tallymq._records import outgoing
+from tallymq._base.records import outgoing
 from tallymq.databases import outbox
 from tallymq.databases.checker import Checker
 from tallymq.databases.stack import drive, stack_of
 from tests.sdk.conftest import Bank, ask
-from tests.sdk.test_fence import Database, checker, database  # noqa: F401 - fixtures
-from tests.sdk.test_outbox import FOR_EVER_S, ROWS, Seen, client, put, spend
+from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, put, spend
+from tests.sdk.transactions.test_fence import Database, checker, database  # noqa: F401 - fixtures
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import Message, Tally
-from tallymq._records import RELAYED_HEADER, header_of, numbered, outgoing
+from tallymq._base.records import RELAYED_HEADER, header_of, numbered, outgoing
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.sdk.conftest import ask, balance

@@ -11,18 +11,19 @@ from pathlib import Path
 import aiosqlite
 import pytest
 
-from tallymq import AsyncTally, Tally, Unavailable, Way, _relay
-from tallymq._outbox import Deferred
-from tallymq._records import outgoing
-from tallymq._relay import Relay
-from tallymq._runtime import Runtime
+from tallymq import AsyncTally, Tally, Unavailable, Way
+from tallymq._base.records import outgoing
+from tallymq._runtime.runtime import Runtime
+from tallymq._transactions import relay as _relay
+from tallymq._transactions.outbox import Deferred
+from tallymq._transactions.relay import Relay
 from tallymq.databases import outbox, steps
 from tallymq.databases.aiosqlite import AiosqliteStack
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.sdk.conftest import Bank, ask
-from tests.sdk.test_outbox import put
-from tests.sdk.test_routes import Knowing, serving
+from tests.sdk.outbox.test_outbox import put
+from tests.sdk.transport.test_routes import Knowing, serving
 from tests.support.ports import free_port
 from tests.support.waiting import until, wait_for
 

@@ -18,9 +18,9 @@ from tallymq.databases.sqlite import SqliteStack
 from tallymq.databases.stack import drive
 from tallymq.proto import admin_pb2, messaging_pb2
 from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.test_doubt import dispatcher_of
-from tests.sdk.test_fence import Database, begin, checker, database  # noqa: F401 - fixtures
-from tests.sdk.test_transactions import transactions
+from tests.sdk.transactions.test_doubt import dispatcher_of
+from tests.sdk.transactions.test_fence import Database, begin, checker, database  # noqa: F401 - fixtures
+from tests.sdk.transactions.test_transactions import transactions
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -45,7 +45,7 @@ def spend(tally: Tally, path: Path, topic: str, body: object, key: str = "") -> 
 
 def put(path: Path, group: str, *messages: tuple[str, object, str]) -> None:
     """Rows as transactions leave them whose program is gone."""
-    from tallymq._records import outgoing
+    from tallymq._base.records import outgoing
 
     sent = [outgoing(topic, body, key=key) for topic, body, key in messages]
     with contextlib.closing(sqlite3.connect(path, timeout=FOR_EVER_S, isolation_level=None)) as connection:
@@ -231,7 +231,7 @@ def test_who_waits_for_the_turn_of_another_inserts_nothing() -> None:
 
 async def test_the_turn_is_one_relays_on_every_database(database: Database, checker: Checker) -> None:  # noqa: F811 - fixtures
     stack, connection = begin(database)
-    from tallymq._records import outgoing
+    from tallymq._base.records import outgoing
 
     messages = [outgoing("t", {"n": n}, key=f"k{n}" if n else "") for n in range(3)]
     drive(stack, connection, outbox.defer("bank", messages))
@@ -264,7 +264,7 @@ async def test_what_is_shipped_waits_for_no_transaction_that_is_under_way(
     database: Database,  # noqa: F811 - fixtures
     checker: Checker,  # noqa: F811 - fixtures
 ) -> None:
-    from tallymq._records import outgoing
+    from tallymq._base.records import outgoing
 
     messages, name = [outgoing("t", b"")] * 20, "f" * 32
     stack, connection = begin(database)
@@ -289,7 +289,7 @@ async def test_what_is_shipped_waits_for_no_transaction_that_is_under_way(
 
 
 async def test_a_connection_that_is_kept_sees_what_others_committed(database: Database) -> None:  # noqa: F811 - fixtures
-    from tallymq._records import outgoing
+    from tallymq._base.records import outgoing
 
     message = outgoing("t", b"", key="k")
     with ThreadPoolExecutor(1) as executor:

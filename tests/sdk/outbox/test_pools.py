@@ -28,7 +28,7 @@ from tallymq.databases.checker import Checker
 from tallymq.databases.sources import Source, source_of
 from tallymq.databases.stack import Stack, stack_of
 from tallymq.memory import Broker
-from tests.sdk import stacks
+from tests.sdk import adapters
 from tests.sdk.conftest import Bank
 from tests.support.ports import free_port
 from tests.support.servers import Postgres
@@ -46,7 +46,7 @@ class Pool:
     close: Callable[[], Any]
 
 
-async def opened(name: str, bank: stacks.Bank) -> Pool:
+async def opened(name: str, bank: adapters.Bank) -> Pool:
     if name == "asyncpg":
         pool = await asyncpg.create_pool(bank.url(), min_size=1, max_size=CONNECTIONS)
         return Pool(pool, pool.acquire, pool.close)
@@ -77,11 +77,11 @@ async def opened(name: str, bank: stacks.Bank) -> Pool:
 )
 async def pool(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Pool]:
     if request.param == "sqlalchemy":
-        bank = stacks.sqlite_bank(tmp_path / "bank.db")
+        bank = adapters.sqlite_bank(tmp_path / "bank.db")
     elif request.param == "aiomysql":
-        bank = stacks.mariadb_bank(request.getfixturevalue("mariadb"))
+        bank = adapters.mariadb_bank(request.getfixturevalue("mariadb"))
     else:
-        bank = stacks.postgres_bank(request.getfixturevalue("postgres"))
+        bank = adapters.postgres_bank(request.getfixturevalue("postgres"))
     bank.prepare()
     made = await opened(request.param, bank)
     yield made
@@ -134,7 +134,7 @@ async def test_a_lost_connection_is_replaced_while_the_pool_has_none_left(pool: 
 
 @pytest.mark.needs_postgres
 async def test_a_connection_beside_a_blocking_pool_never_gets_into_it(postgres: Postgres) -> None:
-    bank = stacks.postgres_bank(postgres)
+    bank = adapters.postgres_bank(postgres)
     bank.prepare()
     with (
         psycopg_pool.ConnectionPool(bank.url(), min_size=1, max_size=1, close_returns=True) as blocking,

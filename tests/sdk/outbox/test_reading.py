@@ -7,7 +7,7 @@ from contextlib import closing
 import pymysql
 import pytest
 
-from tallymq._records import outgoing
+from tallymq._base.records import outgoing
 from tallymq.databases import outbox
 from tallymq.databases.outbox import Turn
 from tallymq.databases.pymysql import PyMySqlStack

@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 
 from tallymq import Message, Tally, Unavailable, Way
-from tallymq._batcher import HalfHandle
-from tallymq._engine import Engine
-from tallymq._joint import JointPreparing
-from tallymq._records import Outgoing
-from tallymq._relay import Relay
+from tallymq._base.records import Outgoing
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.engine import Engine
+from tallymq._transactions.cross_shard import JointPreparing
+from tallymq._transactions.relay import Relay
 from tallymq.databases import outbox
 from tallymq.exceptions import refusal_error
 from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.test_outbox import FOR_EVER_S, ROWS, Seen, client, numbers_of, put, spend
-from tests.sdk.test_transactions import transactions
+from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, numbers_of, put, spend
+from tests.sdk.transactions.test_transactions import transactions
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 

@@ -9,19 +9,20 @@ from typing import Any
 
 import pytest
 
-from tallymq import Unavailable, _relay
-from tallymq._batcher import HalfHandle, Item, Joint
-from tallymq._engine import Engine
-from tallymq._joint import JointPreparing
-from tallymq._records import Outgoing, outgoing
-from tallymq._relay import Relay
+from tallymq import Unavailable
+from tallymq._base.records import Outgoing, outgoing
+from tallymq._produce.batcher import HalfHandle, Item, Joint
+from tallymq._produce.engine import Engine
+from tallymq._transactions import relay
+from tallymq._transactions.cross_shard import JointPreparing
+from tallymq._transactions.relay import Relay
 from tallymq.databases import outbox
 from tallymq.databases.checker import Checker
 from tallymq.databases.schema import IDS_MAX, statements
 from tallymq.databases.stack import drive
 from tests.sdk.conftest import Bank, ask
-from tests.sdk.test_fence import Database, begin, checker, database  # noqa: F401 - fixtures
-from tests.sdk.test_outbox import FOR_EVER_S, ROWS, Seen, client, put
+from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, put
+from tests.sdk.transactions.test_fence import Database, begin, checker, database  # noqa: F401 - fixtures
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -67,7 +68,7 @@ def test_a_shipment_of_which_nobody_says_what_became_holds_up_its_own_topics_alo
         await settle(self, identity)
 
     monkeypatch.setattr(Relay, "_settle_one", settle_later)
-    monkeypatch.setattr(_relay, "REST_S", 3.0)
+    monkeypatch.setattr(relay, "REST_S", 3.0)
     with Seen(cluster, other) as of_other, Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         assert of_other.wait(1) == [3]

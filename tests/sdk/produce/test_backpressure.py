@@ -3,8 +3,8 @@
 import asyncio
 
 from tallymq import AsyncTally
-from tallymq._engine import HELD_BYTES_MAX, Engine
-from tallymq._records import outgoing
+from tallymq._base.records import outgoing
+from tallymq._produce.engine import HELD_BYTES_MAX, Engine
 from tests.support.waiting import until
 
 

@@ -4,9 +4,10 @@ import asyncio
 
 import xxhash
 
-from tallymq import AlreadyRolledBack, _answers, _batcher
-from tallymq._batcher import BYTES_MAX, RECORDS_MAX, WINDOW, Frame, HalfHandle, Item, Lane
-from tallymq._records import bit_positions, bits_of, message_id, outgoing, queue_of_key
+from tallymq import AlreadyRolledBack
+from tallymq._base.records import bit_positions, bits_of, message_id, outgoing, queue_of_key
+from tallymq._produce import answers, batcher
+from tallymq._produce.batcher import BYTES_MAX, RECORDS_MAX, WINDOW, Frame, HalfHandle, Item, Lane
 from tallymq.proto import frames_pb2, messaging_pb2
 
 
@@ -138,7 +139,7 @@ async def test_a_frame_says_of_each_record_where_it_is() -> None:
     items = [item(b"a", queue=2), item(b"bb", queue=0), item(b"ccc", queue=2)]
     frame = Frame(lane([]), items)
     frame.correlation, frame.instance, frame.sequence = 7, 2**63, 9
-    _batcher.encode_messages(frame, "bank", 123, 0)
+    batcher.encode_messages(frame, "bank", 123, 0)
     raw = frames_pb2.ProduceRequest.FromString(frame.data)
     assert (raw.correlation, raw.publish.identity.sequence, raw.publish.identity.deadline_ms) == (7, 9, 123)
     public = messaging_pb2.ProduceRequest.FromString(frame.data).publish
@@ -157,7 +158,7 @@ async def test_decisions_for_one_half_batch_are_one_by_bits() -> None:
         made.commit = commit
         items.append(made)
     frame = Frame(Lane(0, "decide", asyncio.get_running_loop(), lambda _: None), items)
-    _batcher.encode_decisions(frame, "bank")
+    batcher.encode_decisions(frame, "bank")
     (decision,) = frames_pb2.ProduceRequest.FromString(frame.data).decide.decisions
     assert (decision.index, decision.batch, decision.instance, decision.sequence) == (11, 1, 5, 6)
     assert bit_positions(decision.commit_bits) == [0, 3]
@@ -171,10 +172,10 @@ async def test_who_rolls_back_what_was_rolled_back_before_is_not_told_that_it_co
         each.handle = HalfHandle(message_id(5, 6, 0), 0, 11, 1, 0, 5, 6, 0)
     commits.commit = True
     frame = Frame(Lane(0, "decide", asyncio.get_running_loop(), lambda _: None), [commits, rolls_back])
-    _batcher.encode_decisions(frame, "bank")
+    batcher.encode_decisions(frame, "bank")
     reply = messaging_pb2.ProduceReply()
     reply.decide.results.add(already_rolled_back_bits=b"\x01")
-    _answers.settle(frame, reply)
+    answers.settle(frame, reply)
     assert isinstance(commits.future.exception(), AlreadyRolledBack)
     assert rolls_back.future.exception() is None
 

@@ -14,9 +14,9 @@ import pytest
 
 from tallymq import AsyncTally
 from tallymq.memory import Broker
-from tests.sdk import stacks
+from tests.sdk import adapters
+from tests.sdk.adapters import Kit
 from tests.sdk.conftest import Bank, balance
-from tests.sdk.stacks import Kit
 
 NAMES = [
     *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in ("psycopg-async", "asyncpg", "asyncpg-pool")),
@@ -30,11 +30,11 @@ TURNS = 8
 @pytest.fixture(params=NAMES)
 async def kit(request: pytest.FixtureRequest) -> AsyncIterator[Kit]:
     if "mysql" in request.param:
-        bank = stacks.mariadb_bank(request.getfixturevalue("mariadb"))
+        bank = adapters.mariadb_bank(request.getfixturevalue("mariadb"))
     else:
-        bank = stacks.postgres_bank(request.getfixturevalue("postgres"))
+        bank = adapters.postgres_bank(request.getfixturevalue("postgres"))
     bank.prepare()
-    made = await stacks.make(request.param, bank)
+    made = await adapters.make(request.param, bank)
     yield made
     await made.close()
 
@@ -46,7 +46,7 @@ async def open_for_ever(tally: Any, connection: Any) -> None:
 
 async def transfer(kit: Kit, tally: Any, connection: Any) -> None:
     async with tally.transaction(connection) as tx:
-        await kit.run(connection, stacks.SUBTRACT)
+        await kit.run(connection, adapters.SUBTRACT)
         tx.publish("transfers", 100)
 
 
@@ -70,7 +70,7 @@ async def test_a_connection_that_closed_within_a_transaction_is_not_said_to_be_i
     async with kit.client("memory://", group="bank-a", checker=kit.where) as tally, kit.connect() as connection:
         with pytest.raises(KeyError):  # noqa: PT012
             async with tally.transaction(connection):
-                await kit.run(connection, stacks.SUBTRACT)
+                await kit.run(connection, adapters.SUBTRACT)
                 done = connection.close()
                 if inspect.isawaitable(done):
                     await done

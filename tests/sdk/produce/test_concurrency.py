@@ -11,7 +11,7 @@ import pytest
 
 from tallymq import AsyncTally, ForkedHandleError, Receipt, Tally, Unavailable
 from tests.sdk.conftest import Bank
-from tests.sdk.test_transactions import received
+from tests.sdk.transactions.test_transactions import received
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
 

@@ -11,25 +11,17 @@ import aiosqlite
 import grpc
 import pytest
 
-from tallymq import (
-    AsyncTally,
-    OutcomeUnknown,
-    Tally,
-    TallyError,
-    Unavailable,
-    UnknownTopic,
-    _batcher,
-    _dispatch,
-    _engine,
-)
-from tallymq._dispatch import OF_TOPIC
-from tallymq._records import outgoing, queue_of_key
-from tallymq._routes import Routes
+from tallymq import AsyncTally, OutcomeUnknown, Tally, TallyError, Unavailable, UnknownTopic
+from tallymq._base.records import outgoing, queue_of_key
+from tallymq._produce import batcher, dispatch
+from tallymq._produce import engine as _engine
+from tallymq._produce.dispatch import OF_TOPIC
+from tallymq._transport.routes import Routes
 from tallymq.memory import Broker, produce, words
 from tallymq.proto import admin_pb2, admin_pb2_grpc, frames_pb2, messaging_pb2
 from tests.sdk.conftest import Bank, balance
-from tests.sdk.joint import WAIT_S, WITHDRAW, runtime_of
-from tests.sdk.test_transactions import received
+from tests.sdk.cross_shard import WAIT_S, WITHDRAW, runtime_of
+from tests.sdk.transactions.test_transactions import received
 from tests.support.nodes import Cluster
 from tests.support.waiting import until, wait_for
 from tests.workloads.publishing import browse_all
@@ -269,7 +261,7 @@ async def test_messages_that_were_refused_before_their_topic_moved_do_not_go_to_
     three: Cluster, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Of two leaders one names the other, and whoever is asked who leads the shard names the first."""
-    monkeypatch.setattr(_dispatch, "FOLLOWED_AT_ONCE", 0)
+    monkeypatch.setattr(dispatch, "FOLLOWED_AT_ONCE", 0)
     places = tuple(three.create_topic("a", QUEUES).queue_shards)
     leaders = three.wait_leaders()
     wrong = next(each for each in places if leaders[each] != leaders[places[0]])
@@ -303,11 +295,11 @@ async def test_what_waits_behind_messages_whose_topic_moved_goes_in_frames_of_th
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The service takes no larger ones."""
-    monkeypatch.setattr(_dispatch, "FOLLOWED_AT_ONCE", 0)
-    monkeypatch.setattr(_batcher, "RECORDS_MAX", 4)
+    monkeypatch.setattr(dispatch, "FOLLOWED_AT_ONCE", 0)
+    monkeypatch.setattr(batcher, "RECORDS_MAX", 4)
     sizes, encode = [], _engine.encode_messages
 
-    def noting(frame: _batcher.Frame, *others: Any) -> None:
+    def noting(frame: batcher.Frame, *others: Any) -> None:
         sizes.append(len(frame.items))
         encode(frame, *others)
 

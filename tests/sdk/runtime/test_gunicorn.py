@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sdk.test_transactions import received
+from tests.sdk.transactions.test_transactions import received
 from tests.support.families import end_family
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
@@ -34,7 +34,13 @@ class Site:
         self.address = f"127.0.0.1:{free_port()}"
         self.log = folder / "gunicorn.txt"
         command = [sys.executable, "-m", "gunicorn", "--preload", "--workers", str(WORKERS), "--bind", self.address]
-        command += ["--pythonpath", str(Path(__file__).parent), "--worker-tmp-dir", str(folder), "--no-control-socket"]
+        command += [
+            "--pythonpath",
+            str(Path(__file__).parents[1]),
+            "--worker-tmp-dir",
+            str(folder),
+            "--no-control-socket",
+        ]
         command += ["--timeout", "300", "gunicorn_program:application"]
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(

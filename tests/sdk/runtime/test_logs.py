@@ -10,12 +10,12 @@ import pytest
 from tests.sdk.conftest import Bank
 from tests.support.nodes import Cluster
 
-ROOM = Path(__file__).resolve().parents[2] / "sdk"
+ROOM = Path(__file__).resolve().parents[3] / "sdk"
 # All but programs, which have an output of their own.
 MODULES = sorted(
     path for path in ROOM.rglob("*.py") if "cli" not in path.relative_to(ROOM).parts and path.name != "__main__.py"
 )
-LOGGED = Path(__file__).with_name("logged_program.py")
+LOGGED = Path(__file__).parents[1] / "logged_program.py"
 
 
 def calls_of(path: Path) -> list[ast.Call]:

@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
-from tallymq import AsyncTally, Message, Tls, _channel
-from tallymq._channel import ADMIN, BROKEN, MESSAGING, Channels, Credentials, NodeChannel, ssl_context
+from tallymq import AsyncTally, Message, Tls
+from tallymq._transport import channel as _channel
+from tallymq._transport.channel import ADMIN, BROKEN, MESSAGING, Channels, Credentials, NodeChannel, ssl_context
 from tallymq.proto import admin_pb2, messaging_pb2
-from tests.sdk.test_routes import Knowing, serving
+from tests.sdk.transport.test_routes import Knowing, serving
 from tests.support.certificates import Authority
 from tests.support.nodes import Cluster
 from tests.support.waiting import until

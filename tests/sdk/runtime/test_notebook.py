@@ -12,7 +12,7 @@ from jupyter_client.manager import AsyncKernelManager
 from jupyter_core.utils import run_sync
 from nbclient import NotebookClient
 
-from tests.sdk.test_transactions import received
+from tests.sdk.transactions.test_transactions import received
 from tests.support.nodes import Cluster
 
 CELL_S = 300

@@ -13,16 +13,17 @@ from pathlib import Path
 
 import pytest
 
-from tallymq import AsyncTally, ClosedError, Message, Tally, TallyError, Unavailable, _routes
-from tallymq._batcher import Frame, Item
-from tallymq._engine import Engine
-from tallymq._records import outgoing
-from tallymq._runtime import Runtime
-from tests.sdk.test_consuming import all_acknowledged
+from tallymq import AsyncTally, ClosedError, Message, Tally, TallyError, Unavailable
+from tallymq._base.records import outgoing
+from tallymq._produce.batcher import Frame, Item
+from tallymq._produce.engine import Engine
+from tallymq._runtime.runtime import Runtime
+from tallymq._transport import routes
+from tests.sdk.consume.test_consuming import all_acknowledged
 from tests.support.nodes import Cluster
 from tests.support.waiting import until, wait_for
 
-SIGNALLED = Path(__file__).with_name("signalled_program.py")
+SIGNALLED = Path(__file__).parents[1] / "signalled_program.py"
 SIGNALS = pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 CLIENTS = pytest.mark.parametrize("client", ["Tally", "AsyncTally"])
 GIVEN_UP = "did not finish within shutdown_timeout_s"
@@ -340,7 +341,7 @@ async def test_who_waits_for_a_topics_place_when_the_client_closes_is_told_so(
     if not listens:
         server.close()
         # Called for the pause between two questions.
-        monkeypatch.setattr(_routes, "jitter", lambda pause_s: waits.set() or pause_s)
+        monkeypatch.setattr(routes, "jitter", lambda pause_s: waits.set() or pause_s)
     tally = AsyncTally(f"tally://127.0.0.1:{port}", timeout_s=60)
     publishing = asyncio.create_task(tally.publish("t", b""))
     async with asyncio.timeout(30):
@@ -385,7 +386,7 @@ async def test_what_is_placed_anew_is_answered_though_asking_for_its_place_fails
     async def fail(*_question: object) -> None:
         raise ValueError("An address without a port.")
 
-    monkeypatch.setattr(_routes.Routes, "queue_shards", fail)
+    monkeypatch.setattr(routes.Routes, "queue_shards", fail)
     async with AsyncTally("tally://127.0.0.1:9") as tally:
         _, item = await placed_anew(tally)
         with pytest.raises(Unavailable, match="without a port"):

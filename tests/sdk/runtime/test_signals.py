@@ -11,7 +11,7 @@ import pytest
 import uvloop
 
 from tallymq import AsyncTally, Tally
-from tallymq._signals import on_sigterm
+from tallymq._runtime.signals import on_sigterm
 from tallymq.memory import Broker
 from tests.support.waiting import DEADLINE_S, until
 
@@ -69,7 +69,7 @@ def test_runs_may_end_in_any_order(calls: list[str]) -> None:
 def test_a_handler_installed_during_run_stays_and_what_it_restores_is_harmless() -> None:
     code = """
 import signal
-from tallymq._signals import on_sigterm
+from tallymq._runtime.signals import on_sigterm
 with on_sigterm(lambda: print("stop")):
     saved = signal.signal(signal.SIGTERM, lambda *_: print("later", flush=True))
 signal.raise_signal(signal.SIGTERM)

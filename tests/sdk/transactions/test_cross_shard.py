@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from tallymq import Message, Tally
-from tallymq._batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, Item
-from tallymq._joint import _frames
-from tallymq._records import outgoing, queue_of_key
-from tallymq._routes import Routes
+from tallymq._base.records import outgoing, queue_of_key
+from tallymq._produce.batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, Item
+from tallymq._transactions.cross_shard import _frames
+from tallymq._transport.routes import Routes
 from tallymq.memory import Broker
 from tests.sdk.brokers import Memory, Order, Place, RealNode
 from tests.sdk.conftest import Bank, balance
-from tests.sdk.joint import WAIT_S, WITHDRAW, runtime_of, transfer
+from tests.sdk.cross_shard import WAIT_S, WITHDRAW, runtime_of, transfer
 from tests.support.waiting import wait_for
 
 

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from tallymq import Tally
-from tallymq._batcher import Frame
-from tallymq._dispatch import Dispatcher
-from tallymq._routes import Routes
+from tallymq._produce.batcher import Frame
+from tallymq._produce.dispatch import Dispatcher
+from tallymq._transport.routes import Routes
 from tallymq.exceptions import MemoryFull, OutcomeUnknown, Refused, SimulatedCrash
 from tallymq.memory import Broker, produce, words
 from tallymq.proto import frames_pb2, messaging_pb2
 from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.joint import WAIT_S, WITHDRAW, bodies, runtime_of, transfer
+from tests.sdk.cross_shard import WAIT_S, WITHDRAW, bodies, runtime_of, transfer
 from tests.support.waiting import wait_for
 
 

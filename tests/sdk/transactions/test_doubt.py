@@ -24,13 +24,13 @@ from tallymq import (
     Tally,
     TallyError,
     Unavailable,
-    _dispatch,
 )
-from tallymq._batcher import Frame
-from tallymq._dispatch import Dispatcher
+from tallymq._produce import dispatch as _dispatch
+from tallymq._produce.batcher import Frame
+from tallymq._produce.dispatch import Dispatcher
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2
 from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.test_transactions import received, transactions, wait_decided
+from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 

@@ -12,17 +12,17 @@ import pytest
 
 from tallymq import ConfigurationError, Tally
 from tallymq.memory import Broker
-from tests.sdk import stacks
-from tests.sdk.stacks import Kit
-from tests.sdk.test_stacks import Running, bank_of, place  # noqa: F401 - fixtures
-from tests.sdk.test_undone_sending import AFTER, TAKE
+from tests.sdk import adapters
+from tests.sdk.adapters import Kit
+from tests.sdk.databases.test_adapters import Running, bank_of, place  # noqa: F401 - fixtures
+from tests.sdk.databases.test_undone_sending import AFTER, TAKE
 
 CONNECTION = "sqlalchemy-connection-"
 AUTOCOMMIT = "psycopg-autocommit"
 NAMES = [
-    *stacks.SQLITE,
+    *adapters.SQLITE,
     CONNECTION + "pysqlite",
-    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in (*stacks.POSTGRESQL, AUTOCOMMIT)),
+    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in (*adapters.POSTGRESQL, AUTOCOMMIT)),
     *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in ("pymysql", "aiomysql")),
 ]
 
@@ -32,10 +32,10 @@ async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[K
     """One whose sessions are given to transaction(), as a connection is."""
     if request.param == AUTOCOMMIT:
         bank = bank_of(request, tmp_path, "psycopg")
-        yield Kit(bank, bank.url(), lambda: psycopg.connect(bank.url(), autocommit=True), stacks.on_cursor)
+        yield Kit(bank, bank.url(), lambda: psycopg.connect(bank.url(), autocommit=True), adapters.on_cursor)
         return
     name = "sqlalchemy-session-pysqlite" if request.param.startswith(CONNECTION) else request.param
-    made = await stacks.make(name, bank_of(request, tmp_path, name))
+    made = await adapters.make(name, bank_of(request, tmp_path, name))
     is_session = made.sessions is not None and name == request.param
     yield replace(made, connect=made.sessions if is_session else made.connect, sessions=None)
     await made.close()
@@ -44,7 +44,7 @@ async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[K
 def blocking(kit: Kit, tally: Any, goes_on: bool) -> None:
     with contextlib.closing(kit.connect()) as connection, tally.transaction(connection) as tx:
         kit.run(connection, TAKE)
-        stacks.roll_back(connection)
+        adapters.roll_back(connection)
         if goes_on:
             kit.run(connection, AFTER)
         tx.publish("transfers", 100)
@@ -53,7 +53,7 @@ def blocking(kit: Kit, tally: Any, goes_on: bool) -> None:
 async def awaiting(kit: Kit, tally: Any, goes_on: bool) -> None:
     async with kit.connect() as connection, tally.transaction(connection) as tx:
         await kit.run(connection, TAKE)
-        await stacks.roll_back(connection)
+        await adapters.roll_back(connection)
         if goes_on:
             await kit.run(connection, AFTER)
         tx.publish("transfers", 100)
@@ -84,6 +84,6 @@ def test_the_isolation_can_still_be_chosen_in_the_block(
                 pipeline = connection.pipeline() if is_pipelined else contextlib.nullcontext()
                 with pipeline, tally.transaction(connection) as tx:
                     connection.execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
-                    connection.execute(stacks.SUBTRACT)
+                    connection.execute(adapters.SUBTRACT)
                     tx.publish("transfers", 100)
     assert (bank.balance(), len(place.messages("transfers"))) == (800, 2)

@@ -13,15 +13,15 @@ from typing import Any, cast
 
 import pytest
 
-from tallymq._engine import Engine
-from tallymq._markers import MarkerCleaner
+from tallymq._produce.engine import Engine
+from tallymq._transactions.markers import MarkerCleaner
 from tallymq.databases import schema, steps
 from tallymq.databases.checker import Checker
 from tallymq.databases.schema import statements, table_names
 from tallymq.databases.sources import source_of
 from tallymq.databases.stack import drive, stack_of
-from tests.sdk import stacks
-from tests.sdk.test_stacks import bank_of
+from tests.sdk import adapters
+from tests.sdk.databases.test_adapters import bank_of
 from tests.support.servers import MariaDb
 from tests.support.waiting import until
 
@@ -67,7 +67,7 @@ ASYNC = {
     "sqlalchemy-asyncsession-asyncpg": pytest.mark.needs_postgres,
     "sqlalchemy-asyncsession-aiomysql": pytest.mark.needs_mariadb,
 }
-"""Functions that connect, and engines, as tests/sdk/stacks.py makes them."""
+"""Functions that connect, and engines, as tests/sdk/adapters.py makes them."""
 
 
 @pytest.fixture(params=[pytest.param(name, marks=marks) for name, marks in (BY_URL | ASYNC).items()])
@@ -75,7 +75,7 @@ async def database(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncItera
     if request.param not in BY_URL:
         bank = bank_of(request, tmp_path, request.param)
         make_tables(bank.connect(), bank.dialect)
-        kit = await stacks.make(request.param, bank)
+        kit = await adapters.make(request.param, bank)
         # By its URL alone checks of SQLite are made on a blocking connection.
         where = kit.connect if request.param == "aiosqlite" else kit.where
         yield Database(bank.url(), bank.connect, bank.dialect != "sqlite", where)

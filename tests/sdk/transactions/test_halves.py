@@ -9,7 +9,7 @@ import pytest
 from tallymq import AlreadyRolledBack, AsyncTally, Decision, HalfMessage, Tally
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank, ask
-from tests.sdk.test_transactions import received, transactions, wait_decided
+from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 

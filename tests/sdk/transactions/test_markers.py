@@ -10,13 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from tallymq import Tally, _engine, _markers
+from tallymq import Tally
+from tallymq._produce import engine as _engine
+from tallymq._transactions import markers
 from tallymq.databases import schema, steps
 from tallymq.databases.sqlite import SqliteStack
 from tallymq.databases.stack import drive
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.test_transactions import transactions, wait_decided
+from tests.sdk.transactions.test_transactions import transactions, wait_decided
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -41,7 +43,7 @@ def sweep(tally: Tally) -> None:
 def test_a_marker_stays_until_the_service_confirmed_the_commit(
     tmp_path: Path, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_markers, "PAUSE_S", 1.0)
+    monkeypatch.setattr(markers, "PAUSE_S", 1.0)
     path = bank("lilei")
     with Cluster.create(tmp_path / "node", node_count=1) as cluster:
         cluster.start()
@@ -62,7 +64,7 @@ def test_a_marker_stays_until_the_service_confirmed_the_commit(
             assert runtime is not None
             # Several turns of the cleaner, while nobody can confirm anything.
             with contextlib.suppress(TimeoutError):
-                wait_for("a marker deleted too early", lambda: not ask(path, MARKERS), 3 * _markers.PAUSE_S)
+                wait_for("a marker deleted too early", lambda: not ask(path, MARKERS), 3 * markers.PAUSE_S)
             assert ask(path, MARKERS) == [(tx.message_ids[0], 1)]
             cluster.nodes[0].start()
             cluster.nodes[0].wait_ready()
@@ -92,7 +94,7 @@ def test_a_first_marker_that_another_process_may_have_swept_is_not_missed(
     cluster: Cluster, topic: str, path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As where none could be deleted for a minute: others sweep those that are so old."""
-    monkeypatch.setattr(_markers, "LEFT_AFTER_MS", 0)
+    monkeypatch.setattr(markers, "LEFT_AFTER_MS", 0)
     with (
         caplog.at_level(logging.ERROR, "tallymq"),
         Tally(cluster.url, group="swept", checker=f"sqlite:///{path}") as tally,
@@ -151,13 +153,13 @@ def test_markers_are_deleted_while_the_service_says_nothing_of_others(
         asked.set()
         await asyncio.get_running_loop().create_future()
 
-    monkeypatch.setattr(_markers.MarkerCleaner, "_ask", ask_in_vain)
-    monkeypatch.setattr(_markers, "PAUSE_S", 0.1)
+    monkeypatch.setattr(markers.MarkerCleaner, "_ask", ask_in_vain)
+    monkeypatch.setattr(markers, "PAUSE_S", 0.1)
     path = bank("lilei")
     left = secrets.token_hex(16)
     mark(path, left)
     with contextlib.closing(sqlite3.connect(path)) as connection, connection:
-        connection.execute("UPDATE tallymq_txn SET created_ms = created_ms - ?", [2 * _markers.LEFT_AFTER_MS])
+        connection.execute("UPDATE tallymq_txn SET created_ms = created_ms - ?", [2 * markers.LEFT_AFTER_MS])
     with (
         Tally(cluster.url, group="sweeps", checker=f"sqlite:///{path}") as tally,
         contextlib.closing(sqlite3.connect(path, timeout=30, isolation_level=None)) as connection,

@@ -10,21 +10,21 @@ import pytest
 from sqlalchemy import text
 
 from tallymq.memory import Broker
-from tests.sdk import stacks
-from tests.sdk.stacks import SUBTRACT, Kit
-from tests.sdk.test_sqlalchemy import begin_by_ourselves
-from tests.sdk.test_stacks import WAIT_S, Running, bank_of, place  # noqa: F401 - fixtures
+from tests.sdk import adapters
+from tests.sdk.adapters import SUBTRACT, Kit
+from tests.sdk.databases.test_adapters import WAIT_S, Running, bank_of, place  # noqa: F401 - fixtures
+from tests.sdk.databases.test_sqlalchemy import begin_by_ourselves
 
 SESSIONS = [
-    *(name for name in stacks.SQLITE if "session" in name),
-    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in stacks.POSTGRESQL if "session" in name),
-    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in stacks.MYSQL if "session" in name),
+    *(name for name in adapters.SQLITE if "session" in name),
+    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in adapters.POSTGRESQL if "session" in name),
+    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in adapters.MYSQL if "session" in name),
 ]
 
 
 @pytest.fixture(params=SESSIONS)
 async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kit]:
-    made = await stacks.make(request.param, bank_of(request, tmp_path, request.param))
+    made = await adapters.make(request.param, bank_of(request, tmp_path, request.param))
     if made.bank.dialect == "sqlite":
         begin_by_ourselves(made.where.sync_engine if made.is_async else made.where)
     yield made

@@ -9,14 +9,15 @@ from typing import Any
 import aiosqlite
 import pytest
 
-from tallymq import Decision, HalfMessage, Tally, _runtime
-from tallymq._sessions import ANSWERS_AT_ONCE
-from tallymq._threads import DaemonThreads
+from tallymq import Decision, HalfMessage, Tally
+from tallymq._base.threads import DaemonThreads
+from tallymq._runtime import runtime
+from tallymq._transactions.sessions import ANSWERS_AT_ONCE
 from tallymq.databases import checker
 from tallymq.databases.sources import Source
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank
-from tests.sdk.test_transactions import transactions
+from tests.sdk.transactions.test_transactions import transactions
 from tests.support.nodes import Cluster
 from tests.support.waiting import DEADLINE_S, until, wait_for
 
@@ -72,7 +73,7 @@ def test_a_database_that_hangs_keeps_no_function_from_answering(
         return sqlite3.connect(path, timeout=5, isolation_level=None)
 
     monkeypatch.setattr(checker, "ANSWER_S", 0.5)
-    monkeypatch.setattr(_runtime, "HANGING_MAX", 0)
+    monkeypatch.setattr(runtime, "HANGING_MAX", 0)
     with Tally(cluster.url, group="hanging", checker=connect, shutdown_timeout_s=0) as tally:
         tally.check(other)(lambda _half: Decision.COMMIT)
         tally.start()

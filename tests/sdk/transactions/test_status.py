@@ -9,15 +9,15 @@ import psycopg
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Message, Tally
-from tallymq._threads import DaemonThreads
+from tallymq._base.threads import DaemonThreads
 from tallymq.databases import status
 from tallymq.databases.psycopg import PsycopgStack
 from tallymq.databases.sources import source_of
 from tallymq.databases.stack import drive
 from tallymq.databases.status import StatusChecker
 from tallymq.memory import Broker, SimulatedCrash
-from tests.sdk import stacks
-from tests.sdk.stacks import Bank, Kit
+from tests.sdk import adapters
+from tests.sdk.adapters import Bank, Kit
 from tests.support.servers import Postgres
 
 pytestmark = pytest.mark.needs_postgres
@@ -27,7 +27,7 @@ ID = "0123456789abcdef" * 2
 
 @pytest.fixture
 def bank(postgres: Postgres) -> Bank:
-    made = stacks.postgres_bank(postgres)
+    made = adapters.postgres_bank(postgres)
     made.prepare()
     with postgres.connect() as connection:
         connection.execute("DROP TABLE tallymq_txn")
@@ -36,7 +36,7 @@ def bank(postgres: Postgres) -> Bank:
 
 @pytest.fixture(params=["psycopg", "psycopg-async", "asyncpg", "sqlalchemy-session-psycopg"])
 async def kit(request: pytest.FixtureRequest, bank: Bank) -> AsyncIterator[Kit]:
-    made = await stacks.make(request.param, bank)
+    made = await adapters.make(request.param, bank)
     yield made
     await made.close()
 
@@ -87,12 +87,12 @@ async def close(tally: Tally | AsyncTally) -> None:
 
 async def test_while_it_runs_the_answer_is_not_known(bank: Bank, checker: StatusChecker) -> None:
     with psycopg.connect(bank.url()) as connection:
-        connection.execute(stacks.SUBTRACT)
+        connection.execute(adapters.SUBTRACT)
         told = {ID: carried(connection)}
         assert await checker.outcomes_of(told) == {}
         connection.commit()
         assert await checker.outcomes_of(told) == {ID: True}
-        connection.execute(stacks.SUBTRACT)
+        connection.execute(adapters.SUBTRACT)
         told = {ID: carried(connection)}
         connection.rollback()
         assert await checker.outcomes_of(told) == {ID: False}
@@ -104,7 +104,7 @@ async def test_a_number_that_a_crash_gave_to_another_is_not_believed(
     with postgres.connect() as connection:
         connection.execute("CHECKPOINT")
     lost = psycopg.connect(bank.url())
-    lost.execute(stacks.SUBTRACT)
+    lost.execute(adapters.SUBTRACT)
     told = {ID: carried(lost)}
     kill_all(postgres)
     postgres.start()
@@ -112,7 +112,7 @@ async def test_a_number_that_a_crash_gave_to_another_is_not_believed(
     # It never committed, and nobody can say so yet: its number is of the future again.
     assert await checker.outcomes_of(told) == {}
     with psycopg.connect(bank.url()) as another:
-        another.execute(stacks.SUBTRACT)
+        another.execute(adapters.SUBTRACT)
         assert carried(another).split("/")[3] == told[ID].split("/")[3], "the number was not given again"
     assert bank.balance() == 900
     assert await checker.outcomes_of(told) == {}
@@ -134,7 +134,7 @@ def kill_all(server: Postgres) -> None:
 
 async def test_another_system_another_timeline_and_nonsense_are_not_known(bank: Bank, checker: StatusChecker) -> None:
     with psycopg.connect(bank.url()) as connection:
-        connection.execute(stacks.SUBTRACT)
+        connection.execute(adapters.SUBTRACT)
         system, timeline, since, number = carried(connection).split("/")
     for told in (
         f"1/{timeline}/{since}/{number}",
@@ -156,7 +156,7 @@ def test_it_is_for_postgresql_with_a_checker(place: Broker, tmp_path: Path) -> N
     for options in ({"check_by": "xid"}, {"check_by": "pg_xact_status"}):
         with pytest.raises(ConfigurationError, match="check_by"):
             Tally(place.url, group="bank-a", **options)
-    bank = stacks.sqlite_bank(tmp_path / "bank.db")
+    bank = adapters.sqlite_bank(tmp_path / "bank.db")
     bank.prepare()
     with (
         Tally(place.url, group="bank-a", checker=bank.url(), check_by="pg_xact_status") as tally,

@@ -28,7 +28,7 @@ from tests.sdk.conftest import Bank, ask, balance
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
-PRODUCER = Path(__file__).with_name("producer_program.py")
+PRODUCER = Path(__file__).parents[1] / "producer_program.py"
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from sqlalchemy.orm import sessionmaker
 from tallymq import AsyncTally, Message, Tally, Unavailable
 from tallymq.memory import Broker
 from tests.sdk.conftest import balance
-from tests.sdk.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
+from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
 
 SHORT_S = 0.3
 LONG_S = 600.0

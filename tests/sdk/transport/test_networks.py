@@ -13,16 +13,19 @@ from pathlib import Path
 
 import pytest
 
-from tallymq import AsyncTally, Message, Unavailable, _dial, _keepalive, _nodes
-from tallymq._channel import BROKEN, MESSAGING, Channels, NodeChannel
-from tallymq._dial import Resolver, connect_first, split_address
-from tallymq._keepalive import Keepalive
-from tallymq._routes import Routes
+from tallymq import AsyncTally, Message, Unavailable
+from tallymq._transport import dial
+from tallymq._transport import keepalive as _keepalive
+from tallymq._transport import nodes as _nodes
+from tallymq._transport.channel import BROKEN, MESSAGING, Channels, NodeChannel
+from tallymq._transport.dial import Resolver, connect_first, split_address
+from tallymq._transport.keepalive import Keepalive
+from tallymq._transport.routes import Routes
 from tallymq.proto import messaging_pb2
 from tests.sdk.conftest import Bank
-from tests.sdk.test_concurrency import in_forked_child
-from tests.sdk.test_long_lives import protocol_of
-from tests.sdk.test_routes import Knowing, serving
+from tests.sdk.produce.test_concurrency import in_forked_child
+from tests.sdk.runtime.test_long_lives import protocol_of
+from tests.sdk.transport.test_routes import Knowing, serving
 from tests.service.running import running
 from tests.support.ports import free_port
 from tests.support.tcp_proxy import TcpProxy, serve_name
@@ -197,7 +200,7 @@ async def test_an_unreachable_advertised_address_names_the_setting(
         ):
             engine = (await tally._opened()).engine
             await engine.routes.queue_shards("t", engine.loop.time() + 60)
-            monkeypatch.setattr(_dial, "CONNECT_TIMEOUT_S", 1.0)
+            monkeypatch.setattr(dial, "CONNECT_TIMEOUT_S", 1.0)
             with pytest.raises(Unavailable, match=f"{hidden} cannot be reached.*`advertise`"):
                 await tally.publish("t", b"")
             tally.consumer("t", group="g")(lambda message: None)
@@ -216,7 +219,7 @@ async def test_an_unreachable_address_of_the_url_does_not_name_the_setting() -> 
 async def test_an_address_that_accepts_but_stays_silent_is_passed_over(
     channels: Channels, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_dial, "CONNECT_TIMEOUT_S", 600.0)
+    monkeypatch.setattr(dial, "CONNECT_TIMEOUT_S", 600.0)
     serve_name(monkeypatch, NAME, lambda _: ["127.0.0.2", "127.0.0.1"])
     async with serving(Knowing({}, "ours")) as address:
         port = split_address(address)[1]
@@ -257,7 +260,7 @@ async def test_a_slow_lookup_is_shared_by_calls_that_time_out(
 async def test_resolution_survives_a_broken_family_and_then_a_broken_name_server(
     hangs: bool, name_server_is_back: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_dial, "SLOW_LOOKUP_S", 0.01)
+    monkeypatch.setattr(dial, "SLOW_LOOKUP_S", 0.01)
     working = {socket.AF_INET}
 
     def answer(family: int) -> list[str]:
@@ -276,7 +279,7 @@ async def test_resolution_survives_a_broken_family_and_then_a_broken_name_server
 async def test_a_name_is_followed_when_it_moves_and_forgotten_when_it_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(_dial, "SLOW_LOOKUP_S", 60.0)
+    monkeypatch.setattr(dial, "SLOW_LOOKUP_S", 60.0)
     answers = [["127.0.0.1"], ["::1", "::2", "127.0.0.2"]]
 
     def answer(_family: int) -> list[str]:

@@ -10,7 +10,7 @@ import pytest
 from tallymq import AsyncTally, OutcomeUnknown, TallyError, Unavailable, Way
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 from tests.sdk.conftest import Bank
-from tests.sdk.test_outbox_away import give_the_turn_to_another, runtime_of, spend
+from tests.sdk.outbox.test_outage import give_the_turn_to_another, runtime_of, spend
 from tests.service.running import batch, bodies, error_info
 from tests.support.nodes import Cluster, Node
 from tests.support.waiting import until

@@ -9,11 +9,13 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tallymq import AsyncTally, TallyError, Unavailable, _connection, _routes
-from tallymq._batcher import Frame, Item, Lane
-from tallymq._channel import ADMIN, MESSAGING, Channels, NodeChannel
-from tallymq._dispatch import STUCK_S, Dispatcher
-from tallymq._routes import UNKNOWN_TOPIC_ASKS, Routes
+from tallymq import AsyncTally, TallyError, Unavailable
+from tallymq._produce import connection
+from tallymq._produce.batcher import Frame, Item, Lane
+from tallymq._produce.dispatch import STUCK_S, Dispatcher
+from tallymq._transport import routes as _routes
+from tallymq._transport.channel import ADMIN, MESSAGING, Channels, NodeChannel
+from tallymq._transport.routes import UNKNOWN_TOPIC_ASKS, Routes
 from tallymq.memory import Broker
 from tallymq.proto import admin_pb2, messaging_pb2, messaging_pb2_grpc
 from tests.sdk.conftest import Bank
@@ -152,7 +154,7 @@ async def test_who_is_told_no_name_learns_it_before_any_node_is_asked_for_more(
 ) -> None:
     """A relay asks at start what became of rows that were shipped: where nobody knows of them they are deleted."""
     # Whoever answers first names the cluster: on a busy machine ours is not to be passed over.
-    monkeypatch.setattr("tallymq._routes.ASK_TIMEOUT_S", 60.0)
+    monkeypatch.setattr("tallymq._transport.routes.ASK_TIMEOUT_S", 60.0)
     address = str(others.node.address)
     async with AsyncTally(f"tally://{address},{cluster.addresses}") as tally:
         engine = (await tally._opened()).engine
@@ -269,9 +271,9 @@ async def test_a_message_after_a_long_pause_needs_no_question(
     cluster: Cluster, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A machine that is off may be asked first, and two seconds are lost."""
-    monkeypatch.setattr(_connection, "IDLE_S", 0.01)
+    monkeypatch.setattr(connection, "IDLE_S", 0.01)
     # A frame that waits for long on a busy machine is a reason to ask, and not what is meant here.
-    monkeypatch.setattr("tallymq._dispatch.STUCK_S", 60.0)
+    monkeypatch.setattr("tallymq._produce.dispatch.STUCK_S", 60.0)
     async with AsyncTally(cluster.url, timeout_s=60) as tally:
         await tally.publish(topic, b"")
         engine = (await tally._opened()).engine

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import Message, Tally
-from tallymq._records import queue_of_key
+from tallymq._base.records import queue_of_key
 from tests.support.nodes import Cluster, Node
 from tests.support.waiting import wait_for
 

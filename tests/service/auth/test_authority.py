@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from tallymq.proto.certificates import named
 from tallymq.raftlog.settings import TlsFiles
-from tallymq.raftlog.tls import accepting_context, check_own, common_name, dialling_context, is_of_node
-from tallymq.service.authority import (
+from tallymq.raftlog.transport.tls import accepting_context, check_own, common_name, dialling_context, is_of_node
+from tallymq.service.auth.authority import (
     Authority,
     AuthorityUnusable,
     RequestUnusable,
@@ -25,7 +25,7 @@ from tallymq.service.authority import (
     open_authority,
     signs_clients,
 )
-from tallymq.service.config import load
+from tallymq.service.config.loading import load
 from tests.support import certificates as throwaway
 
 SECONDS = 60.0

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.settings import TlsFiles
-from tests.service.test_program import Program, assert_one_sentence, refused
+from tests.service.server.test_program import Program, assert_one_sentence, refused
 from tests.support.certificates import Authority
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_for

@@ -16,7 +16,7 @@ import pytest
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
 from tests.service.running import SECONDS, batch
-from tests.service.test_program import ENVIRONMENT, Program, refused
+from tests.service.server.test_program import ENVIRONMENT, Program, refused
 from tests.support.certificates import Authority
 from tests.support.waiting import wait_for
 

@@ -9,9 +9,9 @@ import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import founding
-from tallymq.service.admin_operations import NOBODY_SIGNS
+from tallymq.service.fronts.native.admin_operations import NOBODY_SIGNS
+from tests.service.core.admin.test_operations import NAMES, add, of_three, refused
 from tests.service.running import SECONDS, error_info, running
-from tests.service.test_operations import NAMES, add, of_three, refused
 from tests.support.certificates import Authority
 
 A = admin_pb2

@@ -7,7 +7,7 @@ import string
 
 import pytest
 
-from tallymq.service.tokens import Token, TokenUnreadable, parse
+from tallymq.service.auth.tokens import Token, TokenUnreadable, parse
 
 SECRET = bytes(range(32))
 AUTHORITY = bytes(range(200, 232))

@@ -15,16 +15,16 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from tallymq.proto import admin_pb2
-from tallymq.service import joining_calls
 from tallymq.service.__main__ import read_settings
-from tallymq.service.authority import Authority, SigningRequest
-from tallymq.service.config import SettingsError, load
-from tallymq.service.joining import join, read_wish
-from tallymq.service.joining_calls import ClientFiles, JoinFailed
-from tallymq.service.joining_files import DirectoryUnusable, JoiningFiles
-from tallymq.service.tokens import Token
+from tallymq.service.auth.authority import Authority, SigningRequest
+from tallymq.service.auth.tokens import Token
+from tallymq.service.bootstrap import calls
+from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
+from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
+from tallymq.service.bootstrap.joining import join, read_wish
+from tallymq.service.config.loading import SettingsError, load
 from tests.cli.canned import Bare, Garbled, Refuse
-from tests.service.door import MEMBERS, content, door, run, token_of
+from tests.service.join_server import MEMBERS, content, door, run, token_of
 from tests.support import certificates
 from tests.support.ports import free_port
 
@@ -100,7 +100,7 @@ def run_briefly(
     data: Path, address: str, token: Token, options: dict[str, str], files: ClientFiles | None = None
 ) -> Path:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(joining_calls, "ASK_S_MAX", 0.0)
+        patch.setattr(calls, "ASK_S_MAX", 0.0)
         return run(data, address, token, options, files)
 
 

@@ -9,15 +9,15 @@ from types import SimpleNamespace
 import grpc
 import pytest
 
-from tallymq.service import joining_calls
 from tallymq.service.__main__ import read_settings
-from tallymq.service.authority import SigningRequest
-from tallymq.service.config import SettingsError
-from tallymq.service.joining_calls import JoinFailed
-from tallymq.service.joining_files import JoiningFiles
-from tallymq.service.tokens import Token
+from tallymq.service.auth.authority import SigningRequest
+from tallymq.service.auth.tokens import Token
+from tallymq.service.bootstrap import calls
+from tallymq.service.bootstrap.calls import JoinFailed
+from tallymq.service.bootstrap.files import JoiningFiles
+from tallymq.service.config.loading import SettingsError
 from tests.cli.canned import Bare, Refuse
-from tests.service.door import SECRET, content, door, run, token_of
+from tests.service.join_server import SECRET, content, door, run, token_of
 from tests.support import certificates
 from tests.support.ports import free_port
 
@@ -73,8 +73,8 @@ def test_the_time_for_asking_again_is_for_all_its_questions_together(
         file = run(tmp_path / "data", served.address, token_of(made), ports)
         served.authority_questions = 0
         # By this clock the first answer takes all the time that there is.
-        clock = SimpleNamespace(monotonic=lambda: served.authority_questions * joining_calls.ASK_AGAIN_S_MAX)
-        monkeypatch.setattr(joining_calls, "time", clock)
+        clock = SimpleNamespace(monotonic=lambda: served.authority_questions * calls.ASK_AGAIN_S_MAX)
+        monkeypatch.setattr(calls, "time", clock)
         assert run(tmp_path / "data", served.address, token_of(made), ports) == file
         assert (served.authority_questions, len(served.asked)) == (1, 1)
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.reaching import wildcard_warnings
-from tallymq.txn import queries
-from tallymq.txn.commands_nodes import PutNode
+from tallymq.service.config.addresses import wildcard_warnings
+from tallymq.txn.model.commands import PutNode
+from tallymq.txn.queries import lookup
 from tests.service.running import SECONDS, running
 from tests.support.waiting import until
 
@@ -32,7 +32,7 @@ async def test_wildcards_in_members_and_in_a_stored_registry_are_not_given_out(t
         cluster = served.node.parts.cluster
         assert await advertised(served) == ["localhost:9"]
         assert len(wildcard_warnings(served.node.settings)) == 2
-        await until(lambda: queries.nodes(cluster.metadata.view))
+        await until(lambda: lookup.nodes(cluster.metadata.view))
         await cluster.ask(cluster.metadata, PutNode("node-1", "0.0.0.0:19", "::", 18, ""))
         served.node.parts.registry.refresh()
         (listed,) = (await served.admin.ListNodes(admin_pb2.ListNodesRequest(), timeout=SECONDS)).nodes

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.service.config import SettingsError, load
-from tallymq.service.settings import SETTINGS, Address, configuration_page
+from tallymq.service.config.loading import SettingsError, load
+from tallymq.service.config.settings import SETTINGS, Address, configuration_page
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def from_text(folder: Path, text: str) -> object:

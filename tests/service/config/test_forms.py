@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.service.config import FILE_BYTES_MAX, SettingsError, load
-from tallymq.service.joining import _as_in_file, read_wish
-from tallymq.service.joining_calls import ClientFiles
-from tallymq.service.joining_files import JoiningFiles
-from tallymq.service.machine import nodes_of
-from tallymq.service.settings import Address, MemberSetting
-from tallymq.service.tokens import Token
+from tallymq.service.auth.tokens import Token
+from tallymq.service.bootstrap.calls import ClientFiles
+from tallymq.service.bootstrap.files import JoiningFiles
+from tallymq.service.bootstrap.joining import _as_in_file, read_wish
+from tallymq.service.config.loading import FILE_BYTES_MAX, SettingsError, load
+from tallymq.service.config.settings import Address, MemberSetting
+from tallymq.service.server.local_cluster import nodes_of
 
 CLEAN = '# Zoë\'s node\nnode = "a"\ndata = "/srv/a\u00a0\u201cb\u201d#c"\nshards = 2\noperators = "ann,ops team"\n'
 MEMBER = MemberSetting("node-1", Address("h", 1), Address("h", 7070))

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.data_directory import DataDirectory
+from tallymq.raftlog.storage.data_directory import DataDirectory
 from tallymq.service.__main__ import main, run
-from tallymq.service.config import load
-from tallymq.service.tokens import Token
+from tallymq.service.auth.tokens import Token
+from tallymq.service.config.loading import load
 from tests.support.certificates import Authority
 
 TOKEN = Token("node-4", bytes(32), b"", is_tls=False).text
@@ -24,7 +24,7 @@ SEVEN = ",".join(f"node-{number}=127.0.0.1:{number}/127.0.0.1:1{number}" for num
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("tallymq.service.logs.set_up", lambda _: None)
+    monkeypatch.setattr("tallymq.service.observability.logs.set_up", lambda _: None)
     for name in [name for name in os.environ if name.startswith("TALLYMQ_")]:
         monkeypatch.delenv(name)
     authority = Authority(tmp_path / "certs")

@@ -11,9 +11,9 @@ import pytest
 
 from tallymq.raftlog.membership import Refusal
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.service import balancing
-from tallymq.service.balancing import heir
-from tallymq.txn import commands
+from tallymq.service.controllers import balancing
+from tallymq.service.controllers.balancing import heir
+from tallymq.txn.model import commands
 from tests.service.founded import HOUR_MS, begin
 from tests.service.running import Running
 from tests.support.nodes import Cluster

@@ -10,10 +10,11 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service import admin_groups, dead_letters
-from tallymq.service.errors import Refused
-from tallymq.txn.answers import Seat
-from tallymq.txn.commands_groups import DropDeadLetters
+from tallymq.service.controllers import dead_letters
+from tallymq.service.core.errors import Refused
+from tallymq.service.fronts.native import admin_groups
+from tallymq.txn.model.answers import Seat
+from tallymq.txn.model.commands import DropDeadLetters
 from tests.service.founded import MEMBERS
 from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
 from tests.support.waiting import until

@@ -13,13 +13,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.errors import DiskFull
 from tallymq.raftlog.membership import AddLearner, Configuration, Place, Promote, founding
-from tallymq.raftlog.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, wished_voters
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.service.authority import fingerprint_of, is_issued_by
-from tallymq.service.config import load
-from tallymq.service.tokens import Token
-from tallymq.txn import commands, queries
-from tallymq.txn.types import NodeStage, OperationStage
+from tallymq.service.auth.authority import fingerprint_of, is_issued_by
+from tallymq.service.auth.tokens import Token
+from tallymq.service.config.loading import load
+from tallymq.txn.model import commands
+from tallymq.txn.model.types import NodeStage, OperationStage
+from tallymq.txn.queries import lookup
 from tests.service.bad_admin_requests import join_request, signing_request
 from tests.service.founded import (
     HOUR_MS,
@@ -47,7 +48,7 @@ async def refusal_of(node: Running, **changes: object) -> str:
 
 
 def stages(node: Running) -> dict[str, NodeStage]:
-    return {info.name: info.stage for info in queries.nodes(view(node))}
+    return {info.name: info.stage for info in lookup.nodes(view(node))}
 
 
 async def test_a_new_node_is_let_in_listens_counts_and_the_operation_is_done(first: Running) -> None:
@@ -379,4 +380,4 @@ async def test_copies_go_to_where_the_zones_want_them_before_anybody_asks_for_an
         for copy in node.host.shards.values():
             copy.caught_up |= set(zones)
         await until(lambda: all(map(is_there, wished)))
-        assert queries.operations(view(node), 0, 1) == []
+        assert lookup.operations(view(node), 0, 1) == []

@@ -3,10 +3,10 @@
 import pytest
 
 from tallymq.proto import admin_pb2 as admin
-from tallymq.raftlog.placement import Wished
-from tallymq.service import plans
-from tallymq.service.errors import Refused
-from tallymq.service.plans import Copies
+from tallymq.raftlog.node.placement import Wished
+from tallymq.service.controllers import plans
+from tallymq.service.controllers.plans import Copies
+from tallymq.service.core.errors import Refused
 
 ABC, FIVE = frozenset("abc"), frozenset("abcde")
 NAMES = {

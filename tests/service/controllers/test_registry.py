@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 
 from tallymq.proto import admin_pb2
-from tallymq.service import registry as registry_module
-from tallymq.service.config import load
-from tallymq.service.reaching import reached_at
-from tallymq.txn import commands, queries
+from tallymq.service.config.addresses import reached_at
+from tallymq.service.config.loading import load
+from tallymq.service.controllers import registry as registry_module
+from tallymq.txn.model import commands
+from tallymq.txn.queries import lookup
 from tests.service.founded import MEMBERS, until, view
 from tests.service.running import SECONDS, Running, running
 
@@ -36,7 +37,7 @@ async def test_the_founders_are_entered_once_every_node_knows_such_entries(
 
         async def looks() -> None:
             await asyncio.wait_for(registry._enter(), SECONDS)
-            assert queries.nodes(view(node)) == []
+            assert lookup.nodes(view(node)) == []
 
         await looks()
         host.rules = {"node-3": 2}
@@ -47,19 +48,19 @@ async def test_the_founders_are_entered_once_every_node_knows_such_entries(
         await looks()
         host.connected |= {"node-3"}
         host.rules = {}
-        await until(lambda: len(queries.nodes(view(node))) == 3)
+        await until(lambda: len(lookup.nodes(view(node))) == 3)
     async with running(tmp_path / "dead", instant=True, members=MEMBERS) as node:
         node.host.connected |= {"node-2"}
         assert node.node.parts.registry._held_by(3) == ["node-3"]
         monkeypatch.setattr(registry_module, "ABSENT_S_MAX", 0.0)
-        await until(lambda: len(queries.nodes(view(node))) == 3)
+        await until(lambda: len(lookup.nodes(view(node))) == 3)
 
 
 async def test_where_a_node_is_reached_is_entered_by_its_own_word(first: Running) -> None:
     told = first.host.told
 
     def known(name: str) -> tuple[str, str]:
-        found = queries.node(view(first), name)
+        found = lookup.node(view(first), name)
         return found.client_address, f"{found.peer_host}:{found.peer_port}"
 
     told["node-1"] = ("127.0.0.1:7170", "127.0.0.1:7171")
@@ -89,21 +90,21 @@ async def test_where_a_node_is_reached_is_entered_by_its_own_word(first: Running
 
 async def test_a_node_alone_keeps_no_registry(instant: Running) -> None:
     await instant.create_topic()
-    assert queries.nodes(view(instant)) == []
+    assert lookup.nodes(view(instant)) == []
 
 
 async def test_the_zones_that_the_settings_say_are_entered_with_the_founders(tmp_path: Path) -> None:
     members = ",".join(f"{member}/{zone}" for member, zone in zip(MEMBERS.split(","), "aab", strict=True))
     async with running(tmp_path, instant=True, members=members) as node:
         node.host.connected |= {"node-2", "node-3"}
-        await until(lambda: len(queries.nodes(view(node))) == 3)
+        await until(lambda: len(lookup.nodes(view(node))) == 3)
         listed = await node.admin.ListNodes(admin_pb2.ListNodesRequest(), timeout=SECONDS)
         assert [each.zone for each in listed.nodes] == ["a", "a", "b"]
         # As one entered it whose settings said something else.
         wrong = commands.PutNode("node-2", "127.0.0.1:7299", "127.0.0.1", 7298, "z")
         await node.host.shards[0].propose(wrong)
-        await until(lambda: queries.node(view(node), "node-2").zone == "a")
-        assert queries.node(view(node), "node-2").client_address == "127.0.0.1:7299"
+        await until(lambda: lookup.node(view(node), "node-2").zone == "a")
+        assert lookup.node(view(node), "node-2").client_address == "127.0.0.1:7299"
 
 
 @pytest.mark.parametrize(

@@ -9,13 +9,12 @@ import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import Overloaded
-from tallymq.service.config import load
-from tallymq.service.errors import Refused
-from tallymq.service.retention import ShardRetention
-from tallymq.txn import queries
-from tallymq.txn.commands import Acknowledge, Lease, LeasedRange, TrimQueue
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.queries_effort import EFFORT_MAX
+from tallymq.service.config.loading import load
+from tallymq.service.controllers.retention import ShardRetention
+from tallymq.service.core.errors import Refused
+from tallymq.txn.model.commands import Acknowledge, Lease, LeasedRange, PutGroup, TrimQueue
+from tallymq.txn.queries import lookup
+from tallymq.txn.queries.apply_cost import EFFORT_MAX
 from tests.service.running import Running, batch, bodies, running
 from tests.support.waiting import until
 
@@ -36,7 +35,7 @@ async def publish(node: Running, text: str) -> None:
 
 def first_offset(node: Running) -> int:
     for shard in node.host.shards.values():
-        info = queries.queue(shard.view, TOPIC, 0)
+        info = lookup.queue(shard.view, TOPIC, 0)
         if info is not None:
             return info.first_offset
     return -1
@@ -65,7 +64,7 @@ async def test_messages_go_when_they_are_old_enough(tmp_path: Path) -> None:
 async def test_what_a_slow_group_has_not_done_with_stays_and_is_counted(tmp_path: Path) -> None:
     async with running(tmp_path, instant=False, retention_interval_ms="100") as node:
         await made(node, retention_bytes=1)
-        (shard,) = (shard for shard in node.host.shards.values() if queries.queue(shard.view, TOPIC, 0) is not None)
+        (shard,) = (shard for shard in node.host.shards.values() if lookup.queue(shard.view, TOPIC, 0) is not None)
         await shard.propose(PutGroup("bank", 3, 600_000, 10, 100))
         leased = Lease("bank", TOPIC, 0, 1, 1, 1 << 20, 600_000, False)
         await shard.propose(leased)
@@ -85,7 +84,7 @@ async def test_what_a_slow_group_has_not_done_with_stays_and_is_counted(tmp_path
 
 async def test_nothing_is_proposed_where_a_group_stands_in_the_midst_of_the_oldest_batch(instant: Running) -> None:
     await made(instant, retention_bytes=1)
-    (shard,) = (shard for shard in instant.host.shards.values() if queries.queue(shard.view, TOPIC, 0) is not None)
+    (shard,) = (shard for shard in instant.host.shards.values() if lookup.queue(shard.view, TOPIC, 0) is not None)
     await shard.propose(PutGroup("bank", 3, 600_000, 10, 100))
     leased = Lease("bank", TOPIC, 0, 1, 1, 1 << 20, 600_000, False)
     await shard.propose(leased)
@@ -104,7 +103,7 @@ async def test_no_trimming_removes_more_than_an_entry_may_whatever_the_settings_
     """Others wait until it is applied; and settings of before there was a bound go on working."""
     await made(instant, retention_bytes=1)
     await publish(instant, "a")
-    (shard,) = (shard for shard in instant.host.shards.values() if queries.queue(shard.view, TOPIC, 0) is not None)
+    (shard,) = (shard for shard in instant.host.shards.values() if lookup.queue(shard.view, TOPIC, 0) is not None)
     most = load(None, {}, {"trim_batches_max": "100000"}).trim_batches_max
     await ShardRetention(instant.node.parts.cluster, shard, 1_000, most)._look()
     assert [command.limit for command in shard.commands if isinstance(command, TrimQueue)] == [EFFORT_MAX]
@@ -124,7 +123,7 @@ async def test_a_queue_that_is_refused_holds_up_no_other(tmp_path: Path) -> None
         shard = node.host.shards[route.topics[0].queue_shards[0]]
 
         def kept() -> list[bool]:
-            return [info.first_offset < info.next_offset for info in queries.queues(shard.view, "", 0, 9)]
+            return [info.first_offset < info.next_offset for info in lookup.queues(shard.view, "", 0, 9)]
 
         retention = ShardRetention(node.node.parts.cluster, shard, 1_000, 100)
         assert kept() == [True, True]
@@ -147,15 +146,15 @@ async def test_where_a_look_takes_long_itself_the_next_one_is_not_soon(
     """
     await made(instant, retention_bytes=1)
     await publish(instant, "a")
-    (shard,) = (shard for shard in instant.host.shards.values() if queries.queue(shard.view, TOPIC, 0) is not None)
+    (shard,) = (shard for shard in instant.host.shards.values() if lookup.queue(shard.view, TOPIC, 0) is not None)
     began_ms, passed_s = shard.clock_ms, [0.0]
 
     def takes(seconds: float, work: Callable[..., Any]) -> Callable[..., Any]:
         return lambda *arguments: (passed_s.append(seconds), work(*arguments))[1]
 
     instant.host.now_ms = lambda: began_ms + int(sum(passed_s) * 1_000)
-    monkeypatch.setattr("tallymq.service.retention.time", SimpleNamespace(monotonic=lambda: sum(passed_s)))
-    monkeypatch.setattr(queries, "trim_until", takes(look_s, queries.trim_until))
+    monkeypatch.setattr("tallymq.service.controllers.retention.time", SimpleNamespace(monotonic=lambda: sum(passed_s)))
+    monkeypatch.setattr(lookup, "trim_until", takes(look_s, lookup.trim_until))
     monkeypatch.setattr(shard, "propose", takes(wait_s, shard.propose))
     retention = ShardRetention(instant.node.parts.cluster, shard, 1_000, 100)
     await retention._look()

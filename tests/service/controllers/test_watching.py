@@ -7,12 +7,12 @@ import msgspec
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service import watching
-from tallymq.txn import queries
-from tallymq.txn.commands import Decide, Decision
+from tallymq.service.controllers import watching
+from tallymq.txn.model.commands import Decide, Decision
+from tallymq.txn.queries import lookup
+from tests.service.core.transactions.test_checks import COMMITTED, IN_DOUBT, id_of, prepare, transaction
+from tests.service.peers.test_remote_shards import answer, answers, asked
 from tests.service.running import SECONDS, Running, error_info
-from tests.service.test_checks import COMMITTED, IN_DOUBT, id_of, prepare, transaction
-from tests.service.test_elsewhere import answer, answers, asked
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
@@ -66,7 +66,7 @@ async def test_a_follower_does_not_refuse_to_delete_a_topic_for_what_is_decided_
     await until(lambda: any(isinstance(command, Decide) for command in shard.commands), "the commit")
     instant.host.lead(half.shard, "node-1")
     await deleting
-    assert queries.topic(instant.host.shards[0].view, "transfers") is None
+    assert lookup.topic(instant.host.shards[0].view, "transfers") is None
 
 
 @pytest.mark.parametrize("is_connected", [False, True], ids=["gone", "silent"])

@@ -7,11 +7,11 @@ import asyncio
 import pytest
 import structlog
 
-from tallymq.service import alarm as alarm_module
-from tallymq.service.alarm import Alarm
-from tallymq.service.calls import Draining
-from tallymq.service.errors import Refused
-from tallymq.service.tasks import Tasks
+from tallymq.service.core import alarm as alarm_module
+from tallymq.service.core.alarm import Alarm
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.fronts.grpc.calls import Draining
 from tests.support.waiting import until
 
 

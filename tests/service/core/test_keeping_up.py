@@ -11,12 +11,13 @@ from collections.abc import Sequence
 import pytest
 
 from tallymq.proto import relay_pb2
-from tallymq.txn import keys, queries_joint
-from tallymq.txn.commands import Command, RecordChecks
-from tallymq.txn.outcomes import Result
-from tallymq.txn.types import View
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import Command, RecordChecks
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import View
+from tallymq.txn.queries import cross_shard
+from tests.service.core.transactions.test_checks import prepare
 from tests.service.running import Running
-from tests.service.test_checks import prepare
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
@@ -49,9 +50,9 @@ async def test_whoever_may_lead_next_keeps_its_place(
 
 async def test_it_looks_now_and_then_and_not_at_each_entry(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of a busy shard nearly every entry has something that is to be said to others at once."""
-    shard, looks, plain = instant.host.shards[1], list[View](), queries_joint.shards_to_tell
+    shard, looks, plain = instant.host.shards[1], list[View](), cross_shard.shards_to_tell
     instant.host.lead(shard.number, "node-2")
-    monkeypatch.setattr(queries_joint, "shards_to_tell", lambda view: (looks.append(view), plain(view))[1])
+    monkeypatch.setattr(cross_shard, "shards_to_tell", lambda view: (looks.append(view), plain(view))[1])
     for _ in range(100):
         instant.node.parts.joint.due(shard.number, shard.clock_ms)
         for _ in range(10):

@@ -11,14 +11,15 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service import leaderless, logs
-from tallymq.service.alarm import RETRY_MS
-from tallymq.service.greeting import waiting_line
-from tallymq.service.removing import LOOK_MS
-from tallymq.txn.commands import DeleteTopic
+from tallymq.service.controllers.removal import LOOK_MS
+from tallymq.service.core import leaderless
+from tallymq.service.core.alarm import RETRY_MS
+from tallymq.service.observability import logs
+from tallymq.service.server.announcements import waiting_line
+from tallymq.txn.model.commands import DeleteTopic
+from tests.service.controllers.test_group_lags import fetch, shown
+from tests.service.peers.test_remote_shards import AWAY, MEMBERS, NAMES
 from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
-from tests.service.test_elsewhere import AWAY, MEMBERS, NAMES
-from tests.service.test_group_lags import fetch, shown
 
 TOPIC = "transfers"
 

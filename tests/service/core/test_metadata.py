@@ -10,9 +10,8 @@ import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog import errors
-from tallymq.txn import queries
-from tallymq.txn.commands import CreateTopic
-from tallymq.txn.commands_groups import PutGroup
+from tallymq.txn.model.commands import CreateTopic, PutGroup
+from tallymq.txn.queries import lookup
 from tests.service.running import SECONDS, Running, error_info
 from tests.support.waiting import until
 
@@ -89,10 +88,10 @@ async def test_reading_stores_nothing(instant: Running, read: str) -> None:
 async def test_a_group_that_was_shown_once_is_there_whoever_leads(instant: Running) -> None:
     """First seen by the leader of another shard; the metadata shard has it before anybody is told that it is there."""
     await instant.host.shards[2].propose(SETTINGS)
-    assert queries.group(instant.host.shards[0].view, GROUP) is None
+    assert lookup.group(instant.host.shards[0].view, GROUP) is None
     shown = await instant.admin.GetGroup(A.GetGroupRequest(name=GROUP), timeout=SECONDS)
     assert shown.group.settings.attempts_max == 16
-    assert queries.group(instant.host.shards[0].view, GROUP) is not None
+    assert lookup.group(instant.host.shards[0].view, GROUP) is not None
 
 
 async def delete(node: Running) -> object:
@@ -104,7 +103,7 @@ async def test_two_who_delete_one_topic_are_told_the_same_once_it_is_gone(instan
     view = instant.host.shards[0].view
     instant.host.lead(2, "")
     first = asyncio.ensure_future(delete(instant))
-    await until(lambda: queries.topic(view, TOPIC).deleting)
+    await until(lambda: lookup.topic(view, TOPIC).deleting)
     second = asyncio.ensure_future(delete(instant))
     create = A.CreateTopicRequest(name=TOPIC, queue_count=4)
     assert await refused(instant.admin.CreateTopic(create, timeout=SECONDS)) == "TOPIC_DELETING"
@@ -112,7 +111,7 @@ async def test_two_who_delete_one_topic_are_told_the_same_once_it_is_gone(instan
     assert not first.done()
     instant.host.lead(2, "node-1")
     await asyncio.gather(first, second)
-    assert queries.topic(view, TOPIC) is None
+    assert lookup.topic(view, TOPIC) is None
     assert await refused(delete(instant)) == "UNKNOWN_TOPIC"
 
 
@@ -122,10 +121,10 @@ async def test_who_makes_a_topic_that_is_deleted_before_it_is_ready_is_answered(
     create = A.CreateTopicRequest(name=TOPIC, queue_count=4)
     making = asyncio.ensure_future(instant.admin.CreateTopic(create, timeout=SECONDS))
     view = instant.host.shards[0].view
-    await until(lambda: queries.topic(view, TOPIC) is not None)
+    await until(lambda: lookup.topic(view, TOPIC) is not None)
     deleting = asyncio.ensure_future(delete(instant))
     made = await making
     assert (made.topic.name, len(made.topic.queue_shards)) == (TOPIC, 4)
     instant.host.lead(1, "node-1")
     await deleting
-    assert queries.topic(view, TOPIC) is None
+    assert lookup.topic(view, TOPIC) is None

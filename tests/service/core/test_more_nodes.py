@@ -11,12 +11,14 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2
-from tallymq.raftlog.data_directory import SPREAD_FORMAT_VERSION
 from tallymq.raftlog.membership import Place, founding
-from tallymq.raftlog.placement import NodePlace
-from tallymq.service import leaderless, placing
-from tallymq.txn import commands, queries, queries_joint
-from tallymq.txn.types import NodeStage, OperationStage
+from tallymq.raftlog.node.placement import NodePlace
+from tallymq.raftlog.storage.data_directory import SPREAD_FORMAT_VERSION
+from tallymq.service.controllers import placement
+from tallymq.service.core import leaderless
+from tallymq.txn.model import commands
+from tallymq.txn.model.types import NodeStage, OperationStage
+from tallymq.txn.queries import cross_shard, lookup
 from tests.service.bad_admin_requests import join_request, signing_request
 from tests.service.founded import begin, connect, stage_of, until, view
 from tests.service.running import SECONDS, Running, error_info, running
@@ -44,7 +46,7 @@ async def seven(tmp_path: Path) -> AsyncIterator[Running]:
     async with running(tmp_path, instant=True, members=MEMBERS, copies="3", shards="1") as node:
         are(node, "12345", "67")
         node.host.connected |= set(NAMES[1:])
-        await until(lambda: len(queries.nodes(view(node))) == len(NAMES))
+        await until(lambda: len(lookup.nodes(view(node))) == len(NAMES))
         yield node
 
 
@@ -70,11 +72,11 @@ async def test_a_node_is_added_once_it_has_the_metadata_and_a_vote_goes_on_to_th
 
 
 async def test_a_node_that_was_removed_and_is_added_again_is_planned_for_where_it_is_said_to_be(seven: Running) -> None:
-    nodes = [replace(node, zone="old") for node in queries.nodes(view(seven))]
+    nodes = [replace(node, zone="old") for node in lookup.nodes(view(seven))]
     removed = [replace(node, stage=NodeStage.REMOVED) if node.name == "node-7" else node for node in nodes]
-    assert NodePlace("node-7", "old") in placing.places_of(nodes, comes="node-7"), "it stays after all"
-    assert NodePlace("node-7") in placing.places_of(removed, comes="node-7"), "nobody says where"
-    assert NodePlace("node-7", "new") in placing.places_of(removed, comes="node-7", zone="new")
+    assert NodePlace("node-7", "old") in placement.places_of(nodes, comes="node-7"), "it stays after all"
+    assert NodePlace("node-7") in placement.places_of(removed, comes="node-7"), "nobody says where"
+    assert NodePlace("node-7", "new") in placement.places_of(removed, comes="node-7", zone="new")
 
 
 async def test_nobody_gives_its_vote_up_for_a_node_that_may_be_dead(
@@ -105,8 +107,8 @@ async def founded(folder: Path, count: int, copies: int = 3) -> AsyncIterator[Ru
     async with running(folder, instant=True, members=members, copies=str(copies), shards="1") as node:
         node.host.connected |= set(NAMES[1:count])
         node.node.parts.joint.began_to_lead(0)
-        await until(lambda: queries_joint.rules_known(view(node)) >= 8)
-        await until(lambda: len(queries.nodes(view(node))) == count)
+        await until(lambda: cross_shard.rules_known(view(node)) >= 8)
+        await until(lambda: len(lookup.nodes(view(node))) == count)
         yield node
 
 
@@ -146,6 +148,6 @@ async def test_more_than_five_founders_are_entered_so_from_the_first_on_whoever_
     async with running(tmp_path, instant=True, members=MEMBERS, copies="3", shards="1") as node:
         are(node, "12345", "67")
         node.host.connected |= set(NAMES[1:5])
-        await until(lambda: len(queries.nodes(view(node))) == len(NAMES))
+        await until(lambda: len(lookup.nodes(view(node))) == len(NAMES))
         written = [each for each in node.host.shards[0].commands if isinstance(each, commands.PutNode)]
         assert {commands.rules_version([each]) for each in written} == {9}

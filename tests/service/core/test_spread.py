@@ -9,18 +9,20 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, relay_pb2
-from tallymq.raftlog.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
-from tallymq.raftlog.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, wished_voters
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.service import leaderless, placing
-from tallymq.service.copies import Members
-from tallymq.service.tokens import Token
-from tallymq.txn import commands, queries
-from tallymq.txn.types import NodeStage, OperationStage
+from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
+from tallymq.service.auth.tokens import Token
+from tallymq.service.controllers import placement
+from tallymq.service.core import leaderless
+from tallymq.service.peers.replica_queries import Members
+from tallymq.txn.model import commands
+from tallymq.txn.model.types import NodeStage, OperationStage
+from tallymq.txn.queries import lookup
 from tests.service.bad_admin_requests import join_request, signing_request
 from tests.service.founded import HOUR_MS, add, begin, connect, join, stage_of, until, view
+from tests.service.peers.test_remote_shards import answers, asked
 from tests.service.running import SECONDS, Running, error_info, running
-from tests.service.test_elsewhere import answers, asked
 from tests.support.other_node import OtherNode
 
 NAMES = ("node-1", "node-2", "node-3", "node-4")
@@ -37,7 +39,7 @@ async def spread(tmp_path: Path) -> AsyncIterator[Running]:
     """The node that leads all shards, each of which is to be on three of four."""
     async with running(tmp_path, instant=True, members=MEMBERS, copies=str(COPIES)) as node:
         node.host.connected = frozenset(NAMES[1:])
-        await until(lambda: len(queries.nodes(view(node))) == len(NAMES))
+        await until(lambda: len(lookup.nodes(view(node))) == len(NAMES))
         yield node
 
 
@@ -63,7 +65,7 @@ async def test_copies_that_are_kept_for_a_node_that_is_away_are_looked_at_seldom
     spread: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With thousands of shards it would take a good part of the loop, for days."""
-    monkeypatch.setattr(placing, "KEPT_MS", HOUR_MS)
+    monkeypatch.setattr(placement, "KEPT_MS", HOUR_MS)
     shard, alarm = spread.host.shards[SHARD], spread.node.parts.placing._shards[SHARD].alarm
     shard.voters = before = ("node-1", "node-2", "node-3")
     spread.host.connected -= {"node-4"}
@@ -125,13 +127,13 @@ async def test_who_has_no_room_gives_its_copy_up_first_and_before_all_are_there(
 async def test_a_version_that_knows_nothing_of_copies_does_not_join(tmp_path: Path) -> None:
     async with running(tmp_path, instant=True, members=MEMBERS.rpartition(",")[0], copies=str(COPIES)) as node:
         node.host.connected = frozenset(NAMES[1:3])
-        await until(lambda: len(queries.nodes(view(node))) == 3)
+        await until(lambda: len(lookup.nodes(view(node))) == 3)
         operation = await add(node)
         assert FORMAT_VERSION < SPREAD_FORMAT_VERSION
         with pytest.raises(grpc.aio.AioRpcError, match="this cluster has format 2, which TallyMQ 1 has not") as caught:
             await join(node)
         assert error_info(caught.value).reason == "OUT_OF_RANGE"
-        stages = {each.name: each.stage for each in queries.nodes(view(node))}
+        stages = {each.name: each.stage for each in lookup.nodes(view(node))}
         assert stages["node-4"] is NodeStage.WAITING, "its token is as good as before"
         # What it will have copies of is known before it is there.
         request = admin_pb2.GetOperationRequest(operation=operation)

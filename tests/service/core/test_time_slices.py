@@ -12,15 +12,20 @@ from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, relay_pb2
 from tallymq.proto import messaging_pb2 as M  # noqa: N812
-from tallymq.service import admin, calls, copies, delivery, group_lags, member, pace, reconcile
-from tallymq.service.retention import ShardRetention
-from tallymq.txn import queries, trimming
-from tallymq.txn.commands import Lease
-from tallymq.txn.commands_groups import DeleteGroup, PutGroup
-from tallymq.txn.types import Reference
+from tallymq.service.controllers import group_lags, reconcile
+from tallymq.service.controllers.retention import ShardRetention
+from tallymq.service.core import time_slices
+from tallymq.service.core.consume import delivery, member
+from tallymq.service.fronts.grpc import calls
+from tallymq.service.fronts.native import admin
+from tallymq.service.peers import replica_queries
+from tallymq.txn.maintenance import trimming
+from tallymq.txn.model.commands import DeleteGroup, Lease, PutGroup
+from tallymq.txn.model.types import Reference
+from tallymq.txn.queries import lookup
+from tests.service.core.consume.test_consuming import Subscriber, fetch, publish
+from tests.service.core.transactions.test_checks import prepare
 from tests.service.running import SECONDS, Running
-from tests.service.test_checks import prepare
-from tests.service.test_consuming import Subscriber, fetch, publish
 from tests.support.other_node import OtherNode
 from tests.support.turns import most_in_one_turn
 from tests.support.waiting import until
@@ -34,7 +39,7 @@ Looked = Callable[[ModuleType, str], list[int]]
 @pytest.fixture
 def looked(monkeypatch: pytest.MonkeyPatch) -> Looked:
     """Count the calls of a function of a module; a turn has time for one thing of many."""
-    monkeypatch.setattr(pace, "TURN_S", 0)
+    monkeypatch.setattr(time_slices, "TURN_S", 0)
 
     def count(module: ModuleType, name: str) -> list[int]:
         asked, question = list[int](), getattr(module, name)
@@ -54,8 +59,8 @@ async def test_where_a_group_stands_is_looked_up_a_few_queues_at_a_time(
 ) -> None:
     await instant.create_topic(queue_count=40)
     await instant.host.shards[0].propose(GROUP)
-    monkeypatch.setattr(copies, "PLACES", 4)
-    places = looked(queries, "group_queue")
+    monkeypatch.setattr(replica_queries, "PLACES", 4)
+    places = looked(lookup, "group_queue")
     asking = instant.admin.GetGroup(admin_pb2.GetGroupRequest(name="bank-b"), timeout=SECONDS)
     assert await most_in_one_turn(places, asking) == 4
     assert len(places) == 40
@@ -77,7 +82,7 @@ async def test_groups_are_compared_on_one_shard_at_a_time(instant: Running, look
         await instant.host.shards[0].propose(group)
     await comparing._compare_all()
     comparing.wake()
-    compared = looked(queries, "group_copy")
+    compared = looked(lookup, "group_copy")
     assert await most_in_one_turn(compared, comparing._compare_all()) == GROUPS
     assert len(compared) >= 3 * GROUPS
     for group in groups:
@@ -113,7 +118,7 @@ async def test_how_far_many_groups_are_behind_on_a_queue_is_looked_up_some_at_a_
         await publish(instant, text)
     for number in range(GROUPS):
         await instant.messaging.Fetch(fetch(consumer_group=f"group-{number}", records_max=1), timeout=SECONDS)
-    lags, places = instant.node.parts.group_lags, looked(queries, "browse")
+    lags, places = instant.node.parts.group_lags, looked(lookup, "browse")
     lags.stop()
     assert await most_in_one_turn(places, lags.look()) == 2
     assert len(lags.shown) == GROUPS
@@ -122,7 +127,7 @@ async def test_how_far_many_groups_are_behind_on_a_queue_is_looked_up_some_at_a_
 async def test_where_all_groups_of_a_queue_stand_is_looked_up_some_at_a_time(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
-    monkeypatch.setattr(copies, "PLACES", 2)
+    monkeypatch.setattr(replica_queries, "PLACES", 2)
     topic = await instant.create_topic(queue_count=1)
     await publish(instant, "a")
     for number in range(GROUPS):
@@ -131,10 +136,13 @@ async def test_where_all_groups_of_a_queue_stand_is_looked_up_some_at_a_time(
     instant.node.parts.retention.stop()
     shard, places = instant.host.shards[topic.queue_shards[0]], looked(trimming, "floor_of")
     cluster, floors = instant.node.parts.cluster, {f"group-{number}": 0 for number in range(GROUPS)}
-    asking = asyncio.ensure_future(cluster.query(copies.group_floors, shard, topic.topic, 0))
+    asking = asyncio.ensure_future(cluster.query(replica_queries.group_floors, shard, topic.topic, 0))
     assert await most_in_one_turn(places, asking) == 2
     assert await asking == floors
-    assert await cluster.query_each(copies.group_floors, [shard], topic.topic, 0) == ({shard.number: floors}, {})
+    assert await cluster.query_each(replica_queries.group_floors, [shard], topic.topic, 0) == (
+        {shard.number: floors},
+        {},
+    )
 
 
 @pytest.mark.parametrize(("turn_s", "answered_at_once"), [(0, 1), (SECONDS, GROUPS)])
@@ -142,7 +150,7 @@ async def test_what_other_nodes_ask_at_once_is_answered_as_a_turn_has_time_for_i
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked, turn_s: float, answered_at_once: int
 ) -> None:
     instant.node.parts.reconcile.stop()
-    other, pages = OtherNode(instant), looked(queries, "group_copies")
+    other, pages = OtherNode(instant), looked(lookup, "group_copies")
 
     async def refusals() -> list[str]:
         found: list[str] = []
@@ -157,24 +165,24 @@ async def test_what_other_nodes_ask_at_once_is_answered_as_a_turn_has_time_for_i
             other.says(relay_pb2.Relay(query=query))
         return asyncio.ensure_future(refusals())
 
-    monkeypatch.setattr(pace, "TURN_S", turn_s)
+    monkeypatch.setattr(time_slices, "TURN_S", turn_s)
     answered = ask()
     assert await most_in_one_turn(pages, answered) == answered_at_once
     assert await answered == [""] * GROUPS
-    monkeypatch.setattr(queries, "group_copies", lambda *_: instant.host.lead(1, "node-2") or [])
+    monkeypatch.setattr(lookup, "group_copies", lambda *_: instant.host.lead(1, "node-2") or [])
     assert await ask() == ["", *["NOT_LEADER"] * (GROUPS - 1)]
 
 
 async def test_groups_are_listed_some_at_a_time_however_many_were_deleted(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
-    monkeypatch.setattr(copies, "PAGE", 2)
+    monkeypatch.setattr(replica_queries, "PAGE", 2)
     instant.node.parts.reconcile.stop()
     for number in range(9):
         await instant.host.shards[0].propose(replace(GROUP, name=f"group-{number}"))
         if number != 7:
             await instant.host.shards[0].propose(DeleteGroup(f"group-{number}"))
-    pages = looked(queries, "group_copies")
+    pages = looked(lookup, "group_copies")
     listing = instant.admin.ListGroups(admin_pb2.ListGroupsRequest(), timeout=SECONDS)
     assert await most_in_one_turn(pages, listing) == 1
     assert [group.name for group in (await listing).groups] == ["group-7"]
@@ -200,7 +208,7 @@ async def test_a_consumer_that_gets_room_looks_at_no_queue_again_that_it_found_e
     consumer = await Subscriber(instant).start(records=1)
     lanes = instant.node.parts.delivery._lanes
     await until(lambda: len(lanes) == queues and not any(lanes[place]["bank-b"]._may_have for place in lanes))
-    places = looked(queries, "has_something")
+    places = looked(lookup, "has_something")
     for number in range(taken):
         await publish(instant, str(number), queue_count=queues)
         assert await consumer.texts(1) == [str(number)]
@@ -244,7 +252,7 @@ async def test_retention_looks_at_one_queue_at_a_time(instant: Running, looked: 
     # It would do the same beside this.
     instant.node.parts.retention.stop()
     await instant.create_topic(queue_count=40)
-    trimmed = looked(queries, "trim_until")
+    trimmed = looked(lookup, "trim_until")
     for shard in instant.host.shards.values():
         retention = ShardRetention(instant.node.parts.cluster, shard, 1_000, 100)
         assert await most_in_one_turn(trimmed, retention._look()) <= 1
@@ -262,7 +270,7 @@ async def test_messages_are_browsed_some_at_a_time_and_as_many_as_fit_however_th
         handle = M.Handle(shard=half.shard, index=half.index, batch=half.batch, record=position, instance=7, sequence=1)
         await instant.messaging.Commit(M.CommitRequest(producer_group="bank-a", handles=[handle]), timeout=SECONDS)
     await publish(instant, "y" * 400)
-    pages = looked(queries, "browse")
+    pages = looked(lookup, "browse")
     browsing = instant.admin.Browse(admin_pb2.BrowseRequest(topic="transfers"), timeout=SECONDS)
     assert await most_in_one_turn(pages, browsing) == 1
     found = await browsing

@@ -9,10 +9,10 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from tallymq.raftlog.answer import Answer, outcome_of
 from tallymq.raftlog.errors import OutcomeUnknown
-from tallymq.service.calls import Context, Writer
-from tallymq.txn.outcomes import Done
+from tallymq.raftlog.node.proposal_future import Answer, outcome_of
+from tallymq.service.fronts.grpc.calls import Context, Writer
+from tallymq.txn.model.outcomes import Done
 
 
 class Taking:

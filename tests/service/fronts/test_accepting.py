@@ -11,8 +11,8 @@ from typing import Any
 import grpc
 import pytest
 
-from tallymq.service import node
-from tallymq.service.accepting import CALLS_AHEAD, make_server
+from tallymq.service.fronts.grpc.accepting import CALLS_AHEAD, make_server
+from tallymq.service.server import node
 from tests.service.running import SECONDS, running
 from tests.support.turns import most_in_one_turn
 

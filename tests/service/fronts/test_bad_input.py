@@ -9,9 +9,9 @@ import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import BY_NAME
-from tallymq.service.fields import RECEIVE_BYTES_MAX
-from tallymq.service.node import now_ms
-from tallymq.txn import queries
+from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX
+from tallymq.service.server.node import now_ms
+from tallymq.txn.queries import lookup
 from tests.service.bad_admin_requests import ADMIN, ANY, unary_calls
 from tests.service.bad_requests import (
     BATCHES,
@@ -46,7 +46,7 @@ async def known_things(node: Running) -> Known:
     )
     await node.messaging.Fetch(M.FetchRequest(consumer_group="bank-b", topic="transfers", consumer=1))
     # The group follows onto every shard by itself; only then nothing moves any more.
-    await until(lambda: all(queries.group(shard.view, "bank-b") for shard in node.host.shards.values()))
+    await until(lambda: all(lookup.group(shard.view, "bank-b") for shard in node.host.shards.values()))
     return Known(0, other, stored.batches[0])
 
 

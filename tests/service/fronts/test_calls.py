@@ -8,9 +8,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallymq.proto import CLUSTER_KEY, messaging_pb2
-from tallymq.service.calls import Calls, Context, Draining
-from tallymq.service.errors import Refused, abort
-from tallymq.service.metrics import Metrics
+from tallymq.service.core.errors import Refused, abort
+from tallymq.service.fronts.grpc.calls import Calls, Context, Draining
+from tallymq.service.observability.metrics import Metrics
 from tests.service.running import Running, error_info
 
 

@@ -6,9 +6,11 @@ import pytest
 
 from tallymq.raftlog.membership import AddLearner, Remove
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.service import leaderless, placing
-from tallymq.txn import commands, queries
-from tallymq.txn.types import OperationStage
+from tallymq.service.controllers import placement
+from tallymq.service.core import leaderless
+from tallymq.txn.model import commands
+from tallymq.txn.model.types import OperationStage
+from tallymq.txn.queries import lookup
 from tests.service.founded import HOUR_MS, TOKEN, add, begin, connect, join, stage_of, until, view, voters
 from tests.service.running import Running
 
@@ -56,7 +58,7 @@ async def test_a_moment_without_a_connection_does_not_end_what_brings_a_nodes_co
         shard.caught_up.add("node-3")
     await until(lambda: stage_of(first, operation) is OperationStage.CANCELLED)
     assert voters(first) == {frozenset({"node-1", "node-2", "node-3"})}
-    assert queries.operation(view(first), operation).text == "cancelled by ops"
+    assert lookup.operation(view(first), operation).text == "cancelled by ops"
 
 
 async def test_a_node_that_is_to_stay_and_is_gone_is_not_said_to_have_stayed(
@@ -72,7 +74,7 @@ async def test_a_node_that_is_to_stay_and_is_gone_is_not_said_to_have_stayed(
     first.host.connected -= {"node-3"}
     await shards[0].propose(commands.CancelOperation(operation, "ops"))
     await until(lambda: stage_of(first, operation) is OperationStage.CANCELLED)
-    found = queries.operation(view(first), operation)
+    found = lookup.operation(view(first), operation)
     assert "node-3 cannot be reached and has no copy of shard 0, 1, 3" in found.text
     assert "tallymq node replace node-3 node-3" in found.text
     await begin(first, commands.BeginRemove("node-3", "ops"))
@@ -92,9 +94,9 @@ async def test_a_node_that_is_to_stay_and_has_no_room_gets_its_copies_later(
     for _ in range(3):
         await first.node.parts.placing._end()
     assert stage_of(first, operation) is OperationStage.CANCELLING, "a disk may hang for a moment"
-    monkeypatch.setattr(placing, "SHORT_MS", 0)
+    monkeypatch.setattr(placement, "SHORT_MS", 0)
     await until(lambda: stage_of(first, operation) is OperationStage.CANCELLED)
-    assert "node-3 has no room for its copies of shard 0, 1, 3" in queries.operation(view(first), operation).text
+    assert "node-3 has no room for its copies of shard 0, 1, 3" in lookup.operation(view(first), operation).text
 
 
 async def test_a_dead_nodes_replacement_that_is_cancelled_ends_without_the_dead_one(

@@ -9,10 +9,10 @@ import pytest
 
 from tallymq.proto.refusals import BY_CODE, BY_NAME, REFUSALS
 from tallymq.raftlog import errors as raftlog_errors
-from tallymq.service.errors import Refused, errors_page, from_exception, from_outcome, to_message, to_status
-from tallymq.txn.outcomes import Refusal
+from tallymq.service.core.errors import Refused, errors_page, from_exception, from_outcome, to_message, to_status
+from tallymq.txn.model.outcomes import Refusal
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_every_refusal_of_the_rules_has_a_row_and_is_definite() -> None:

@@ -12,14 +12,16 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
-from tallymq.service import batches, calls, fields, sessions
-from tallymq.service.batches import FRAME_HEADERS_MAX, HEADERS_MAX, check_frame
-from tallymq.service.calls import Context
-from tallymq.service.errors import Refused
-from tallymq.service.pace import TURN_BYTES_MAX, Pace
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.produce import batches
+from tallymq.service.core.produce.batches import FRAME_HEADERS_MAX, HEADERS_MAX, check_frame
+from tallymq.service.core.time_slices import TURN_BYTES_MAX, Pace
+from tallymq.service.core.transactions import sessions
+from tallymq.service.fronts.grpc import calls, fields
+from tallymq.service.fronts.grpc.calls import Context
 from tests.service.bad_requests import field
+from tests.service.core.consume.test_bounds import Deaf
 from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
-from tests.service.test_bounds import Deaf
 from tests.support.waiting import until
 
 M = messaging_pb2
@@ -42,7 +44,7 @@ async def test_connections_beyond_the_limit_are_closed_and_the_others_served(tmp
 def test_connections_leave_the_store_its_files(hard: int, room: int) -> None:
     """In a process of its own: a hard limit is lowered for good."""
     program = (
-        "import resource; from tallymq.service.open_files import make_room_for; "
+        "import resource; from tallymq.service.server.open_files import make_room_for; "
         f"resource.setrlimit(resource.RLIMIT_NOFILE, (300, {hard})); print(make_room_for(500))"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import DiskFull
-from tallymq.raftlog.links_acceptor import HANDSHAKES_MAX
-from tallymq.service import pages as pages_module
-from tallymq.service.pages import CONNECTIONS_MAX, HEAD_BYTES_MAX, Pages
+from tallymq.raftlog.transport.acceptor import HANDSHAKES_MAX
+from tallymq.service.fronts.http import pages as pages_module
+from tallymq.service.fronts.http.pages import CONNECTIONS_MAX, HEAD_BYTES_MAX, Pages
 from tests.service.running import SECONDS, Running
 from tests.support.certificates import Authority
 from tests.support.ports import free_port

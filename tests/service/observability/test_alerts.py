@@ -12,13 +12,13 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
+from tests.service.core.transactions.test_check_times import DAY_MS, Clock
+from tests.service.core.transactions.test_checks import Producer, prepare
+from tests.service.core.transactions.test_cross_shard import Transaction, commit, handle
 from tests.service.running import Running, batch, bodies
-from tests.service.test_check_times import DAY_MS, Clock
-from tests.service.test_checks import Producer, prepare
-from tests.service.test_joint import Transaction, commit, handle
 from tests.support.waiting import until
 
-RULES = Path(__file__).resolve().parents[2] / "packaging/prometheus/tallymq.rules.yaml"
+RULES = Path(__file__).resolve().parents[3] / "packaging/prometheus/tallymq.rules.yaml"
 RULE = re.compile(r"- alert: (\w+)\n +expr: (.+(?:\n {10}.+)*)\n(?: +for: \w+\n)?"
                   r" +labels:\n +severity: (?:page|ticket)\n"
                   r" +annotations:\n +summary: \".+\"\n +description: >-\n")  # fmt: skip

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tallymq.service.logs import Relay
+from tallymq.service.observability.logs import Relay
 
 
 def on_full_disk() -> io.TextIOWrapper:

@@ -3,8 +3,8 @@
 import asyncio
 import re
 
-from tallymq.service.lag import PAUSE_S, LoopLag
-from tallymq.service.metrics import Metrics
+from tallymq.service.observability.loop_lag import PAUSE_S, LoopLag
+from tallymq.service.observability.metrics import Metrics
 from tests.hotpath.loop import VirtualLoop
 from tests.service.founded import until
 from tests.service.running import running

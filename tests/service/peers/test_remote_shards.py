@@ -12,19 +12,20 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2, relay_pb2
-from tallymq.raftlog.framing import SERVICE_BYTES_MAX
-from tallymq.raftlog.host_told import ToldLeader
-from tallymq.service import asking, copies, copies_transactions, elsewhere, wiring
-from tallymq.service.copies import Members
-from tallymq.service.errors import Refused
-from tallymq.service.watching import wait_until
-from tallymq.txn import queries
-from tallymq.txn.answers import HalfInfo, QueueInfo
-from tallymq.txn.commands import EnsureQueue
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.queries_transactions import Listed
+from tallymq.raftlog.node.leader_hints import ToldLeader
+from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
+from tallymq.service.controllers.watching import wait_until
+from tallymq.service.core.errors import Refused
+from tallymq.service.peers import remote_shards, replica_queries, transaction_queries
+from tallymq.service.peers import rpc as asking
+from tallymq.service.peers.replica_queries import Members
+from tallymq.service.server import wiring
+from tallymq.txn.model.answers import HalfInfo, QueueInfo
+from tallymq.txn.model.commands import EnsureQueue, PutGroup
+from tallymq.txn.queries import lookup
+from tallymq.txn.queries.transactions import Listed
+from tests.service.core.transactions.test_checks import Producer, prepare
 from tests.service.running import SECONDS, Running, error_info, running
-from tests.service.test_checks import Producer, prepare
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
@@ -204,7 +205,7 @@ async def test_no_node_is_told_more_at_once_than_fits_however_much_it_asks_for(s
     await spread.host.shards[1].propose(EnsureQueue("transfers", 1, 0, 1, 0, 0))
     await spread.host.shards[1].propose(GROUP)
     assert (await answer(other, 1, "dead_letters", ("bank-b", "transfers", 0, 1_000_000_000))).answer == b"[]"
-    assert 0 < max(limits) <= copies.PAGE
+    assert 0 < max(limits) <= replica_queries.PAGE
     for number in range(10):
         await spread.host.shards[1].propose(replace(GROUP, name=f"group-{number}"))
     spread.host.service_bytes_max = 200
@@ -243,7 +244,7 @@ async def test_a_shard_elsewhere_is_no_copy_of_this_node_and_no_fault_of_its_hea
 
 def test_every_question_and_its_answer_can_be_written() -> None:
     """A kind that cannot is found when a node starts, not when it is first asked."""
-    assert all(elsewhere.Askable(question).function is question for question in wiring.QUESTIONS)
+    assert all(remote_shards.Askable(question).function is question for question in wiring.QUESTIONS)
 
 
 async def test_nobody_waits_for_a_node_that_is_gone(spread: Running) -> None:
@@ -268,7 +269,7 @@ async def test_the_largest_half_batches_can_be_told(spread: Running) -> None:
     told = await answer(other, half.shard, "halves", ("ALL", 0, 0))
 
     async def listed(shard: int) -> list[HalfInfo]:
-        return await copies_transactions.halves_of(spread.node.parts.cluster, shards[shard], Listed.ALL, 0, 0)
+        return await transaction_queries.halves_of(spread.node.parts.cluster, shards[shard], Listed.ALL, 0, 0)
 
     # As if the other node had the same on another shard.
     away = half.shard % AWAY + 1
@@ -313,7 +314,7 @@ async def test_a_question_is_not_put_to_who_led_the_shard_when_it_began_to_wait_
     monkeypatch.setattr(spread.node.parts.elsewhere._asking, "_asked_max", 1)
     other, cluster = OtherNode(spread), spread.node.parts.cluster
     other.says(leads((AWAY, 7)))
-    asking = [asyncio.ensure_future(cluster.query(copies_transactions.totals, cluster.shards[AWAY])) for _ in range(2)]
+    asking = [asyncio.ensure_future(cluster.query(transaction_queries.totals, cluster.shards[AWAY])) for _ in range(2)]
     query = await asked(other, "totals")
     OtherNode(spread, "node-3").says(leads((AWAY, 8)))
     answers(other, query, (3, 2))
@@ -325,9 +326,9 @@ async def test_a_question_is_not_put_to_who_led_the_shard_when_it_began_to_wait_
 async def test_a_copy_that_is_being_filled_is_not_asked(spread: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     other, cluster = OtherNode(spread), spread.node.parts.cluster
     spread.host.lead(2, "node-2")
-    assert await cluster.query(copies_transactions.totals, cluster.shards[2]) == (0, 0), "it follows"
+    assert await cluster.query(transaction_queries.totals, cluster.shards[2]) == (0, 0), "it follows"
     monkeypatch.setattr(type(spread.host.shards[2]), "is_following", False)
-    asking = asyncio.ensure_future(cluster.query(copies_transactions.totals, cluster.shards[2]))
+    asking = asyncio.ensure_future(cluster.query(transaction_queries.totals, cluster.shards[2]))
     answers(other, await asked(other, "totals"), [3, 2])
     assert await asking == (3, 2)
 
@@ -341,7 +342,7 @@ async def test_a_shard_that_nobody_answers_for_keeps_no_group_of_the_others_from
     query = await asked(other, "group_page")
     assert query.shard == 1
     other.says(relay_pb2.Relay(query_reply=relay_pb2.QueryReply(query=query.query, refusal="NOT_LEADER")))
-    await until(lambda: queries.group(spread.host.shards[0].view, GROUP.name) is not None, "the group to be known")
+    await until(lambda: lookup.group(spread.host.shards[0].view, GROUP.name) is not None, "the group to be known")
 
 
 async def test_a_topic_on_a_shard_without_a_leader_is_not_said_to_be_in_doubt(spread: Running) -> None:

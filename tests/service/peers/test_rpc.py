@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from tallymq.service import asking
-from tallymq.service.asking import Asking
+from tallymq.service.peers import rpc
+from tallymq.service.peers.rpc import Asking
 
 
 async def turns() -> None:
@@ -42,7 +42,7 @@ async def test_who_waits_for_a_turn_is_not_told_that_the_other_node_is_silent(mo
 
     first = asyncio.ensure_future(asked.ask("node-2", lambda number: not numbers.append(number)))
     await turns()
-    monkeypatch.setattr(asking, "ANSWER_WAIT_S", 0)
+    monkeypatch.setattr(rpc, "ANSWER_WAIT_S", 0)
     second = asyncio.ensure_future(asked.ask("node-2", answered_at_once))
     await turns()
     assert not second.done()

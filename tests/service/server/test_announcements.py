@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.service.config import load
-from tallymq.service.greeting import ready_line
-from tallymq.service.node import Node as ServiceNode
+from tallymq.service.config.loading import load
+from tallymq.service.server.announcements import ready_line
+from tallymq.service.server.node import Node as ServiceNode
 from tests.service.running import SECONDS
-from tests.service.test_program import ENVIRONMENT, program
+from tests.service.server.test_program import ENVIRONMENT, program
 from tests.support.certificates import Authority
 from tests.support.nodes import Cluster, Node
 from tests.support.waiting import wait_for

@@ -8,7 +8,7 @@ import socket
 from pathlib import Path
 
 from tests.service.running import SECONDS
-from tests.service.test_program import program
+from tests.service.server.test_program import program
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 SETTINGS, PING, GOAWAY = 4, 6, 7

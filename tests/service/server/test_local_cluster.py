@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.service.config import SettingsError, load
-from tallymq.service.machine import check_of_one_node, nodes_of, prepare
-from tallymq.service.settings import ServerSettings
+from tallymq.service.config.loading import SettingsError, load
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.server.local_cluster import check_of_one_node, nodes_of, prepare
 
 
 def told(folder: Path, count: int = 3, **options: str) -> ServerSettings:

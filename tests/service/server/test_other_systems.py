@@ -14,18 +14,24 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
-from tallymq.raftlog import system_calls
-from tallymq.raftlog.disk import RealDisk
+from tallymq.raftlog.storage import system_calls
+from tallymq.raftlog.storage.disk import RealDisk
 from tallymq.service import entry
 from tests.service.running import SECONDS, batch, bodies
-from tests.service.test_program import ENVIRONMENT
+from tests.service.server.test_program import ENVIRONMENT
 from tests.support.ports import free_port
 
 
 @contextmanager
 def on_macos(folder):
     address = f"127.0.0.1:{free_port()}"
-    command = [sys.executable, "-P", str(Path(__file__).with_name("macos_program.py")), "--data", str(folder / "data")]
+    command = [
+        sys.executable,
+        "-P",
+        str(Path(__file__).parents[1] / "macos_program.py"),
+        "--data",
+        str(folder / "data"),
+    ]
     command += ["--listen", address, "--listen-metrics", "127.0.0.1:0"]
     command += ["--set", "free_bytes_min=0", "--set", "segment_bytes=1048576", "--set", "ballast_bytes=1048576"]
     environment = ENVIRONMENT | {"SYNCED": str(folder / "synced")}

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.service.test_supervisor import one_of_two
+from tests.service.server.test_supervisor import one_of_two
 from tests.support.machine import SECONDS, machine, typed
 from tests.support.ports import free_port_before
 from tests.support.waiting import until, wait_for

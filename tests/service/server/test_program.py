@@ -212,7 +212,7 @@ def test_without_an_argument_it_is_ready_soon_and_says_what_to_type_next(
 SLOW_DRAIN = """
 import asyncio, sys
 from tallymq.service import __main__ as program
-from tallymq.service.node import Node
+from tallymq.service.server.node import Node
 async def never_done(self, grace_s=None):
     print("draining", flush=True)
     await asyncio.Event().wait()

@@ -12,15 +12,15 @@ import pytest
 from prometheus_client import CollectorRegistry
 from prometheus_client.parser import text_string_to_metric_families
 
-from tallymq.service import supervisor
-from tallymq.service.config import load
-from tallymq.service.gathering import Gathering
-from tallymq.service.logs import Relay
-from tallymq.service.machine import nodes_of, prepare
-from tallymq.service.pages import Pages
-from tallymq.service.program import FAILURE
-from tallymq.service.settings import Address, ServerSettings
-from tallymq.service.supervisor import NodeProcess, Pauses, supervise
+from tallymq.service.config.loading import load
+from tallymq.service.config.settings import Address, ServerSettings
+from tallymq.service.fronts.http.pages import Pages
+from tallymq.service.observability.logs import Relay
+from tallymq.service.server import supervisor
+from tallymq.service.server.aggregation import Gathering
+from tallymq.service.server.local_cluster import nodes_of, prepare
+from tallymq.service.server.program import FAILURE
+from tallymq.service.server.supervisor import NodeProcess, Pauses, supervise
 from tests.hotpath.loop import VirtualLoop
 from tests.service.running import SECONDS
 from tests.support.ports import free_port, free_port_before

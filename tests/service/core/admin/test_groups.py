@@ -12,12 +12,13 @@ from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
-from tallymq.service import admin_nodes, copies
-from tallymq.txn import keys, queries, queries_joint
-from tallymq.txn.commands import Command, EnsureQueue
-from tallymq.txn.commands_groups import DropGroup, PutGroup
-from tallymq.txn.outcomes import Result
-from tallymq.txn.types import RULES_VERSION_KEPT
+from tallymq.service.fronts.native import admin_nodes
+from tallymq.service.peers import replica_queries
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import Command, DropGroup, EnsureQueue, PutGroup
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import RULES_VERSION_KEPT
+from tallymq.txn.queries import cross_shard, lookup
 from tests.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
 
@@ -55,8 +56,8 @@ async def refused(node: Running) -> str:
 
 def held(node: Running) -> list[int]:
     """How many messages of each queue some group has not done with."""
-    infos = [(shard.view, info) for shard in node.host.shards.values() for info in queries.queues(shard.view, "", 0, 9)]
-    floors = [queries.group_floors(view, TOPIC, info.queue).values() for view, info in infos]
+    infos = [(shard.view, info) for shard in node.host.shards.values() for info in lookup.queues(shard.view, "", 0, 9)]
+    floors = [lookup.group_floors(view, TOPIC, info.queue).values() for view, info in infos]
     return [
         info.next_offset - min(found, default=info.next_offset) for (_, info), found in zip(infos, floors, strict=True)
     ]
@@ -120,7 +121,7 @@ async def test_dead_letters_are_counted_once_for_all_who_ask_and_others_have_the
 
     async def turns(turn_s: float, callers: int) -> int:
         """How many turns others have until each shard was looked at once, and all have their answer."""
-        monkeypatch.setattr(copies, "TURN_S", turn_s)
+        monkeypatch.setattr(replica_queries, "TURN_S", turn_s)
         starts.clear()
         counting, turns = asyncio.gather(*(nodes.get_node(request, "") for _ in range(callers))), 0
         while not counting.done():
@@ -205,7 +206,7 @@ async def test_a_node_that_is_down_does_not_keep_the_others_from_deleting(first:
     await first.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(first)
     shards = first.host.shards.values()
-    await until(lambda: all(queries_joint.rules_known(shard.view) == RULES_VERSION_KEPT for shard in shards))
+    await until(lambda: all(cross_shard.rules_known(shard.view) == RULES_VERSION_KEPT for shard in shards))
     first.host.connected -= {"node-3"}
     first.node.parts.cluster._told_rules.clear()
     await delete(first)
@@ -213,7 +214,7 @@ async def test_a_node_that_is_down_does_not_keep_the_others_from_deleting(first:
 
 
 def on_shard(node: Running, shard: int, name: str = GROUP) -> bool:
-    return queries.group(node.host.shards[shard].view, name) is not None
+    return lookup.group(node.host.shards[shard].view, name) is not None
 
 
 async def compared(node: Running, name: str = "another") -> None:
@@ -229,14 +230,14 @@ async def test_settings_that_are_set_back_reach_every_shard_at_once(instant: Run
     shards = instant.host.shards
     for lease_ms in (30_000, 5_000, 30_000):
         await shards[0].propose(replace(SETTINGS, lease_ms=lease_ms))
-        await until(lambda: len({queries.group(shard.view, GROUP) for shard in shards.values()}) == 1)
+        await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
     # Once more, before the last shard has taken what is set back.
     shards[2].fail_next = [DiskFull()] * 1_000
     await shards[0].propose(replace(SETTINGS, lease_ms=5_000))
-    await until(lambda: queries.group(shards[1].view, GROUP) == queries.group(shards[0].view, GROUP))
+    await until(lambda: lookup.group(shards[1].view, GROUP) == lookup.group(shards[0].view, GROUP))
     await shards[0].propose(SETTINGS)
     shards[2].fail_next.clear()
-    await until(lambda: len({queries.group(shard.view, GROUP) for shard in shards.values()}) == 1)
+    await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
 
 
 async def settled_at_once(_shard: object) -> None:
@@ -254,18 +255,18 @@ async def test_settings_that_are_changed_and_set_back_while_all_is_compared_reac
 
     async def compare_while_they_change(settled: object, alarm: object) -> None:
         await compare(settled, alarm)  # type: ignore[arg-type]
-        if alarm is reconcile._alarm and queries.group(shards[0].view, GROUP) == queries.group(shards[1].view, GROUP):
+        if alarm is reconcile._alarm and lookup.group(shards[0].view, GROUP) == lookup.group(shards[1].view, GROUP):
             await shards[0].propose(other)
-            await until(lambda: len({queries.group(shard.view, GROUP) for shard in shards.values()}) == 1)
+            await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
             # In this very turn of the loop all ends to be compared.
             shards[0]._apply(SETTINGS, ())
 
     await shards[0].propose(SETTINGS)
-    await until(lambda: len({queries.group(shard.view, GROUP) for shard in shards.values()}) == 1)
+    await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
     with monkeypatch.context() as patched:
         patched.setattr(reconcile, "_compare", compare_while_they_change)
         await reconcile._compare_all()
-    await until(lambda: len({queries.group(shard.view, GROUP) for shard in shards.values()}) == 1)
+    await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
 
 
 async def test_who_made_a_group_and_had_not_heard_that_it_is_deleted_does_not_bring_it_back(instant: Running) -> None:

@@ -8,12 +8,13 @@ from collections import Counter
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service import admin_transactions, copies_transactions
-from tallymq.txn import keys
-from tallymq.txn.asking import UNANSWERED_MAX
-from tallymq.txn.commands import CheckSent, Decide, Decision, RecordChecks
+from tallymq.service.fronts.native import admin_transactions
+from tallymq.service.peers import transaction_queries
+from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import CheckSent, Decide, Decision, RecordChecks
+from tests.service.core.transactions.test_checks import COMMITTED, IN_DOUBT, ROLLED_BACK, id_of, prepare
 from tests.service.running import SECONDS, Running
-from tests.service.test_checks import COMMITTED, IN_DOUBT, ROLLED_BACK, id_of, prepare
 
 A = admin_pb2
 RECORDS = 200
@@ -75,7 +76,7 @@ async def test_a_list_reads_the_decisions_of_what_it_shows_alone(instant: Runnin
 async def test_a_list_reads_many_decisions_of_one_half_batch_in_parts(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(copies_transactions, "DECISIONS_AT_ONCE", 30)
+    monkeypatch.setattr(transaction_queries, "DECISIONS_AT_ONCE", 30)
     await instant.create_topic(queue_count=1)
     # The other way round, so that what is shown first was decided last; one is left in doubt.
     half = await decided_singly(instant, 1, list(range(RECORDS - 1, 0, -1)))
@@ -106,7 +107,7 @@ async def test_a_list_of_what_is_in_doubt_reads_no_decisions(instant: Running, o
 async def test_who_decided_one_transaction_is_looked_for_in_parts(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(copies_transactions, "DECISIONS_AT_ONCE", 30)
+    monkeypatch.setattr(transaction_queries, "DECISIONS_AT_ONCE", 30)
     await instant.create_topic(queue_count=1)
     half = await decided_singly(instant, 1, list(range(RECORDS)))
     last = id_of(RECORDS - 1)
@@ -146,7 +147,7 @@ async def test_pages_go_through_what_is_decided_without_gap_or_repetition(instan
 async def test_a_filter_that_matches_little_is_answered_in_parts(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(copies_transactions, "HALVES_AT_ONCE", 2)
+    monkeypatch.setattr(transaction_queries, "HALVES_AT_ONCE", 2)
     monkeypatch.setattr(admin_transactions, "HALVES_SCANNED_MAX", 2)
     await instant.create_topic(queue_count=1)
     for sequence in range(1, 6):

@@ -10,7 +10,7 @@ from cryptography import x509
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
-from tallymq.service.node import now_ms
+from tallymq.service.server.node import now_ms
 from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
 from tests.support.certificates import Authority
 

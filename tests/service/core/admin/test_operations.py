@@ -14,13 +14,13 @@ import structlog
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import Refusal
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.service import tokens
-from tallymq.service.errors import Refused
-from tallymq.service.node import now_ms
-from tallymq.service.operators import Operators
-from tallymq.txn import commands as c
-from tallymq.txn import queries
-from tallymq.txn.types import OperationStage
+from tallymq.service.auth import tokens
+from tallymq.service.auth.operators import Operators
+from tallymq.service.core.errors import Refused
+from tallymq.service.server.node import now_ms
+from tallymq.txn.model import commands as c
+from tallymq.txn.model.types import OperationStage
+from tallymq.txn.queries import lookup
 from tests.service.running import SECONDS, Running, error_info, running
 from tests.support.certificates import Authority
 
@@ -211,7 +211,7 @@ async def test_a_dead_node_may_be_removed_or_replaced(instant: Running) -> None:
     await node.admin.RemoveNode(A.RemoveNodeRequest(node="node-3", dry_run=True), timeout=SECONDS)
     replaced = await node.admin.ReplaceNode(A.ReplaceNodeRequest(node="node-3", by="node-4"), timeout=SECONDS)
     assert (replaced.operation.wants, replaced.operation.unwanted) == ("node-4", "node-3")
-    assert queries.node(node.host.shards[0].view, "node-4").zone == "zone of node-3"
+    assert lookup.node(node.host.shards[0].view, "node-4").zone == "zone of node-3"
 
 
 async def test_what_the_rules_refuse_is_refused_by_that_name(instant: Running) -> None:

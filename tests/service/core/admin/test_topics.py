@@ -11,10 +11,10 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service import reconcile, watching
-from tallymq.txn import queries
-from tallymq.txn.answers import QueueInfo, TopicInfo
-from tallymq.txn.commands import (
+from tallymq.service.controllers import reconcile, watching
+from tallymq.txn.consumption.group import default_group
+from tallymq.txn.model.answers import QueueInfo, TopicInfo
+from tallymq.txn.model.commands import (
     Command,
     ConfirmDelete,
     Decide,
@@ -22,12 +22,12 @@ from tallymq.txn.commands import (
     DeleteTopic,
     DropQueue,
     Prepare,
+    PutGroup,
     UndeleteTopic,
 )
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.group import default_group
-from tallymq.txn.outcomes import Decided, DecisionOutcome, Prepared, Result
-from tallymq.txn.types import Batch, Identity
+from tallymq.txn.model.outcomes import Decided, DecisionOutcome, Prepared, Result
+from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.queries import lookup
 from tests.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.view import SortedView
 from tests.support.waiting import until
@@ -48,11 +48,11 @@ async def publish(node: Running, sequence: int) -> list[int]:
 
 
 def topic(node: Running) -> TopicInfo | None:
-    return queries.topic(node.host.shards[0].view, TOPIC)
+    return lookup.topic(node.host.shards[0].view, TOPIC)
 
 
 def queue_infos(node: Running) -> list[QueueInfo]:
-    found = (queries.queues(shard.view, "", 0, 100) for shard in node.host.shards.values())
+    found = (lookup.queues(shard.view, "", 0, 100) for shard in node.host.shards.values())
     return [info for infos in found for info in infos]
 
 
@@ -67,12 +67,12 @@ async def delete(node: Running) -> admin_pb2.DeleteTopicReply:
 async def stop_short_of(node: Running, shard: int) -> None:
     """Wait until every queue is marked but that of a shard that another node leads."""
     others = [each for each in node.host.shards.values() if each.number != shard]
-    await until(lambda: all(info.dropping for each in others for info in queries.queues(each.view, "", 0, 100)))
+    await until(lambda: all(info.dropping for each in others for info in lookup.queues(each.view, "", 0, 100)))
 
 
 def prepare_on(node: Running, shard: int) -> Prepared:
     """Store a half batch on the shard's queue as its leader does, whatever this node knows of the topic."""
-    (info,) = queries.queues(node.host.shards[shard].view, "", 0, 100)
+    (info,) = lookup.queues(node.host.shards[shard].view, "", 0, 100)
     record = messaging_pb2.RecordBatch(records=bodies("half")).SerializeToString()
     half = Batch(TOPIC, info.queue, QUEUES, 1, 0, len(record), google_crc32c.value(record))
     identity = Identity(8, 1, node.host.now_ms() + 60_000)
@@ -129,7 +129,7 @@ async def test_a_queue_in_doubt_that_cannot_be_closed_has_not_everything_compare
     monkeypatch.setattr(removing, "_on_removed", lambda: compared.append("all"))
     deleting = replace(topic(node), deleting=True, deletion=1)
     for shard, expected in ((1, []), (2, ["all"])):
-        (info,) = queries.queues(node.host.shards[shard].view, "", 0, 100)
+        (info,) = lookup.queues(node.host.shards[shard].view, "", 0, 100)
         await removing._mark(node.host.shards[shard], deleting, info.queue, 1 << 40)
         assert compared == expected
 
@@ -211,7 +211,7 @@ async def test_a_queue_opens_again_whose_deletion_is_taken_back_while_all_is_com
         instant.host.lead(away.number, "node-2")
     group = default_group("bank-a")
     metadata._apply(group, ())
-    await until(lambda: queries.group(other.view, "bank-a") is not None)
+    await until(lambda: lookup.group(other.view, "bank-a") is not None)
     metadata._apply(DeleteTopic(TOPIC), ())
     deleted = topic(instant)
     shard._apply(DropQueue(TOPIC, deleted.topic_id, 0, 0, deleted.deletion), ())
@@ -229,7 +229,7 @@ async def test_a_queue_opens_again_whose_deletion_is_taken_back_while_all_is_com
     metadata._apply(UndeleteTopic(TOPIC, deleted.topic_id), ())
     # What is new is compared meanwhile, topics before groups.
     metadata._apply(default_group("bank-b"), ())
-    await until(lambda: queries.group(other.view, "bank-b") is not None)
+    await until(lambda: lookup.group(other.view, "bank-b") is not None)
     assert any(info.dropping for info in queue_infos(instant))
     landing.set_result(shard._apply(group, ()))
     await until(lambda: not any(info.dropping for info in queue_infos(instant)))

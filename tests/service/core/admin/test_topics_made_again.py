@@ -10,11 +10,10 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service import calls
-from tallymq.txn import queries
-from tallymq.txn.commands import Command, CreateTopic
-from tallymq.txn.commands_groups import PutGroup
-from tallymq.txn.outcomes import Result
+from tallymq.service.fronts.grpc import calls
+from tallymq.txn.model.commands import Command, CreateTopic, PutGroup
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.queries import lookup
 from tests.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
 
@@ -44,7 +43,7 @@ class Hung:
 async def make(node: Running, shard: int) -> None:
     """Make the topic with its one queue on that shard."""
     await node.host.shards[0].propose(CreateTopic(TOPIC, (shard,), 3_600_000, 0))
-    await until(lambda: queries.queue(node.host.shards[shard].view, TOPIC, 0) is not None)
+    await until(lambda: lookup.queue(node.host.shards[shard].view, TOPIC, 0) is not None)
 
 
 async def delete(node: Running) -> None:
@@ -70,7 +69,7 @@ async def refusal(call: Any) -> str:
 async def test_a_fetch_ends_when_its_topic_is_deleted(instant: Running) -> None:
     await make(instant, 1)
     waiting = asyncio.ensure_future(fetch(instant))
-    await until(lambda: queries.group(instant.host.shards[1].view, GROUP) is not None)
+    await until(lambda: lookup.group(instant.host.shards[1].view, GROUP) is not None)
     await delete(instant)
     # Long before it would have ended by itself.
     assert await refusal(asyncio.wait_for(waiting, SECONDS / 2)) == "UNKNOWN_TOPIC"

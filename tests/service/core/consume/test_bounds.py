@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.calls import END, Draining
-from tallymq.service.member import LEASE_BYTES_MAX, Member
-from tallymq.service.metrics import Metrics
-from tallymq.service.produce import ProduceStream
-from tallymq.service.sessions import Asked, Session
-from tallymq.service.subscription import REQUESTS_MAX, Subscription
-from tallymq.service.unsent import Unsent
+from tallymq.service.core.consume.member import LEASE_BYTES_MAX, Member
+from tallymq.service.core.consume.unsent import Unsent
+from tallymq.service.core.transactions.sessions import Asked, Session
+from tallymq.service.fronts.grpc.calls import END, Draining
+from tallymq.service.fronts.native.produce import ProduceStream
+from tallymq.service.fronts.native.subscription import REQUESTS_MAX, Subscription
+from tallymq.service.observability.metrics import Metrics
 from tests.service.running import Running, batch, bodies
 from tests.support.waiting import until
 
@@ -137,7 +137,7 @@ async def test_consumers_that_read_nothing_hold_little_together_and_are_sent_awa
     reader, reading = subscribe(len(hung))
     reader.listens.set()
     await until(lambda: reader.written == count)
-    monkeypatch.setattr("tallymq.service.subscription.STALLED_S", 0.0)
+    monkeypatch.setattr("tallymq.service.fronts.native.subscription.STALLED_S", 0.0)
     consumers._look_for_stalled()
     ended = await asyncio.gather(*(serving for _, serving in hung), return_exceptions=True)
     assert [str(error.name) for error in ended] == ["OVERLOADED"] * len(hung)

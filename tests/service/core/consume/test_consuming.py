@@ -10,10 +10,10 @@ import grpc
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import NotLeader, Overloaded
-from tallymq.service.allowance import LIMIT_FIRST
-from tallymq.service.node import now_ms
-from tallymq.txn.commands import Command, Lease
-from tallymq.txn.outcomes import Result
+from tallymq.service.core.consume.window import LIMIT_FIRST
+from tallymq.service.server.node import now_ms
+from tallymq.txn.model.commands import Command, Lease
+from tallymq.txn.model.outcomes import Result
 from tests.service.running import SECONDS, Running, batch, bodies
 from tests.support.waiting import until
 

@@ -9,12 +9,12 @@ import pytest
 
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.raftlog.errors import Overloaded
-from tallymq.service import delivery
-from tallymq.service.delivery import RETRY_S, RETRY_S_MAX, Delivery, Lane
-from tallymq.service.member import Member
-from tallymq.service.unsent import Unsent
+from tallymq.service.core.consume import delivery
+from tallymq.service.core.consume.delivery import RETRY_S, RETRY_S_MAX, Delivery, Lane
+from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.unsent import Unsent
+from tests.service.core.consume.test_consuming import Subscriber
 from tests.service.running import SECONDS, Running, batch, bodies
-from tests.service.test_consuming import Subscriber
 from tests.support.waiting import until
 
 TOPIC = "transfers"

@@ -4,9 +4,9 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2
-from tallymq.txn import queries
+from tallymq.txn.queries import lookup
+from tests.service.core.consume.test_consuming import M, Subscriber, fetch, publish, texts_of
 from tests.service.running import SECONDS, error_info
-from tests.service.test_consuming import M, Subscriber, fetch, publish, texts_of
 from tests.support.waiting import until
 
 GROUP, TOPIC = "bank-b", "transfers"
@@ -18,7 +18,7 @@ def join(shard):
 
 def positions(node, route):
     views = [node.host.shards[shard].view for shard in route.queue_shards]
-    found = [queries.group_queue(view, GROUP, TOPIC, queue) for queue, view in enumerate(views)]
+    found = [lookup.group_queue(view, GROUP, TOPIC, queue) for queue, view in enumerate(views)]
     return [each and each.next_offset for each in found]
 
 
@@ -31,7 +31,7 @@ async def shown(node):
 
 
 def policies(node):
-    groups = [queries.group(shard.view, GROUP) for shard in node.host.shards.values()]
+    groups = [lookup.group(shard.view, GROUP) for shard in node.host.shards.values()]
     return {group and tuple((each.topic, each.attempts_max) for each in group.policies) for group in groups}
 
 
@@ -67,7 +67,7 @@ async def test_a_subscription_without_credit_fixes_the_position(instant):
 
 
 async def test_a_fetch_that_does_not_wait_fixes_the_position_on_every_queue(instant, monkeypatch):
-    monkeypatch.setattr("tallymq.service.consumers.GATHER_S", 0)
+    monkeypatch.setattr("tallymq.service.core.consume.consumers.GATHER_S", 0)
     route = await instant.create_topic(queue_count=16)
     reply = await instant.messaging.Fetch(fetch(start_at=M.START_AT_LATEST), timeout=SECONDS)
     assert (texts_of(reply.deliveries), positions(instant, route)) == ([], [0] * 16)

@@ -6,11 +6,11 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2
-from tallymq.service import calls
-from tallymq.txn import queries
-from tallymq.txn.commands import Lease, rules_version
+from tallymq.service.fronts.grpc import calls
+from tallymq.txn.model.commands import Lease, rules_version
+from tallymq.txn.queries import lookup
+from tests.service.core.consume.test_consuming import M, Subscriber, fetch, leased, publish, texts_of
 from tests.service.running import SECONDS, error_info
-from tests.service.test_consuming import M, Subscriber, fetch, leased, publish, texts_of
 from tests.support.waiting import until
 
 GROUP, TOPIC = "bank-b", "transfers"
@@ -23,7 +23,7 @@ async def one_queue(node):
 
 
 def standing(shard):
-    found = queries.group_queue(shard.view, GROUP, TOPIC, 0)
+    found = lookup.group_queue(shard.view, GROUP, TOPIC, 0)
     return found and (found.leased, found.waiting)
 
 
@@ -94,7 +94,7 @@ async def test_of_an_expired_lease_only_the_message_whose_attempt_began_is_given
     await begin_attempt(instant, suspects[1])
     expire_leases(instant, shard)
     assert await consumer.texts(2) == ["a", "c"]
-    await until(lambda: [each.offset for each in queries.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9)] == [1])
+    await until(lambda: [each.offset for each in lookup.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9)] == [1])
 
 
 async def test_a_message_that_cannot_be_read_is_not_refunded_for_ever(instant):
@@ -107,7 +107,7 @@ async def test_a_message_that_cannot_be_read_is_not_refunded_for_ever(instant):
     expire_leases(instant, shard)
     await until(lambda: any(getattr(command, "begin_attempt", False) for command in shard.commands))
     expire_leases(instant, shard)
-    await until(lambda: queries.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9))
+    await until(lambda: lookup.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9))
     consumer.stream.cancel()
 
 
@@ -120,7 +120,7 @@ async def test_nothing_new_is_proposed_until_every_node_supports_it(first):
     await publish(first, "after")
     put = admin_pb2.PutGroupRequest(name=GROUP, topic=TOPIC, settings={"attempts_max": 7, "backoff_ms_min": 1})
     assert (await first.admin.PutGroup(put)).group_wide
-    assert queries.group(first.host.shards[0].view, GROUP).attempts_max == 7
+    assert lookup.group(first.host.shards[0].view, GROUP).attempts_max == 7
     (delivery,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS, start_at=M.START_AT_LATEST)
     assert await release(first, delivery) == [M.LEASE_RESULT_OK]
     (again,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS)

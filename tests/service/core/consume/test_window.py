@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from tallymq.service.allowance import LIMIT_FIRST, LIMIT_MAX, Allowance
+from tallymq.service.core.consume.window import LIMIT_FIRST, LIMIT_MAX, Allowance
 
 LEASE_S = 8.0
 CREDIT = 256

@@ -7,12 +7,12 @@ import pytest
 
 from tallymq.proto import messaging_pb2
 from tallymq.raftlog.errors import NotLeader
-from tallymq.service.node import now_ms
-from tallymq.txn import queries, queries_effort
-from tallymq.txn.commands import Decide, Expire
+from tallymq.service.server.node import now_ms
+from tallymq.txn.model.commands import Decide, Expire
+from tallymq.txn.queries import apply_cost, lookup
+from tests.service.core.produce.test_ordered_topics import keyed, keys_of_queue, make
+from tests.service.core.transactions.test_check_times import Clock
 from tests.service.running import SECONDS, Running, batch, error_info
-from tests.service.test_check_times import Clock
-from tests.service.test_ordered_topics import keyed, keys_of_queue, make
 from tests.support.waiting import until
 
 M = messaging_pb2
@@ -22,7 +22,7 @@ KEYS = keys_of_queue(0, 40)
 @pytest.fixture
 async def ordered(instant: Running, monkeypatch: pytest.MonkeyPatch) -> Running:
     """A node with a topic that is ordered by key, where an entry handles 100 records."""
-    monkeypatch.setattr(queries_effort, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     await make(instant)
     return instant
 
@@ -51,7 +51,7 @@ async def test_many_large_transactions_are_decided_in_portions(ordered: Running)
     handles = [await prepare(ordered, sequence) for sequence in range(1, 6)]
     await ordered.messaging.Commit(M.CommitRequest(producer_group="p", handles=handles), timeout=SECONDS)
     assert decided(ordered, handles[0].shard) == [2, 2, 1]
-    assert queries.in_doubt_total(ordered.host.shards[handles[0].shard].view) == 0
+    assert lookup.in_doubt_total(ordered.host.shards[handles[0].shard].view) == 0
 
 
 async def test_a_leader_that_goes_in_between_leaves_what_may_have_happened(ordered: Running) -> None:
@@ -72,13 +72,13 @@ async def test_a_leader_that_goes_in_between_leaves_what_may_have_happened(order
     assert (info.reason, info.metadata["definite"]) == ("OUTCOME_UNKNOWN", "false")
     shard.propose = whole
     await ordered.messaging.Commit(request, timeout=SECONDS)
-    assert queries.in_doubt_total(shard.view) == 0
+    assert lookup.in_doubt_total(shard.view) == 0
 
 
 async def test_a_transaction_that_would_keep_a_shard_too_long_is_refused_before_it_is_stored(
     ordered: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallymq.service.joint_frames.TRANSACTION_EFFORT_MAX", 100)
+    monkeypatch.setattr("tallymq.service.core.produce.cross_shard.TRANSACTION_EFFORT_MAX", 100)
     first = (await ordered.messaging.Prepare(frame(1), timeout=SECONDS)).batches[0]
     named = [M.Participant(shard=first.shard, index=first.index, batch=0)]
     await ordered.messaging.Prepare(frame(2, *named), timeout=SECONDS)
@@ -102,7 +102,7 @@ async def test_what_is_delayed_until_one_moment_comes_in_portions(ordered: Runni
         ordered.node.parts.timers.began_to_lead(number)
 
     def come() -> int:
-        found = (queries.queue(shard.view, "rows", 0) for shard in ordered.host.shards.values())
+        found = (lookup.queue(shard.view, "rows", 0) for shard in ordered.host.shards.values())
         return max(info.next_offset for info in found if info is not None)
 
     await until(lambda: come() == 5 * len(KEYS))

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.slices import Sliced, are_consecutive, cut, positions_of, visible
-from tallymq.service.batches import check_batch, encoded_size
-from tallymq.service.errors import Refused
-from tallymq.service.fields import decode, refuse_repeated
-from tallymq.txn.bits import full
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.produce.batches import check_batch, encoded_size
+from tallymq.service.fronts.grpc.fields import decode, refuse_repeated
+from tallymq.txn.model.bits import full
 from tests.service.running import batch
 
 M = messaging_pb2

@@ -9,8 +9,9 @@ import grpc
 import pytest
 
 from tallymq.proto import messaging_pb2
-from tallymq.service import cluster, unheard
-from tallymq.txn.commands import CreateTopic
+from tallymq.service.core import cluster
+from tallymq.service.core.produce import metadata_wait
+from tallymq.txn.model.commands import CreateTopic
 from tests.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
 
@@ -46,7 +47,7 @@ def waited(instant: Running, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def wait_at_most(seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (cluster, unheard):
+    for module in (cluster, metadata_wait):
         monkeypatch.setattr(module, "TOPIC_WAIT_S", seconds)
 
 
@@ -83,7 +84,7 @@ async def test_few_bytes_wait_at_a_time_and_what_is_more_is_answered_at_once(
 ) -> None:
     wait_at_most(10 * SECONDS, monkeypatch)
     first, other = frame("just-made"), frame("invented")
-    monkeypatch.setattr(unheard, "WAITING_BYTES_MAX", first.ByteSize())
+    monkeypatch.setattr(metadata_wait, "WAITING_BYTES_MAX", first.ByteSize())
     waiting = asyncio.ensure_future(instant.messaging.Publish(first, timeout=SECONDS))
     await until(lambda: waited == ["just-made"])
     assert await refusal(instant.messaging.Publish(other, timeout=SECONDS)) == "METADATA_BEHIND"

@@ -6,11 +6,11 @@ import grpc
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
-from tallymq.service.delivery import Lane
-from tallymq.service.expected import Expected
-from tallymq.txn.types import Batch
+from tallymq.service.core.consume.delivery import Lane
+from tallymq.service.core.produce.piggyback import Expected
+from tallymq.txn.model.types import Batch
+from tests.service.core.consume.test_consuming import Subscriber
 from tests.service.running import SECONDS, Running, batch
-from tests.service.test_consuming import Subscriber
 from tests.support.waiting import until
 
 M = messaging_pb2

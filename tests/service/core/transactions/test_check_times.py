@@ -14,11 +14,11 @@ import pytest
 from tallymq import AsyncTally
 from tallymq.databases import schema
 from tallymq.proto import messaging_pb2
-from tallymq.service import shard_checks
-from tallymq.service.node import now_ms
-from tallymq.txn import queries
+from tallymq.service.core.transactions import shard_checks
+from tallymq.service.server.node import now_ms
+from tallymq.txn.queries import lookup
+from tests.service.core.transactions.test_checks import Producer, id_of, prepare, recorded
 from tests.service.running import Running, batch, bodies
-from tests.service.test_checks import Producer, id_of, prepare, recorded
 from tests.support.waiting import until
 
 DAY_MS = 86_400_000
@@ -49,7 +49,7 @@ async def test_waits_grow_from_five_seconds_to_five_minutes_and_are_spread(insta
     await node.create_topic(queue_count=1)
     for sequence in range(1, halves + 1):
         await prepare(node, "a", sequence=sequence)
-    shard = next(each for each in node.host.shards.values() if queries.in_doubt_total(each.view))
+    shard = next(each for each in node.host.shards.values() if lookup.in_doubt_total(each.view))
     for age_ms, longest_ms in (
         (6_000, 6_000),
         (20_000, 20_000),
@@ -59,7 +59,7 @@ async def test_waits_grow_from_five_seconds_to_five_minutes_and_are_spread(insta
     ):
         before = len(recorded(node))
         clock_ms = clock.put(age_ms)
-        await until(lambda: queries.next_check_ms(shard.view) > shard.clock_ms)
+        await until(lambda: lookup.next_check_ms(shard.view) > shard.clock_ms)
         checks = [check for command in recorded(node)[before:] for check in command.checks]
         waits_ms = [check.next_check_ms - clock_ms for check in checks if check.counted]
         assert len(waits_ms) == halves
@@ -114,14 +114,14 @@ async def test_after_a_day_away_a_producer_that_returns_resolves_all_it_left_in_
         for sql in schema.statements("sqlite"):
             connection.execute(sql)
         connection.execute(*schema.insert_markers(ids[::2], clock.begun_ms))
-    shard = next(each for each in node.host.shards.values() if queries.in_doubt_total(each.view))
+    shard = next(each for each in node.host.shards.values() if lookup.in_doubt_total(each.view))
     for hour in range(1, 25):
         clock.put(hour * DAY_MS // 24)
-        await until(lambda: queries.next_check_ms(shard.view) > shard.clock_ms)
-    assert queries.in_doubt_total(shard.view) == queries.unanswered_total(shard.view) == halves
+        await until(lambda: lookup.next_check_ms(shard.view) > shard.clock_ms)
+    assert lookup.in_doubt_total(shard.view) == lookup.unanswered_total(shard.view) == halves
     async with AsyncTally(f"tally://{node.node.address}", group="bank-a", checker=f"sqlite:///{path}") as tally:
         await tally.start()
-        await until(lambda: queries.in_doubt_total(shard.view) == 0, "all resolved", RESOLVED_S)
+        await until(lambda: lookup.in_doubt_total(shard.view) == 0, "all resolved", RESOLVED_S)
     # None of them waited for the shard's time to go on.
     assert shard.clock_ms == clock.begun_ms + DAY_MS
     fetched = await node.messaging.Fetch(
@@ -144,8 +144,8 @@ async def test_a_million_in_doubt_resolve_at_the_pace_of_the_producer_that_retur
         identity = messaging_pb2.FrameIdentity(instance=7, sequence=sequence)
         request = messaging_pb2.PrepareRequest(identity=identity, producer_group="bank-a", batches=[stored])
         await node.messaging.Prepare(request)
-    shard = next(every for every in node.host.shards.values() if queries.in_doubt_total(every.view))
-    assert queries.in_doubt_total(shard.view) == frames * each
+    shard = next(every for every in node.host.shards.values() if lookup.in_doubt_total(every.view))
+    assert lookup.in_doubt_total(shard.view) == frames * each
     # An hour later all of them are due.
     clock.put(3_600_000)
     producer = await Producer(node, instance=8).start()
@@ -159,4 +159,4 @@ async def test_a_million_in_doubt_resolve_at_the_pace_of_the_producer_that_retur
         await producer.answer(check, commit=commit, roll_back=roll_back)
         if answered < frames - 2:
             waiting.append(await producer.check())
-    await until(lambda: queries.in_doubt_total(shard.view) == 0, "all resolved", RESOLVED_S)
+    await until(lambda: lookup.in_doubt_total(shard.view) == 0, "all resolved", RESOLVED_S)

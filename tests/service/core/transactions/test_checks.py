@@ -10,9 +10,9 @@ from structlog.testing import capture_logs
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.service.node import now_ms
-from tallymq.txn.commands import RecordChecks
-from tallymq.txn.types import Reference
+from tallymq.service.server.node import now_ms
+from tallymq.txn.model.commands import RecordChecks
+from tallymq.txn.model.types import Reference
 from tests.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
 

@@ -5,12 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tallymq.proto import admin_pb2, frames_pb2, relay_pb2
-from tallymq.service import relay
-from tallymq.service.node import now_ms
-from tallymq.txn import queries
-from tests.service.running import Running
-from tests.service.test_check_times import Clock
-from tests.service.test_checks import (
+from tallymq.service.core.transactions import relay
+from tallymq.service.server.node import now_ms
+from tallymq.txn.queries import lookup
+from tests.service.core.transactions.test_check_times import Clock
+from tests.service.core.transactions.test_checks import (
     COMMITTED,
     ROLLED_BACK,
     A,
@@ -23,6 +22,7 @@ from tests.service.test_checks import (
     transaction,
     wait_for_state,
 )
+from tests.service.running import Running
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
@@ -236,14 +236,14 @@ async def test_after_a_day_without_a_producer_all_is_there_and_asked_at_once_whe
     for sequence in range(1, halves + 1):
         await prepare(node, "a", sequence=sequence)
     begun_ms = now_ms()
-    shard = next(each for each in node.host.shards.values() if queries.in_doubt_total(each.view))
+    shard = next(each for each in node.host.shards.values() if lookup.in_doubt_total(each.view))
     for hours in range(1, 25):
         # The clock stands but where it is moved, so whatever is asked then is asked without waiting.
         clock_ms = begun_ms + hours * HOUR_MS
         node.host.now_ms = lambda clock_ms=clock_ms: clock_ms
         node.node.parts.checks.began_to_lead(shard.number)
-        await until(lambda: queries.next_check_ms(shard.view) > shard.clock_ms)
-    assert queries.in_doubt_total(shard.view) == queries.unanswered_total(shard.view) == halves
+        await until(lambda: lookup.next_check_ms(shard.view) > shard.clock_ms)
+    assert lookup.in_doubt_total(shard.view) == lookup.unanswered_total(shard.view) == halves
     listed = await node.admin.ListTransactions(A.ListTransactionsRequest(unanswered=True, older_ms=23 * HOUR_MS))
     assert len(listed.transactions) == listed.unanswered_total == halves
     assert not (await node.admin.ListTransactions(A.ListTransactionsRequest(older_ms=25 * HOUR_MS))).transactions
@@ -253,7 +253,7 @@ async def test_after_a_day_without_a_producer_all_is_there_and_asked_at_once_whe
         await producer.answer(await producer.check(), roll_back=b"\x01")
     for sequence in range(1, halves + 1):
         await wait_for_state(node, id_of(0, sequence=sequence), ROLLED_BACK)
-    assert queries.unanswered_total(shard.view) == 0
+    assert lookup.unanswered_total(shard.view) == 0
     assert shard.clock_ms == begun_ms + 24 * HOUR_MS
 
 

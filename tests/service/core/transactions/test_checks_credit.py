@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.producers import Asked, Producers
-from tallymq.service.sessions import Session
+from tallymq.service.core.transactions.producers import Asked, Producers
+from tallymq.service.core.transactions.sessions import Session
+from tests.service.core.consume.test_bounds import Deaf, turns
+from tests.service.core.transactions.test_checks import Producer, prepare
 from tests.service.running import Running
-from tests.service.test_bounds import Deaf, turns
-from tests.service.test_checks import Producer, prepare
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
@@ -40,7 +40,7 @@ async def test_a_producer_that_reads_again_after_a_long_pause_can_be_asked_more(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Nobody waits for its answers any more by then, so only what it reads makes room."""
-    monkeypatch.setattr("tallymq.service.sessions.ANSWER_WAIT_S", 0.0)
+    monkeypatch.setattr("tallymq.service.core.transactions.sessions.ANSWER_WAIT_S", 0.0)
     session = Session(messaging_pb2.SessionHello(producer_group="bank-a", instance=7), "", "node-1", 2)
     told: list[bool] = []
     session.on_room = lambda: told.append(session.has_room)

@@ -7,13 +7,21 @@ from typing import Any
 import pytest
 
 from tallymq.proto import frames_pb2, messaging_pb2, relay_pb2
-from tallymq.service.producers import WAITS_MAX, Asked, Producers
-from tallymq.service.relay import Relay
-from tallymq.service.sessions import Session
-from tallymq.txn.commands import CheckSent
+from tallymq.service.core.transactions.producers import WAITS_MAX, Asked, Producers
+from tallymq.service.core.transactions.relay import Relay
+from tallymq.service.core.transactions.sessions import Session
+from tallymq.txn.model.commands import CheckSent
+from tests.service.core.transactions.test_check_times import DAY_MS, Clock
+from tests.service.core.transactions.test_checks import (
+    COMMITTED,
+    Producer,
+    id_of,
+    moved,
+    prepare,
+    recorded,
+    wait_for_state,
+)
 from tests.service.running import Running
-from tests.service.test_check_times import DAY_MS, Clock
-from tests.service.test_checks import COMMITTED, Producer, id_of, moved, prepare, recorded, wait_for_state
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
@@ -197,8 +205,8 @@ async def test_a_slow_producer_is_not_asked_ever_more_and_a_silent_one_is_still_
 
 
 async def test_what_is_remembered_of_checks_that_nobody_answers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tallymq.service.sessions.LATE_MAX", 3)
-    monkeypatch.setattr("tallymq.service.sessions.WAITING_MAX", 3)
+    monkeypatch.setattr("tallymq.service.core.transactions.sessions.LATE_MAX", 3)
+    monkeypatch.setattr("tallymq.service.core.transactions.sessions.WAITING_MAX", 3)
     asking = Asking()
     for _ in range(3):
         asking.fill()
@@ -216,7 +224,7 @@ async def test_what_is_remembered_of_checks_that_nobody_answers_is_bounded(monke
 async def test_what_is_remembered_of_questions_to_other_nodes_is_bounded(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallymq.service.relay.LATE_MAX", 3)
+    monkeypatch.setattr("tallymq.service.core.transactions.relay.LATE_MAX", 3)
     OtherNode(instant).opens(session=5, instance=7)
     relay = instant.node.parts.checks.relay
     (session,) = relay._peers["node-2"].sessions.values()

@@ -8,13 +8,21 @@ from functools import partial
 
 from tallymq.proto import messaging_pb2
 from tallymq.raftlog.errors import Overloaded
-from tallymq.service.node import now_ms
-from tallymq.txn.commands import Command, Decide, RecordChecks
-from tallymq.txn.outcomes import Result
+from tallymq.service.server.node import now_ms
+from tallymq.txn.model.commands import Command, Decide, RecordChecks
+from tallymq.txn.model.outcomes import Result
+from tests.service.core.consume.test_bounds import turns
+from tests.service.core.transactions.test_checks import (
+    COMMITTED,
+    Producer,
+    id_of,
+    moved,
+    prepare,
+    recorded,
+    wait_for_state,
+)
+from tests.service.core.transactions.test_checks_lost import PROMISED_MS, half_a_minute_passes
 from tests.service.running import Running
-from tests.service.test_bounds import turns
-from tests.service.test_checks import COMMITTED, Producer, id_of, moved, prepare, recorded, wait_for_state
-from tests.service.test_checks_lost import PROMISED_MS, half_a_minute_passes
 from tests.support.waiting import until
 
 MOMENT_MS = 2_000

@@ -11,9 +11,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallymq.proto import admin_pb2, messaging_pb2, relay_pb2
-from tallymq.service.node import now_ms
-from tallymq.txn import queries, queries_joint
-from tallymq.txn.types import View
+from tallymq.service.server.node import now_ms
+from tallymq.txn.model.types import View
+from tallymq.txn.queries import cross_shard, lookup
 from tests.service.founded import MEMBERS
 from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
 from tests.support.other_node import OtherNode
@@ -49,7 +49,7 @@ class Transaction:
 
     def visible(self) -> list[int]:
         """How many messages each queue has."""
-        found = [queries.queue(self.view(queue), "transfers", queue) for queue in (HOME, AWAY)]
+        found = [lookup.queue(self.view(queue), "transfers", queue) for queue in (HOME, AWAY)]
         return [0 if info is None else info.next_offset for info in found]
 
     async def take_part(self) -> M.PrepareReply:
@@ -103,7 +103,7 @@ async def test_it_becomes_visible_on_all_shards_once_its_coordinator_is_committe
     assert transaction.visible() == [0, 0]
     await commit(node, handle(whole.batches[0], 2))
     await until(lambda: transaction.visible() == [2, 2])
-    await until(lambda: queries_joint.shards_to_tell(transaction.view(HOME)) == [])
+    await until(lambda: cross_shard.shards_to_tell(transaction.view(HOME)) == [])
     await commit(node, handle(whole.batches[0], 2))
 
 
@@ -113,7 +113,7 @@ async def test_a_participant_whose_coordinator_never_comes_is_rolled_back_and_ke
     now = admin_pb2.CheckTransactionRequest(transaction_id=id_of(1))
     await node.admin.CheckTransaction(now, timeout=SECONDS)
     view = transaction.view(AWAY)
-    await until(lambda: queries.in_doubt_total(view) == 0)
+    await until(lambda: lookup.in_doubt_total(view) == 0)
     with pytest.raises(grpc.aio.AioRpcError) as late:
         await transaction.coordinate(*part.batches)
     assert error_info(late.value).reason == "FENCED"
@@ -156,7 +156,7 @@ async def test_an_operator_has_the_producer_asked_by_any_of_its_own_messages(nod
     first, follower = stored.batches
 
     def next_check_ms() -> int:
-        half = queries.half(transaction.view(HOME), first.index, first.batch)
+        half = lookup.half(transaction.view(HOME), first.index, first.batch)
         assert half is not None
         return half.next_check_ms
 
@@ -208,7 +208,7 @@ async def test_it_is_refused_while_a_member_may_be_of_a_version_that_does_not_kn
             with pytest.raises(grpc.aio.AioRpcError) as refused:
                 await call()
             assert error_info(refused.value).reason == "JOINT_UNSUPPORTED"
-        assert queries_joint.rules_known(transaction.view(HOME)) == 0
+        assert cross_shard.rules_known(transaction.view(HOME)) == 0
         first.host.rules["node-2"] = 6
         assert (await transaction.coordinate()).joint
 
@@ -221,7 +221,7 @@ async def test_once_all_members_know_it_nobody_who_is_away_holds_it_up(first: Ru
     part = await transaction.take_part()
     whole = await transaction.coordinate(*part.batches)
     await commit(first, handle(whole.batches[0], 2))
-    await until(lambda: queries.in_doubt_total(transaction.view(AWAY)) == 0)
+    await until(lambda: lookup.in_doubt_total(transaction.view(AWAY)) == 0)
     assert transaction.visible() == [2, 2]
 
 
@@ -317,9 +317,9 @@ async def test_a_participant_on_another_node_is_told_until_it_confirms(instant: 
     other.says(relay_pb2.Relay(report=report(first, DECIDED, DECIDED)))
     again = (await heard(other, "errand")).errand
     assert again.resolve == first.resolve
-    assert queries_joint.shards_to_tell(view) == [transaction.away]
+    assert cross_shard.shards_to_tell(view) == [transaction.away]
     other.says(relay_pb2.Relay(report=report(again, DECIDED)))
-    await until(lambda: queries_joint.shards_to_tell(view) == [])
+    await until(lambda: cross_shard.shards_to_tell(view) == [])
 
 
 async def test_a_participant_of_what_stays_in_doubt_asks_once_an_hour(instant: Running) -> None:
@@ -330,7 +330,7 @@ async def test_a_participant_of_what_stays_in_doubt_asks_once_an_hour(instant: R
     half = part.batches[0]
 
     def next_check_ms() -> int:
-        found = queries.half(transaction.view(AWAY), half.index, half.batch)
+        found = lookup.half(transaction.view(AWAY), half.index, half.batch)
         assert found is not None
         return found.next_check_ms
 
@@ -364,7 +364,7 @@ async def test_what_another_node_has_it_do_is_done_and_reported(instant: Running
     other.says(relay_pb2.Relay(errand=told))
     found = (await heard(other, "report")).report
     assert found == report(told, DECIDED, DECIDED)
-    assert queries.in_doubt_total(transaction.view(AWAY)) == 0
+    assert lookup.in_doubt_total(transaction.view(AWAY)) == 0
     assert "tallymq_resolutions_refused_total 0.0" in metrics_of(instant)
     told.resolve.resolutions.add().CopyFrom(resolution)
     for wrong in told.resolve.resolutions[:2]:

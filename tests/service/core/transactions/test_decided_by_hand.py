@@ -10,13 +10,13 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2
-from tallymq.service.admin_transactions import AdminTransactions
-from tallymq.service.errors import Refused
-from tallymq.txn.commands import Command, Decide
-from tallymq.txn.outcomes import Result
+from tallymq.service.core.errors import Refused
+from tallymq.service.fronts.native.admin_transactions import AdminTransactions
+from tallymq.txn.model.commands import Command, Decide
+from tallymq.txn.model.outcomes import Result
+from tests.service.core.transactions.test_checks import COMMITTED, id_of, prepare, transaction
 from tests.service.founded import MEMBERS
 from tests.service.running import SECONDS, Running, error_info, running
-from tests.service.test_checks import COMMITTED, id_of, prepare, transaction
 
 A = admin_pb2
 

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from tallymq.proto import relay_pb2
 from tallymq.raftlog.errors import Overloaded
-from tallymq.service import errands as errands_module
-from tallymq.service.cluster import Cluster
-from tallymq.service.errands import ASKED_MAX, PARTS_MAX, Errands
-from tallymq.service.joint_words import Errand, errand_message
-from tallymq.service.metrics import Metrics
-from tallymq.service.validation import PRINCIPAL_BYTES_MAX
-from tallymq.txn.commands import Inquire, Question, Resolution, Resolve
-from tallymq.txn.types import Coordinator, Participant
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.transactions import resolution_rpc as errands_module
+from tallymq.service.core.transactions.resolution_codec import Errand, errand_message
+from tallymq.service.core.transactions.resolution_rpc import ASKED_MAX, PARTS_MAX, Errands
+from tallymq.service.core.validation import PRINCIPAL_BYTES_MAX
+from tallymq.service.observability.metrics import Metrics
+from tallymq.txn.model.commands import Inquire, Question, Resolution, Resolve
+from tallymq.txn.model.types import Coordinator, Participant
 from tests.support.instant_host import InstantHost
 from tests.support.waiting import until
 

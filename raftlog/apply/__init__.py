@@ -1,0 +1,1 @@
+"""From proposals to applied state: batching, timestamps, the replica and its state format."""

@@ -1,0 +1,1 @@
+"""Disk upkeep: segment compaction, scrubbing and free space."""

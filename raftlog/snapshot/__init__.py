@@ -1,0 +1,1 @@
+"""Snapshot transfer between replicas, repair of damaged bodies and removal of replicas."""

@@ -1,0 +1,1 @@
+"""Consumers: subscriptions, flow control, handlers, the inbox and leases."""

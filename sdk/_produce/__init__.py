@@ -1,0 +1,1 @@
+"""The producer engine: batches concurrent callers into frames and sends them to shard leaders."""

@@ -1,0 +1,1 @@
+"""Database transactions with messages: their flow, checks, marker rows and the outbox."""

@@ -1,0 +1,1 @@
+"""Connections to the nodes, and the routing table of topics and leaders."""

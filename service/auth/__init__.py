@@ -1,0 +1,1 @@
+"""Identities and authorization, the certificate authority and join tokens."""

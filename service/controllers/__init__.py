@@ -1,0 +1,1 @@
+"""Background loops that bring each shard to the desired state."""

@@ -1,0 +1,1 @@
+"""The protocol-neutral broker that every front calls."""

@@ -1,0 +1,1 @@
+"""Delivery: leases messages to consumers as their credit allows, and settles the leases."""

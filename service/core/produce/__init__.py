@@ -1,0 +1,1 @@
+"""Publishing, preparing and deciding: validates frames and proposes them to their shard."""

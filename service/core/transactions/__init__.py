@@ -1,0 +1,1 @@
+"""Transaction checks and the resolution of cross-shard transactions."""

@@ -1,0 +1,1 @@
+"""The protocols that a node serves. A front only translates between its wire format and the core."""

@@ -1,0 +1,1 @@
+"""The HTTP endpoints for operators: /metrics and /health."""

@@ -1,0 +1,1 @@
+"""The native gRPC API: the Messaging and Admin services."""

@@ -1,0 +1,1 @@
+"""Requests between the services of two nodes, and queries about shards on other nodes."""

@@ -1,0 +1,1 @@
+"""The server process: startup, wiring, shutdown and the supervisor of `--processes`."""

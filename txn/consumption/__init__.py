@@ -1,0 +1,1 @@
+"""The consumer side: groups, leases, acknowledgements, retries and dead letters."""

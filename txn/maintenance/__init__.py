@@ -1,0 +1,1 @@
+"""Housekeeping commands: timers, queue ownership and retention."""

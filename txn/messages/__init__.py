@@ -1,0 +1,1 @@
+"""The producer side: frames, publishes, transactions, delayed messages and the queues they reach."""

@@ -1,0 +1,1 @@
+"""The data model: commands, their outcomes, stored state and its keys, and the draft that buffers changes."""

@@ -1,0 +1,1 @@
+"""Read-only queries over a view of one replica. None changes state."""
