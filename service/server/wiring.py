@@ -9,9 +9,6 @@ from random import Random
 
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.authority import Authority
-from tallymq.service.auth.certificates import certificates
-from tallymq.service.auth.join_identity import entrance
-from tallymq.service.auth.operators import Operators, operators
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.balancing import Balancing
 from tallymq.service.controllers.dead_letters import DeadLetters
@@ -36,15 +33,11 @@ from tallymq.service.core.transactions.resolution_rpc import Errands
 from tallymq.service.core.transactions.sessions import Sessions
 from tallymq.service.fronts.grpc.calls import Draining, GenericHandler
 from tallymq.service.fronts.native.admin import Admin
-from tallymq.service.fronts.native.admin_groups import AdminGroups
-from tallymq.service.fronts.native.admin_joining import AdminJoining
-from tallymq.service.fronts.native.admin_nodes import AdminNodes
-from tallymq.service.fronts.native.admin_operations import AdminOperations
-from tallymq.service.fronts.native.admin_transactions import AdminTransactions
 from tallymq.service.fronts.native.messaging import Messaging
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers import replica_queries, transaction_queries
 from tallymq.service.peers.remote_shards import Elsewhere
+from tallymq.service.server.admin_wiring import build_admin
 from tallymq.service.server.gauges import add_gauges
 from tallymq.service.server.peer_dispatch import hear
 from tallymq.txn.model.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, TimersDue
@@ -211,7 +204,7 @@ def put_together(
     )
     absences = Absences(cluster)
     group_lags = GroupLags(cluster)
-    admin = _admin(cluster, settings, authority, consumers, checks, metrics, draining, absences, group_lags)
+    admin = build_admin(cluster, settings, authority, consumers, checks, metrics, draining, absences, group_lags)
     retention = Retention(cluster, settings.retention_interval_ms, settings.trim_batches_max)
     add_gauges(metrics, cluster, sessions, consumers, group_lags, retention)
     return Parts(
@@ -234,27 +227,4 @@ def put_together(
         Balancing(cluster, settings.balance_interval_ms, settings.election_ms_min, random),
         messaging,
         admin,
-    )
-
-
-def _admin(
-    cluster: Cluster,
-    settings: ServerSettings,
-    authority: Authority | None,
-    consumers: Consumers,
-    checks: Checks,
-    metrics: Metrics,
-    draining: Draining,
-    absences: Absences,
-    group_lags: GroupLags,
-) -> Admin:
-    known_by = entrance(settings)
-    nodes = AdminNodes(cluster, group_lags, settings.free_bytes_min, certificates(settings), admits=known_by.can_sign)
-    operations = AdminOperations(cluster, known_by, operators(settings), absences, is_alone=not settings.members)
-    joining = AdminJoining(cluster, settings, known_by, authority)
-    groups = AdminGroups(cluster, consumers)
-    # Unlike the nodes, transactions may be decided by clients without a certificate where no operators are set.
-    transactions = AdminTransactions(cluster, checks, Operators(settings.operators))
-    return Admin(
-        cluster, groups, transactions, nodes, operations, joining, metrics, draining, settings.subscriptions_max
     )
