@@ -6,7 +6,13 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
+import structlog
+
+from tallymq.service.config.loading import is_loopback
+from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Refused
+
+log = structlog.get_logger("tallymq.service.auth.access")
 
 
 class Principal(NamedTuple):
@@ -25,11 +31,15 @@ class Action(Enum):
     DECIDE = auto()
     """Commit, roll back, or answer checks for a producer group."""
     CONSUME = auto()
+    BROWSE = auto()
+    """Read stored messages without consuming them."""
     ADMINISTER = auto()
-    """Create, change or delete topics, groups and dead letters."""
+    """Create, change or delete topics, groups and dead letters, or trigger a transaction check."""
     FORCE_DECISION = auto()
     """Decide another producer's transaction."""
     CHANGE_NODES = auto()
+    JOIN = auto()
+    """Join the cluster as a node. The caller may be anonymous: its credential is the join token."""
 
 
 class Resource(NamedTuple):
@@ -60,3 +70,15 @@ class Authorizer:
             raise Refused("NOT_AN_OPERATOR", f"{caller} is not in `operators`")
         if action is Action.CHANGE_NODES and self.nodes_need_name and not principal.name:
             raise Refused("NOT_AN_OPERATOR", "a client without a certificate, and no `operators` are set")
+
+
+def build_authorizer(settings: ServerSettings) -> Authorizer:
+    """Return the authorizer of a node.
+
+    If peers authenticate with certificates and clients can connect from other hosts, an anonymous client may not change
+    the nodes: it could obtain a node certificate that way.
+    """
+    if settings.operators and not settings.client_certificate_required:
+        log.warning("no client can be an operator: `operators` needs `client_ca` and `client_certificate_required`")
+    nodes_need_name = settings.peer_certificate is not None and not is_loopback(settings.listen.host)
+    return Authorizer(settings.operators, nodes_need_name)
