@@ -27,7 +27,7 @@ from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tallymq.service.auth.authority import find_pinned
 from tallymq.service.auth.tokens import Token
 from tallymq.service.config.settings import Address
-from tallymq.service.core.errors import DETAILS_KEY
+from tallymq.service.fronts.grpc.status import DETAILS_KEY
 
 ASK_S_MAX = 60.0
 """How long to try: elections, and nodes that restart, are over by then."""

@@ -5,14 +5,8 @@ The table itself is `tallymq.proto.refusals`, which clients share. Inside the se
 
 from __future__ import annotations
 
-import asyncio
 import textwrap
 from collections.abc import Collection
-from typing import Any, NoReturn
-
-import grpc
-from google.protobuf import any_pb2
-from google.rpc import error_details_pb2, status_pb2
 
 from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import BY_NAME, REFUSALS, Refusal
@@ -20,13 +14,8 @@ from tallymq.proto.refusals_client import CLIENT
 from tallymq.raftlog import errors as raftlog_errors
 from tallymq.txn.model import outcomes
 
-DETAILS_KEY = "grpc-status-details-bin"
-DOMAIN = "tallymq"
 PAGE_COLUMNS_MAX = 120
 
-STATUS: dict[str, grpc.StatusCode] = {code.name: code for code in grpc.StatusCode}
-UNSENT = 'Failed "execute_batch"'
-"""How gRPC's error begins where something was under way to a client that went."""
 DETAIL_BYTES_MAX = 768
 """A refusal travels in a call's trailers, of which stock clients take 8 KiB, and in two forms."""
 SHARDS_NAMED_MAX = 16
@@ -117,42 +106,6 @@ def to_message(refused: Refused) -> messaging_pb2.Refusal:
         leader_address=refused.leader_address,
         time_ms=refused.time_ms,
     )
-
-
-def to_status(refused: Refused) -> status_pb2.Status:
-    """Return the refusal as `google.rpc.Status` with one ErrorInfo."""
-    row = refused.row
-    info = error_details_pb2.ErrorInfo(
-        reason=row.name,
-        domain=DOMAIN,
-        metadata={
-            "code": row.code,
-            "definite": "true" if row.definite else "false",
-            "retryable": "true" if row.retryable else "false",
-            "hint": row.hint,
-            "leader_address": refused.leader_address,
-        },
-    )
-    if refused.time_ms:
-        info.metadata["time_ms"] = str(refused.time_ms)
-    detail = any_pb2.Any()
-    detail.Pack(info)
-    return status_pb2.Status(code=STATUS[row.status].value[0], message=refused.message, details=[detail])
-
-
-async def abort(context: grpc.aio.ServicerContext[Any, Any], refused: Refused) -> NoReturn:
-    """End a call with `refused`; does not return."""
-    metadata = ((DETAILS_KEY, to_status(refused).SerializeToString()),)
-    try:
-        await context.abort(STATUS[refused.row.status], refused.message, trailing_metadata=metadata)
-    except grpc.aio.InternalError as error:
-        if not str(error).startswith(UNSENT):
-            # gRPC did not even try, and the client may be there, and wait: that is for the log.
-            raise
-        # Its client went before it was told, as some of thousands do when a node stops. gRPC itself ends a call of such
-        # a client in this way; of its own error it would log a traceback each time.
-        raise asyncio.CancelledError from None
-    raise AssertionError("abort returned")
 
 
 def errors_page() -> str:

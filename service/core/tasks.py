@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from types import TracebackType
 from typing import Any
 
-from tallymq.service.fronts.grpc.calls import Draining
+from tallymq.service.core.lifecycle import Draining
 
 
 class Tasks:

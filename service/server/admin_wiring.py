@@ -11,8 +11,8 @@ from tallymq.service.controllers.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.leaderless import Absences
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.transactions.checks import Checks
-from tallymq.service.fronts.grpc.calls import Draining
 from tallymq.service.fronts.native.admin import Admin
 from tallymq.service.fronts.native.admin_groups import AdminGroups
 from tallymq.service.fronts.native.admin_joining import AdminJoining

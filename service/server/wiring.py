@@ -23,6 +23,7 @@ from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.leaderless import Absences
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.identities import Identities
 from tallymq.service.core.produce.piggyback import Expected
@@ -31,7 +32,7 @@ from tallymq.service.core.transactions.cross_shard import Joint
 from tallymq.service.core.transactions.producers import Producers
 from tallymq.service.core.transactions.resolution_rpc import Errands
 from tallymq.service.core.transactions.sessions import Sessions
-from tallymq.service.fronts.grpc.calls import Draining, GenericHandler
+from tallymq.service.fronts.grpc.calls import GenericHandler
 from tallymq.service.fronts.native.admin import Admin
 from tallymq.service.fronts.native.messaging import Messaging
 from tallymq.service.observability.metrics import Metrics

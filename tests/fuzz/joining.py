@@ -15,7 +15,8 @@ from tallymq.service.auth import tokens
 from tallymq.service.auth.authority import RequestUnusable, SigningRequest, fingerprint_of
 from tallymq.service.bootstrap import joining
 from tallymq.service.bootstrap.calls import JoinFailed, decode_details
-from tallymq.service.core.errors import Refused, to_status
+from tallymq.service.core.errors import Refused
+from tallymq.service.fronts.grpc.status import to_status
 
 KEY = ec.derive_private_key(12_345, ec.SECP256R1())
 """Of the machine, and of the cluster's authority: nobody here has a secret."""

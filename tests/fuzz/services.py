@@ -13,12 +13,12 @@ from structlog.testing import capture_logs
 from tallymq.proto import frames_pb2, messaging_pb2, relay_pb2
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.producers import Asked, Producers
 from tallymq.service.core.transactions.resolution_codec import DECIDED, Errand, errand_message
 from tallymq.service.core.transactions.resolution_rpc import Errands
 from tallymq.service.core.transactions.sessions import Session, Sessions
-from tallymq.service.fronts.grpc.calls import Draining
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers import replica_queries
 from tallymq.service.peers.remote_shards import Askable, Elsewhere

@@ -16,6 +16,7 @@ import grpc
 
 from benchmarks.frames import FrameMaker
 from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.fronts.grpc.calls import Context
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import DOER, HotNode, running, wall_ms
@@ -69,7 +70,7 @@ class Stream:
         self._requests: asyncio.Queue[bytes] = asyncio.Queue()
         self._waiting: dict[int, tuple[FrameMaker, asyncio.Future[None]]] = {}
         assert node.parts is not None
-        served = node.parts.messaging.produce(cast("Context", self), "")
+        served = node.parts.messaging.produce(cast("Context", self), Principal())
         self._task = asyncio.create_task(served, context=node.links.context)
         self._task.add_done_callback(self._ended)
 
@@ -138,7 +139,7 @@ async def prepared(nodes: list[HotNode], work: Work) -> list[Stream]:
     metadata = next(node for node in nodes if node.host.shards[0].is_leader)
     assert metadata.parts is not None
     request = admin_pb2.CreateTopicRequest(name=TOPIC, queue_count=QUEUES)
-    made = cast("admin_pb2.CreateTopicReply", await metadata.parts.admin.create_topic(request, ""))
+    made = cast("admin_pb2.CreateTopicReply", await metadata.parts.admin.create_topic(request, Principal()))
     bodies = [bytes([number % 251]) * work.body_bytes for number in range(work.records)]
     leaders = [next(node for node in nodes if node.host.shards[shard].is_leader) for shard in made.topic.queue_shards]
     streams: dict[HotNode, Stream] = {}

@@ -13,7 +13,7 @@ from google.rpc import error_details_pb2, status_pb2
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
 from tallymq.raftlog.node.host import Host
 from tallymq.service.config.loading import load
-from tallymq.service.core.errors import DETAILS_KEY
+from tallymq.service.fronts.grpc.status import DETAILS_KEY
 from tallymq.service.server.node import Node, now_ms
 from tests.support.instant_host import InstantHost
 

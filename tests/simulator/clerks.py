@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import NotLeader
 from tallymq.raftlog.settings import METADATA_SHARD
+from tallymq.service.auth.access import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.commands import LeasedRange, NegativeAcknowledge, Publish
 from tests.simulator.calls import Answer, Answered, Call, Script, Sleep
@@ -77,10 +78,12 @@ class Clerk(Producer):
         """Take messages for a group that is deleted now and then, and never say that they are done."""
         if self.chance.random() < 0.2:
             gone = admin_pb2.DeleteGroupRequest(name=GROUP)
-            yield from self._ask(METADATA_SHARD, lambda service: service.groups.delete_group(gone, ""))
+            yield from self._ask(METADATA_SHARD, lambda service: service.groups.delete_group(gone, Principal()))
         else:
             wanted = messaging_pb2.FetchRequest(consumer_group=GROUP, topic=self._name, consumer=self.instance)
-            answer = yield from self._ask(self._place().shard, lambda service: service.consumers.fetch(wanted, ""))
+            answer = yield from self._ask(
+                self._place().shard, lambda service: service.consumers.fetch(wanted, Principal())
+            )
             is_given = answer.outcome is Outcome.OK and not isinstance(answer.value, Refused)
             if is_given and self.world.shape.gives_up:
                 yield from self._give_up(answer.value.deliveries)
@@ -99,7 +102,7 @@ class Clerk(Producer):
 
     def _delete_dead_letters(self, shard: int, queue: int) -> Generator[Sleep | Call, Answer | None, None]:
         gone = admin_pb2.DeleteDeadLettersRequest(group=GROUP, topic=self._name, queue=queue)
-        answer = yield from self._ask(shard, lambda service: service.groups.delete_dead_letters(gone, ""))
+        answer = yield from self._ask(shard, lambda service: service.groups.delete_dead_letters(gone, Principal()))
         if answer.outcome is Outcome.OK and not isinstance(answer.value, Refused):
             self.deleted += answer.value.deleted
 
@@ -151,7 +154,7 @@ class Clerk(Producer):
 
 def _begin(admin: "Admin", call: TopicCall, name: str, queues: int) -> Coroutine[Any, Any, "Message"]:
     if call is TopicCall.CREATE:
-        return admin.create_topic(admin_pb2.CreateTopicRequest(name=name, queue_count=queues), "")
+        return admin.create_topic(admin_pb2.CreateTopicRequest(name=name, queue_count=queues), Principal())
     if call is TopicCall.DELETE:
-        return admin.delete_topic(admin_pb2.DeleteTopicRequest(name=name), "")
-    return admin.get_topic(admin_pb2.GetTopicRequest(name=name), "")
+        return admin.delete_topic(admin_pb2.DeleteTopicRequest(name=name), Principal())
+    return admin.get_topic(admin_pb2.GetTopicRequest(name=name), Principal())

@@ -7,6 +7,7 @@ import asyncio
 import structlog
 
 from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.groups import ensure_true_copy
@@ -16,6 +17,7 @@ from tallymq.service.core.consume.positions import join_led_shards, join_shard
 from tallymq.service.core.consume.undelivered import Undelivered
 from tallymq.service.core.consume.unsent import Unsent
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.validation import (
     FETCH_BYTES_MAX,
@@ -27,7 +29,7 @@ from tallymq.service.core.validation import (
     check_present,
     check_range,
 )
-from tallymq.service.fronts.grpc.calls import Context, Draining
+from tallymq.service.fronts.grpc.calls import Context
 from tallymq.service.fronts.native.subscription import Subscription
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.consumption.lease import KEY_RECORDS_MAX
@@ -69,7 +71,7 @@ class Consumers:
         """Return how many subscriptions are open on this node, of one group or of all."""
         return sum(1 for subscription in self._subscriptions if not group or subscription.member.group == group)
 
-    async def subscribe(self, context: Context, _principal: str) -> None:
+    async def subscribe(self, context: Context, _principal: Principal) -> None:
         """Serve one subscription until its client leaves, its topic is deleted or the node drains."""
         subscription = Subscription(self._cluster, self._leases, self._metrics, self._draining, context)
         start = await subscription.read_start()
@@ -110,7 +112,7 @@ class Consumers:
             await self._undelivered.release(member, topic, subscription.unwritten)
 
     async def join_group(
-        self, request: messaging_pb2.JoinGroupRequest, _principal: str
+        self, request: messaging_pb2.JoinGroupRequest, _principal: Principal
     ) -> messaging_pb2.JoinGroupReply:
         """Give a group a position on the topic's queues of one shard."""
         check_name(request.consumer_group, "consumer_group")
@@ -125,7 +127,7 @@ class Consumers:
         await join_shard(self._cluster, shard, request.consumer_group, topic, latest=latest)
         return messaging_pb2.JoinGroupReply()
 
-    async def fetch(self, request: messaging_pb2.FetchRequest, _principal: str) -> frames_pb2.FetchReply:
+    async def fetch(self, request: messaging_pb2.FetchRequest, _principal: Principal) -> frames_pb2.FetchReply:
         """Return messages; wait for the first as long as asked."""
         _check_consumer(request)
         check_range(request.records_max, 1, RECORDS_MAX, "records_max", zero=True)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from tallymq.proto import messaging_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -40,13 +41,15 @@ class Leases:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
-    async def acknowledge(self, request: messaging_pb2.AcknowledgeRequest, _principal: str) -> messaging_pb2.LeaseReply:
+    async def acknowledge(
+        self, request: messaging_pb2.AcknowledgeRequest, _principal: Principal
+    ) -> messaging_pb2.LeaseReply:
         """These messages are done."""
         shard, ranges = self._place(request)
         return await self._propose(shard, Acknowledge(request.consumer_group, ranges))
 
     async def negative_acknowledge(
-        self, request: messaging_pb2.NegativeAcknowledgeRequest, _principal: str
+        self, request: messaging_pb2.NegativeAcknowledgeRequest, _principal: Principal
     ) -> messaging_pb2.LeaseReply:
         """These messages must come again, or are dead letters."""
         check_range(request.delay_ms, 0, DELAY_MS_MAX, "delay_ms")
@@ -57,14 +60,14 @@ class Leases:
         )
         return await self._propose(shard, command)
 
-    async def extend(self, request: messaging_pb2.ExtendRequest, _principal: str) -> messaging_pb2.LeaseReply:
+    async def extend(self, request: messaging_pb2.ExtendRequest, _principal: Principal) -> messaging_pb2.LeaseReply:
         """The consumer needs more time."""
         check_range(request.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms")
         shard, ranges = self._place(request)
         begin_attempt = request.begin_attempt and await self._can_refund(shard, request.consumer_group)
         return await self._propose(shard, Extend(request.consumer_group, ranges, request.lease_ms, begin_attempt))
 
-    async def release(self, request: messaging_pb2.ReleaseRequest, _principal: str) -> messaging_pb2.LeaseReply:
+    async def release(self, request: messaging_pb2.ReleaseRequest, _principal: Principal) -> messaging_pb2.LeaseReply:
         """These messages were not handled."""
         shard, ranges = self._place(request)
         return await self.release_on(shard, request.consumer_group, ranges)

@@ -13,8 +13,8 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.fronts.grpc.calls import Draining
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import LeasedRange
 

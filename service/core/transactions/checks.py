@@ -13,14 +13,16 @@ from random import Random
 import structlog
 
 from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.producers import Asked, Line, Party, Producers, who
 from tallymq.service.core.transactions.relay import Relay
 from tallymq.service.core.transactions.sessions import Sessions, read_hello, serve
 from tallymq.service.core.transactions.shard_checks import ShardChecks
-from tallymq.service.fronts.grpc.calls import Context, Draining
+from tallymq.service.fronts.grpc.calls import Context
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.commands import Decide, Decision
 from tallymq.txn.model.outcomes import Decided
@@ -88,9 +90,9 @@ class Checks:
         """Look after a shard that this node leads from now on."""
         self._shards[shard].began_to_lead()
 
-    async def session(self, context: Context, principal: str) -> None:
+    async def session(self, context: Context, principal: Principal) -> None:
         """Serve one producer's session stream."""
-        session = await read_hello(context, principal, self._cluster.node, self._budget)
+        session = await read_hello(context, principal.name, self._cluster.node, self._budget)
         self.sessions.add(session)
         session.on_room = lambda: self.producers.room_made(session)
         session.answered_here = lambda asked, commit, roll_back: self._answered(session, asked, commit, roll_back)

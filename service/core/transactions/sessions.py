@@ -10,10 +10,11 @@ from dataclasses import dataclass
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.producers import Asked, Line, Patience
 from tallymq.service.core.validation import bits_of, check_name, check_present, check_range, check_text
-from tallymq.service.fronts.grpc.calls import END, Context, Draining, Writer, read_first
+from tallymq.service.fronts.grpc.calls import END, Context, Writer, read_first
 from tallymq.service.fronts.grpc.fields import decode
 
 ANSWER_WAIT_S = 30.0

@@ -7,7 +7,6 @@ import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import grpc
@@ -15,10 +14,13 @@ import structlog
 from google.protobuf.message import Message
 
 from tallymq.proto import CLUSTER_KEY
-from tallymq.service.core.errors import Refused, abort, from_exception
+from tallymq.service.auth.access import Principal
+from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.time_slices import SharedTurns
 from tallymq.service.core.validation import PRINCIPAL_BYTES_MAX, check_text
 from tallymq.service.fronts.grpc.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
+from tallymq.service.fronts.grpc.status import abort
 from tallymq.service.observability.metrics import Metrics
 
 Context = grpc.aio.ServicerContext[Any, Any]
@@ -31,49 +33,20 @@ FIRST_MESSAGE_S = 30.0
 """How long a stream of somebody who is to be counted may say nothing."""
 SMALL_REQUEST_BYTES = 4 << 10
 """However many calls begin together, requests of so many are soon parsed; larger ones take turns."""
+ANONYMOUS = Principal()
 _Request = TypeVar("_Request", bound=Message)
 
 log = structlog.get_logger("tallymq.service")
 
 
-@dataclass
-class Draining:
-    """Says when the node takes nothing new. Streams wait for `begun` beside what they do."""
-
-    begun: asyncio.Event = field(default_factory=asyncio.Event)
-    idle: asyncio.Event = field(default_factory=asyncio.Event)
-    under_way: int = 0
-
-    def __post_init__(self) -> None:
-        self.idle.set()
-
-    @contextmanager
-    def call(self) -> Iterator[None]:
-        """Count a call as under way; raises Refused SHUTTING_DOWN once draining."""
-        self.check()
-        self.under_way += 1
-        self.idle.clear()
-        try:
-            yield
-        finally:
-            self.under_way -= 1
-            if self.under_way == 0:
-                self.idle.set()
-
-    def check(self) -> None:
-        """Raise Refused SHUTTING_DOWN once draining."""
-        if self.begun.is_set():
-            raise Refused("SHUTTING_DOWN")
-
-
-def principal_of(context: Context) -> str:
+def principal_of(context: Context) -> Principal:
     """Return the common name of the client's certificate, "" without one; raises Refused."""
     names = list(context.auth_context().get("x509_common_name", ()))
     if not names:
-        return ""
+        return ANONYMOUS
     principal = names[0].decode("utf-8", "replace")
     check_text(principal, 0, PRINCIPAL_BYTES_MAX, "the common name of the client's certificate")
-    return principal
+    return Principal(principal)
 
 
 def check_cluster(context: Context, cluster: str) -> None:
@@ -159,7 +132,7 @@ class Calls:
         self,
         name: str,
         request_type: type[_Request],
-        handle: Callable[[_Request, str], Awaitable[Message]],
+        handle: Callable[[_Request, Principal], Awaitable[Message]],
         singles: Callable[[_Request], int] = no_singles,
         bytes_max: int = REQUEST_BYTES_MAX,
     ) -> None:
@@ -180,7 +153,7 @@ class Calls:
 
         self._methods[name] = grpc.unary_unary_rpc_method_handler(call, None, serialize)
 
-    def stream(self, name: str, run: Callable[[Context, str], Awaitable[None]]) -> None:
+    def stream(self, name: str, run: Callable[[Context, Principal], Awaitable[None]]) -> None:
         """Add a bidirectional method: `run(context, principal)` reads raw requests and writes encoded replies."""
 
         async def call(_requests: object, context: Context) -> None:

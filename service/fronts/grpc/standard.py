@@ -18,9 +18,10 @@ from grpc_reflection.v1alpha import _async as reflection_aio
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.core.errors import abort, from_exception
+from tallymq.service.core.errors import from_exception
 from tallymq.service.fronts.grpc.calls import Context, GenericHandler, serialize
 from tallymq.service.fronts.grpc.fields import decode
+from tallymq.service.fronts.grpc.status import abort
 
 Status = int
 """A `health_pb2.HealthCheckResponse.ServingStatus`, which protobuf makes a plain number."""

@@ -8,11 +8,13 @@ from importlib.metadata import version
 import structlog
 
 from tallymq.proto import admin_pb2, frames_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.controllers.watching import comes_true, hear_out, wait_until
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import deliveries_of
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.validation import (
     LIMIT_DEFAULT,
@@ -24,7 +26,7 @@ from tallymq.service.core.validation import (
     check_range,
     check_text,
 )
-from tallymq.service.fronts.grpc.calls import Calls, Draining, GenericHandler
+from tallymq.service.fronts.grpc.calls import Calls, GenericHandler
 from tallymq.service.fronts.grpc.fields import WAITING_REQUEST_BYTES_MAX
 from tallymq.service.fronts.native import admin_replies as replies
 from tallymq.service.fronts.native.admin_groups import AdminGroups
@@ -92,7 +94,9 @@ class Admin:
         self._joining.add_to(calls)
         return calls.handler()
 
-    async def create_topic(self, request: admin_pb2.CreateTopicRequest, _principal: str) -> admin_pb2.CreateTopicReply:
+    async def create_topic(
+        self, request: admin_pb2.CreateTopicRequest, _principal: Principal
+    ) -> admin_pb2.CreateTopicReply:
         """Make a topic, and answer when its queues are made on all their shards, or it is being deleted again."""
         check_name(request.name, "name")
         check_range(request.queue_count, 1, QUEUE_COUNT_MAX, "queue_count", zero=True)
@@ -115,7 +119,9 @@ class Admin:
         await wait_until(lambda: self._is_ready_or_going(made))
         return admin_pb2.CreateTopicReply(topic=replies.topic(made))
 
-    async def delete_topic(self, request: admin_pb2.DeleteTopicRequest, _principal: str) -> admin_pb2.DeleteTopicReply:
+    async def delete_topic(
+        self, request: admin_pb2.DeleteTopicRequest, _principal: Principal
+    ) -> admin_pb2.DeleteTopicReply:
         """Delete a topic, and answer when it is gone, or the deletion was taken back.
 
         Who deletes what another call is deleting waits for the same end, and is told the same. A shard without a leader
@@ -137,7 +143,9 @@ class Admin:
             raise Refused("TOPIC_IN_DOUBT", topic.name)
         return admin_pb2.DeleteTopicReply()
 
-    async def list_topics(self, request: admin_pb2.ListTopicsRequest, _principal: str) -> admin_pb2.ListTopicsReply:
+    async def list_topics(
+        self, request: admin_pb2.ListTopicsRequest, _principal: Principal
+    ) -> admin_pb2.ListTopicsReply:
         """Return topics by name."""
         check_range(request.limit, 1, LIMIT_MAX, "limit", zero=True)
         check_text(request.after, 0, NAME_BYTES_MAX, "after")
@@ -145,7 +153,7 @@ class Admin:
         found = lookup.topics(self._cluster.metadata.view, request.after, request.limit or LIMIT_MAX)
         return admin_pb2.ListTopicsReply(topics=[replies.topic(topic) for topic in found])
 
-    async def get_topic(self, request: admin_pb2.GetTopicRequest, _principal: str) -> admin_pb2.GetTopicReply:
+    async def get_topic(self, request: admin_pb2.GetTopicRequest, _principal: Principal) -> admin_pb2.GetTopicReply:
         """Return one topic with its queues."""
         check_name(request.name, "name")
         topic = await self._present(request.name)
@@ -154,7 +162,7 @@ class Admin:
         reply.queues.extend(found)
         return admin_pb2.GetTopicReply(topic=reply, missing_shards=missing)
 
-    async def browse(self, request: admin_pb2.BrowseRequest, _principal: str) -> frames_pb2.BrowseReply:
+    async def browse(self, request: admin_pb2.BrowseRequest, _principal: Principal) -> frames_pb2.BrowseReply:
         """Return messages of a queue, unleased; all that was answered before is there. Raises Refused NOT_LEADER."""
         check_name(request.topic, "topic")
         check_range(request.records_max, 1, LIMIT_MAX, "records_max", zero=True)
@@ -174,7 +182,7 @@ class Admin:
         return frames_pb2.BrowseReply(deliveries=await deliveries_of(shard, pieces), next_offset=end)
 
     async def get_cluster_status(
-        self, _request: admin_pb2.GetClusterStatusRequest, _principal: str
+        self, _request: admin_pb2.GetClusterStatusRequest, _principal: Principal
     ) -> admin_pb2.GetClusterStatusReply:
         """Return the cluster as this node knows it."""
         return admin_pb2.GetClusterStatusReply(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tallymq.proto import admin_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.controllers.dead_letters import DROPPED_AT_ONCE
 from tallymq.service.controllers.watching import wait_until
 from tallymq.service.core.cluster import Cluster
@@ -56,7 +57,7 @@ class AdminGroups:
         calls.unary("ListDeadLetters", admin_pb2.ListDeadLettersRequest, self.list_dead_letters)
         calls.unary("DeleteDeadLetters", admin_pb2.DeleteDeadLettersRequest, self.delete_dead_letters)
 
-    async def put_group(self, request: admin_pb2.PutGroupRequest, _principal: str) -> admin_pb2.PutGroupReply:
+    async def put_group(self, request: admin_pb2.PutGroupRequest, _principal: Principal) -> admin_pb2.PutGroupReply:
         """Make a group, or change its settings, for one topic or for all others; other shards follow."""
         check_name(request.name, "name")
         if request.topic:
@@ -100,7 +101,9 @@ class AdminGroups:
         info = await self._known(request.name)
         return admin_pb2.PutGroupReply(group=replies.group_with_policies(info, [request.topic]), replaced=replaced)
 
-    async def list_groups(self, request: admin_pb2.ListGroupsRequest, _principal: str) -> admin_pb2.ListGroupsReply:
+    async def list_groups(
+        self, request: admin_pb2.ListGroupsRequest, _principal: Principal
+    ) -> admin_pb2.ListGroupsReply:
         """Return groups by name."""
         check_range(request.limit, 1, LIMIT_MAX, "limit", zero=True)
         check_text(request.after, 0, NAME_BYTES_MAX, "after")
@@ -115,7 +118,7 @@ class AdminGroups:
         groups = [replies.group(info, [policy.topic for policy in info.policies]) for info in found[:limit]]
         return admin_pb2.ListGroupsReply(groups=groups)
 
-    async def get_group(self, request: admin_pb2.GetGroupRequest, _principal: str) -> admin_pb2.GetGroupReply:
+    async def get_group(self, request: admin_pb2.GetGroupRequest, _principal: Principal) -> admin_pb2.GetGroupReply:
         """Return one group with where it stands on each queue."""
         check_name(request.name, "name")
         await self._cluster.catch_up(self._cluster.metadata)
@@ -128,7 +131,9 @@ class AdminGroups:
         group.consumers = self._consumers.count(request.name)
         return admin_pb2.GetGroupReply(group=group, missing_shards=missing, time_ms=time_ms)
 
-    async def delete_group(self, request: admin_pb2.DeleteGroupRequest, _principal: str) -> admin_pb2.DeleteGroupReply:
+    async def delete_group(
+        self, request: admin_pb2.DeleteGroupRequest, _principal: Principal
+    ) -> admin_pb2.DeleteGroupReply:
         """Delete a group, and answer when nothing of it is left on any shard; who asks again waits for the same end.
 
         A consumer has a stream to every node, so this one, which leads the metadata shard, knows them all. A shard
@@ -155,7 +160,7 @@ class AdminGroups:
         return admin_pb2.DeleteGroupReply()
 
     async def list_dead_letters(
-        self, request: admin_pb2.ListDeadLettersRequest, _principal: str
+        self, request: admin_pb2.ListDeadLettersRequest, _principal: Principal
     ) -> admin_pb2.ListDeadLettersReply:
         """Return the dead letters of a group on a topic, queue by queue."""
         check_name(request.group, "group")
@@ -178,7 +183,7 @@ class AdminGroups:
         )
 
     async def delete_dead_letters(
-        self, request: admin_pb2.DeleteDeadLettersRequest, _principal: str
+        self, request: admin_pb2.DeleteDeadLettersRequest, _principal: Principal
     ) -> admin_pb2.DeleteDeadLettersReply:
         """Delete dead letters of a group on a queue that this node leads, as many as one entry may; say how many stay.
 

@@ -8,6 +8,7 @@ import structlog
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
+from tallymq.service.auth.access import Principal
 from tallymq.service.auth.authority import Authority, RequestUnusable, SigningRequest
 from tallymq.service.auth.join_identity import Entrance
 from tallymq.service.auth.tokens import Token, TokenUnreadable, parse
@@ -55,12 +56,12 @@ class AdminJoining:
         calls.unary("Join", admin_pb2.JoinRequest, self.join)
 
     async def get_authority(
-        self, _request: admin_pb2.GetAuthorityRequest, _principal: str
+        self, _request: admin_pb2.GetAuthorityRequest, _principal: Principal
     ) -> admin_pb2.GetAuthorityReply:
         """Return the certificate of the cluster's authority, which everybody may know."""
         return admin_pb2.GetAuthorityReply(authority=self._pem())
 
-    async def join(self, request: admin_pb2.JoinRequest, _principal: str) -> admin_pb2.JoinReply:
+    async def join(self, request: admin_pb2.JoinRequest, _principal: Principal) -> admin_pb2.JoinReply:
         """Let a machine in by its token; the same machine may ask again, for its answer may have been lost."""
         token = _token(request.token)
         signing = _signing_request(request.certificate_request, token.node)

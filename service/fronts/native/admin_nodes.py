@@ -13,6 +13,7 @@ from importlib.metadata import version
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.settings import SHARDS_MAX
+from tallymq.service.auth.access import Principal
 from tallymq.service.controllers.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, clipped
@@ -56,12 +57,12 @@ class AdminNodes:
         calls.unary("ListShards", admin_pb2.ListShardsRequest, self.list_shards)
         calls.unary("GetShard", admin_pb2.GetShardRequest, self.get_shard)
 
-    async def list_nodes(self, _request: admin_pb2.ListNodesRequest, _principal: str) -> admin_pb2.ListNodesReply:
+    async def list_nodes(self, _request: admin_pb2.ListNodesRequest, _principal: Principal) -> admin_pb2.ListNodesReply:
         """Return all nodes by name."""
         nodes = sorted(replies.nodes(self._cluster), key=lambda node: node.node)
         return admin_pb2.ListNodesReply(cluster=self._cluster.name, node=self._cluster.node, nodes=nodes[:LISTED_MAX])
 
-    async def get_node(self, request: admin_pb2.GetNodeRequest, _principal: str) -> admin_pb2.GetNodeReply:
+    async def get_node(self, request: admin_pb2.GetNodeRequest, _principal: Principal) -> admin_pb2.GetNodeReply:
         """Return one node, with its own report if it is this one."""
         check_optional_name(request.node, "node")
         name = request.node or self._cluster.node
@@ -84,7 +85,9 @@ class AdminNodes:
                 self._dead_letters = counted.most_common(GROUPS_COUNTED_MAX)
             return self._dead_letters
 
-    async def list_shards(self, request: admin_pb2.ListShardsRequest, _principal: str) -> admin_pb2.ListShardsReply:
+    async def list_shards(
+        self, request: admin_pb2.ListShardsRequest, _principal: Principal
+    ) -> admin_pb2.ListShardsReply:
         """Return the copies of shards on this node, by number."""
         check_range(request.first_shard, 0, SHARDS_MAX - 1, "first_shard")
         check_range(request.limit, 1, LIMIT_MAX, "limit", zero=True)
@@ -96,7 +99,7 @@ class AdminNodes:
                 await asyncio.sleep(0)
         return reply
 
-    async def get_shard(self, request: admin_pb2.GetShardRequest, _principal: str) -> admin_pb2.GetShardReply:
+    async def get_shard(self, request: admin_pb2.GetShardRequest, _principal: Principal) -> admin_pb2.GetShardReply:
         """Return the copy of one shard on this node."""
         check_range(request.shard, 0, SHARDS_MAX - 1, "shard")
         shard = self._cluster.shards.get(request.shard)

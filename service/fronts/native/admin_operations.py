@@ -16,6 +16,7 @@ from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import Refusal
 from tallymq.raftlog.node.placement import Wished, wished_members
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
+from tallymq.service.auth.access import Principal
 from tallymq.service.auth.join_identity import Entrance
 from tallymq.service.auth.operators import Operators
 from tallymq.service.auth.tokens import SECRET_BYTES, Token
@@ -101,9 +102,9 @@ class AdminOperations:
         calls.unary("GetOperation", admin_pb2.GetOperationRequest, self.get_operation)
         calls.unary("CancelOperation", admin_pb2.CancelOperationRequest, self.cancel_operation)
 
-    async def add_node(self, request: admin_pb2.AddNodeRequest, principal: str) -> admin_pb2.AddNodeReply:
+    async def add_node(self, request: admin_pb2.AddNodeRequest, principal: Principal) -> admin_pb2.AddNodeReply:
         """Let a new machine join; the token is in this answer only."""
-        self._operators.check(principal)
+        self._operators.check(principal.name)
         check_node_name(request.node, "node")
         check_text(request.zone, 0, ZONE_BYTES_MAX, "zone")
         _check_lifetime(request.token_lifetime_ms)
@@ -111,7 +112,7 @@ class AdminOperations:
         token = self._token(request.node)
         ends_ms = self._token_end_ms(request.token_lifetime_ms)
         most = said_nodes_max(self._cluster, len(self._present()) + 1)
-        command = BeginAdd(request.node, request.zone, token.digest, ends_ms, principal, most)
+        command = BeginAdd(request.node, request.zone, token.digest, ends_ms, principal.name, most)
         copies = await self._copies()
         self._check_begin(command, copies)
         self._check_signers()
@@ -122,12 +123,14 @@ class AdminOperations:
         operation = await self._begin(command)
         return admin_pb2.AddNodeReply(steps=steps, operation=operation, token=token.text)
 
-    async def remove_node(self, request: admin_pb2.RemoveNodeRequest, principal: str) -> admin_pb2.RemoveNodeReply:
+    async def remove_node(
+        self, request: admin_pb2.RemoveNodeRequest, principal: Principal
+    ) -> admin_pb2.RemoveNodeReply:
         """Take a node's copies away, unless that would leave a shard without a majority."""
-        self._operators.check(principal)
+        self._operators.check(principal.name)
         check_node_name(request.node, "node")
         await self._cluster.catch_up(self._cluster.metadata)
-        command = BeginRemove(request.node, principal)
+        command = BeginRemove(request.node, principal.name)
         copies = await self._copies(goes=request.node)
         self._check_begin(command, copies)
         plans.check_removal(request.node, copies, self._reachable())
@@ -136,9 +139,11 @@ class AdminOperations:
             return admin_pb2.RemoveNodeReply(steps=steps)
         return admin_pb2.RemoveNodeReply(steps=steps, operation=await self._begin(command))
 
-    async def replace_node(self, request: admin_pb2.ReplaceNodeRequest, principal: str) -> admin_pb2.ReplaceNodeReply:
+    async def replace_node(
+        self, request: admin_pb2.ReplaceNodeRequest, principal: Principal
+    ) -> admin_pb2.ReplaceNodeReply:
         """Let a new machine take a node's place; the token is in this answer only."""
-        self._operators.check(principal)
+        self._operators.check(principal.name)
         check_node_name(request.node, "node")
         check_node_name(request.by, "by")
         check_text(request.zone, 0, ZONE_BYTES_MAX, "zone")
@@ -148,7 +153,7 @@ class AdminOperations:
         zone = request.zone or (known.zone if known is not None else "")
         token = self._token(request.by)
         ends_ms = self._token_end_ms(request.token_lifetime_ms)
-        command = BeginReplace(request.node, request.by, zone, token.digest, ends_ms, principal)
+        command = BeginReplace(request.node, request.by, zone, token.digest, ends_ms, principal.name)
         copies = await self._copies(goes=request.node, by=request.by)
         self._check_begin(command, copies)
         plans.check_replacement(request.node, request.by, copies, self._reachable())
@@ -161,10 +166,10 @@ class AdminOperations:
         return admin_pb2.ReplaceNodeReply(steps=steps, operation=operation, token=token.text)
 
     async def transfer_shard(
-        self, request: admin_pb2.TransferShardRequest, principal: str
+        self, request: admin_pb2.TransferShardRequest, principal: Principal
     ) -> admin_pb2.TransferShardReply:
         """Hand the lead of a shard over; this node must lead it."""
-        self._operators.check(principal)
+        self._operators.check(principal.name)
         check_range(request.shard, 0, SHARDS_MAX - 1, "shard")
         check_node_name(request.node, "node")
         shard = self._cluster.shards.get(request.shard)
@@ -186,7 +191,7 @@ class AdminOperations:
         return admin_pb2.TransferShardReply(steps=steps, leader=leader)
 
     async def list_operations(
-        self, request: admin_pb2.ListOperationsRequest, _principal: str
+        self, request: admin_pb2.ListOperationsRequest, _principal: Principal
     ) -> admin_pb2.ListOperationsReply:
         """Return operations, the newest first."""
         check_range(request.before, 0, NUMBER_MAX, "before")
@@ -197,7 +202,7 @@ class AdminOperations:
         return admin_pb2.ListOperationsReply(operations=[*map(self._shown, found)])
 
     async def get_operation(
-        self, request: admin_pb2.GetOperationRequest, _principal: str
+        self, request: admin_pb2.GetOperationRequest, _principal: Principal
     ) -> admin_pb2.GetOperationReply:
         """Return one operation."""
         _check_number(request.operation)
@@ -205,13 +210,13 @@ class AdminOperations:
         return admin_pb2.GetOperationReply(operation=self._operation(request.operation))
 
     async def cancel_operation(
-        self, request: admin_pb2.CancelOperationRequest, principal: str
+        self, request: admin_pb2.CancelOperationRequest, principal: Principal
     ) -> admin_pb2.CancelOperationReply:
         """Undo an operation: at once where nobody joined for it and nothing was taken away, else step by step."""
-        self._operators.check(principal)
+        self._operators.check(principal.name)
         _check_number(request.operation)
         await self._cluster.catch_up(self._cluster.metadata)
-        command = CancelOperation(request.operation, principal)
+        command = CancelOperation(request.operation, principal.name)
         self._try(command)
         steps = self._steps_back(request.operation, await self._copies())
         if not request.dry_run:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.slices import cut, positions_of
+from tallymq.service.auth.access import Principal
 from tallymq.service.auth.operators import Operators
 from tallymq.service.controllers.watching import hear_out
 from tallymq.service.core.cluster import Cluster
@@ -69,7 +70,9 @@ class AdminTransactions:
         calls.unary("CheckTransaction", admin_pb2.CheckTransactionRequest, self.check_transaction)
         calls.unary("DecideTransaction", admin_pb2.DecideTransactionRequest, self.decide_transaction)
 
-    async def get_message(self, request: admin_pb2.GetMessageRequest, _principal: str) -> admin_pb2.GetMessageReply:
+    async def get_message(
+        self, request: admin_pb2.GetMessageRequest, _principal: Principal
+    ) -> admin_pb2.GetMessageReply:
         """Return a message by its id; its record only once it is committed or was published."""
         check_id(request.message_id, "message_id")
         async for shard in self._up_to_date(request.message_id):
@@ -87,7 +90,7 @@ class AdminTransactions:
         raise Refused("UNKNOWN_MESSAGE", request.message_id.hex())
 
     async def list_transactions(
-        self, request: admin_pb2.ListTransactionsRequest, _principal: str
+        self, request: admin_pb2.ListTransactionsRequest, _principal: Principal
     ) -> admin_pb2.ListTransactionsReply:
         """Return transactions, oldest first within a shard, by copies that are level with their leaders.
 
@@ -118,7 +121,7 @@ class AdminTransactions:
         return reply
 
     async def get_transaction(
-        self, request: admin_pb2.GetTransactionRequest, _principal: str
+        self, request: admin_pb2.GetTransactionRequest, _principal: Principal
     ) -> admin_pb2.GetTransactionReply:
         """Return one transaction, and what is kept of what happened to it."""
         shard, half, bit = await self._find(request.transaction_id)
@@ -129,7 +132,7 @@ class AdminTransactions:
         )
 
     async def check_transaction(
-        self, request: admin_pb2.CheckTransactionRequest, _principal: str
+        self, request: admin_pb2.CheckTransactionRequest, _principal: Principal
     ) -> admin_pb2.CheckTransactionReply:
         """Ask the producer group now."""
         shard, half, bit = await self._find(request.transaction_id)
@@ -140,10 +143,10 @@ class AdminTransactions:
         return admin_pb2.CheckTransactionReply(sessions=self._checks.producers.instances(half.producer_group))
 
     async def decide_transaction(
-        self, request: admin_pb2.DecideTransactionRequest, principal: str
+        self, request: admin_pb2.DecideTransactionRequest, principal: Principal
     ) -> admin_pb2.DecideTransactionReply:
         """Decide as an operator; the first decision wins here too."""
-        self._operators.check(principal)
+        self._operators.check(principal.name)
         check_text(request.operator, 1, OPERATOR_BYTES_MAX, "operator")
         check_text(request.reason, 1, REASON_BYTES_MAX, "reason")
         shard, half, bit = await self._find(request.transaction_id)
@@ -159,7 +162,7 @@ class AdminTransactions:
             commit=bits if request.commit else 0,
             roll_back=0 if request.commit else bits,
         )
-        result = await self._cluster.require(shard, Decide("", "", _decided_by(request, principal), (decision,)))
+        result = await self._cluster.require(shard, Decide("", "", _decided_by(request, principal.name), (decision,)))
         if isinstance(result, Decided):
             _refuse_other(result.outcomes[0])
         # What is decided is forgotten after an hour; who did it and why may be asked later.
@@ -167,7 +170,7 @@ class AdminTransactions:
             "an operator decided a transaction",
             transaction=request.transaction_id.hex(),
             outcome="committed" if request.commit else "rolled back",
-            operator=_operator(request, principal),
+            operator=_operator(request, principal.name),
             reason=request.reason,
         )
         after = lookup.half(shard.view, half.index, half.batch, with_decisions=False) or half

@@ -8,15 +8,17 @@ from dataclasses import dataclass, field
 from google.protobuf.message import Message
 
 from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.produce.frames import Frames, Pending
 from tallymq.service.core.produce.metadata_wait import Unheard
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.validation import check_items, check_name
-from tallymq.service.fronts.grpc.calls import Calls, Context, Draining, GenericHandler
+from tallymq.service.fronts.grpc.calls import Calls, Context, GenericHandler
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, singles_of_frame
 from tallymq.service.fronts.native.produce import ProduceStream
 from tallymq.service.observability.metrics import Metrics
@@ -63,43 +65,43 @@ class Messaging:
         calls.unary("Route", messaging_pb2.RouteRequest, self.route)
         return calls.handler()
 
-    async def publish(self, request: frames_pb2.PublishRequest, principal: str) -> Message:
+    async def publish(self, request: frames_pb2.PublishRequest, principal: Principal) -> Message:
         """Store messages that are visible at once."""
         await self._wait(request)
-        return await self.frames.outcome(self.frames.publish(request, principal))
+        return await self.frames.outcome(self.frames.publish(request, principal.name))
 
-    async def prepare(self, request: frames_pb2.PrepareRequest, principal: str) -> Message:
+    async def prepare(self, request: frames_pb2.PrepareRequest, principal: Principal) -> Message:
         """Store half messages."""
         await self._wait(request)
-        return await self.frames.outcome(self.frames.prepare(request, principal))
+        return await self.frames.outcome(self.frames.prepare(request, principal.name))
 
     async def _wait(self, request: frames_pb2.PublishRequest | frames_pb2.PrepareRequest) -> None:
         """Wait for topics that this node has yet to hear of, and for the frame's turn."""
         await self.unheard.wait(self.frames, request)
         await self.frames.pace.wait(sum([len(batch.records) for batch in request.batches]))
 
-    async def commit(self, request: messaging_pb2.CommitRequest, principal: str) -> Message:
+    async def commit(self, request: messaging_pb2.CommitRequest, principal: Principal) -> Message:
         """Commit half messages."""
         return await self._decide(request.producer_group, request.handles, True, principal)
 
-    async def roll_back(self, request: messaging_pb2.RollBackRequest, principal: str) -> Message:
+    async def roll_back(self, request: messaging_pb2.RollBackRequest, principal: Principal) -> Message:
         """Roll half messages back."""
         return await self._decide(request.producer_group, request.handles, False, principal)
 
-    async def produce(self, context: Context, principal: str) -> None:
+    async def produce(self, context: Context, principal: Principal) -> None:
         """Serve one stream of frames."""
         stream = ProduceStream(
             self.frames,
             self.unheard,
             self.metrics,
             self.draining,
-            principal,
+            principal.name,
             frames_max=self.produce_frames_max,
             bytes_max=self.produce_bytes_max,
         )
         await stream.run(context)
 
-    async def route(self, request: messaging_pb2.RouteRequest, _principal: str) -> messaging_pb2.RouteReply:
+    async def route(self, request: messaging_pb2.RouteRequest, _principal: Principal) -> messaging_pb2.RouteReply:
         """Tell where topics, shards and nodes are."""
         if self.cluster.host.is_removed:
             # It hears no more who comes and who leads: clients are to ask another node, and not to stay with this one.
@@ -149,7 +151,7 @@ class Messaging:
                 raise Refused("METADATA_BEHIND", unknown[0])
 
     async def _decide(
-        self, group: str, handles: Sequence[messaging_pb2.Handle], commit: bool, principal: str
+        self, group: str, handles: Sequence[messaging_pb2.Handle], commit: bool, principal: Principal
     ) -> Message:
-        pending: Pending = self.frames.decide_handles(group, handles, commit, principal)
+        pending: Pending = self.frames.decide_handles(group, handles, commit, principal.name)
         return await self.frames.outcome(pending)

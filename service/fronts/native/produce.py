@@ -9,10 +9,11 @@ from functools import partial
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.raftlog.node.proposal_future import Answer
 from tallymq.service.core.errors import Refused, from_exception, to_message
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.produce.frames import Frames, Pending
 from tallymq.service.core.produce.metadata_wait import Unheard
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.fronts.grpc.calls import END, Context, Draining, log
+from tallymq.service.fronts.grpc.calls import END, Context, log
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode, singles_of_produce
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.outcomes import Result

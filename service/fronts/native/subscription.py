@@ -7,13 +7,15 @@ from collections import deque
 from itertools import islice
 
 from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Refused, from_exception, to_message
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.fronts.grpc.calls import END, Context, Draining, Writer, read_first
+from tallymq.service.fronts.grpc.calls import END, Context, Writer, read_first
 from tallymq.service.fronts.grpc.fields import decode
 from tallymq.service.observability.metrics import Metrics
 
@@ -145,16 +147,16 @@ class Subscription:
     async def _answer(self, request: messaging_pb2.SubscribeRequest, kind: str) -> None:
         try:
             if kind == "acknowledge":
-                reply = await self._leases.acknowledge(request.acknowledge, "")
+                reply = await self._leases.acknowledge(request.acknowledge, Principal())
                 self.member.answered(request.acknowledge.ranges, reply)
             elif kind == "negative_acknowledge":
-                reply = await self._leases.negative_acknowledge(request.negative_acknowledge, "")
+                reply = await self._leases.negative_acknowledge(request.negative_acknowledge, Principal())
                 self.member.answered(request.negative_acknowledge.ranges, reply)
             elif kind == "release":
-                reply = await self._leases.release(request.release, "")
+                reply = await self._leases.release(request.release, Principal())
                 self.member.answered(request.release.ranges, reply)
             else:
-                reply = await self._leases.extend(request.extend, "")
+                reply = await self._leases.extend(request.extend, Principal())
             self._metrics.count_call("Subscribe." + kind, "OK")
             self._say(frames_pb2.SubscribeReply(correlation=request.correlation, lease=reply))
         except Exception as error:  # noqa: BLE001 - whatever went wrong, the caller gets a row of the table

@@ -10,8 +10,8 @@ import structlog
 from tallymq.service.core import alarm as alarm_module
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.fronts.grpc.calls import Draining
 from tests.support.waiting import until
 
 

@@ -8,8 +8,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallymq.proto import CLUSTER_KEY, messaging_pb2
-from tallymq.service.core.errors import Refused, abort
-from tallymq.service.fronts.grpc.calls import Calls, Context, Draining
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.lifecycle import Draining
+from tallymq.service.fronts.grpc.calls import Calls, Context
+from tallymq.service.fronts.grpc.status import abort
 from tallymq.service.observability.metrics import Metrics
 from tests.service.running import Running, error_info
 

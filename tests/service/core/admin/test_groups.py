@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
+from tallymq.service.auth.access import Principal
 from tallymq.service.fronts.native import admin_nodes
 from tallymq.service.peers import replica_queries
 from tallymq.txn.model import keys
@@ -123,7 +124,7 @@ async def test_dead_letters_are_counted_once_for_all_who_ask_and_others_have_the
         """How many turns others have until each shard was looked at once, and all have their answer."""
         monkeypatch.setattr(replica_queries, "TURN_S", turn_s)
         starts.clear()
-        counting, turns = asyncio.gather(*(nodes.get_node(request, "") for _ in range(callers))), 0
+        counting, turns = asyncio.gather(*(nodes.get_node(request, Principal()) for _ in range(callers))), 0
         while not counting.done():
             await asyncio.sleep(0)
             turns += 1

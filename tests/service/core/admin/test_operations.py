@@ -15,6 +15,7 @@ from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import Refusal
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service.auth import tokens
+from tallymq.service.auth.access import Principal
 from tallymq.service.auth.operators import Operators
 from tallymq.service.core.errors import Refused
 from tallymq.service.server.node import now_ms
@@ -112,7 +113,7 @@ async def test_a_token_says_by_which_authority_the_cluster_is_known(tmp_path: Pa
         operations = node.node.parts.admin._operations
         await of_three(node)
         node.host.admitting = {"node-2"}
-        reply = await operations.add_node(add(), "han")
+        reply = await operations.add_node(add(), Principal("han"))
         report = node.node.parts.admin._nodes._report()
     token = tokens.parse(reply.token)
     assert (len(token.authority), token.is_tls) == (32, True)

@@ -11,8 +11,9 @@ import pytest
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.service.core.consume.member import LEASE_BYTES_MAX, Member
 from tallymq.service.core.consume.unsent import Unsent
+from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.transactions.sessions import Asked, Session
-from tallymq.service.fronts.grpc.calls import END, Draining
+from tallymq.service.fronts.grpc.calls import END
 from tallymq.service.fronts.native.produce import ProduceStream
 from tallymq.service.fronts.native.subscription import REQUESTS_MAX, Subscription
 from tallymq.service.observability.metrics import Metrics

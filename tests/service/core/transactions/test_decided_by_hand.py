@@ -10,6 +10,7 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.native.admin_transactions import AdminTransactions
 from tallymq.txn.model.commands import Command, Decide
@@ -70,7 +71,9 @@ async def test_it_is_kept_by_whose_certificate_a_transaction_was_decided(
 ) -> None:
     await instant.create_topic(queue_count=1)
     await prepare(instant, "a")
-    reply = await transactions(instant).decide_transaction(decision(operator=operator, reason=reason), principal)
+    reply = await transactions(instant).decide_transaction(
+        decision(operator=operator, reason=reason), Principal(principal)
+    )
     assert reply.transaction.decided_by == expected
     assert len(expected.encode()) <= 330
 

@@ -1,0 +1,54 @@
+"""Turns a `Refused` into a gRPC status with details."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, NoReturn
+
+import grpc
+from google.protobuf import any_pb2
+from google.rpc import error_details_pb2, status_pb2
+
+from tallymq.service.core.errors import Refused
+
+DETAILS_KEY = "grpc-status-details-bin"
+DOMAIN = "tallymq"
+STATUS: dict[str, grpc.StatusCode] = {code.name: code for code in grpc.StatusCode}
+UNSENT = 'Failed "execute_batch"'
+"""The start of gRPC's error text when a send failed because the client disconnected."""
+
+
+def to_status(refused: Refused) -> status_pb2.Status:
+    """Return the refusal as `google.rpc.Status` with one ErrorInfo."""
+    row = refused.row
+    info = error_details_pb2.ErrorInfo(
+        reason=row.name,
+        domain=DOMAIN,
+        metadata={
+            "code": row.code,
+            "definite": "true" if row.definite else "false",
+            "retryable": "true" if row.retryable else "false",
+            "hint": row.hint,
+            "leader_address": refused.leader_address,
+        },
+    )
+    if refused.time_ms:
+        info.metadata["time_ms"] = str(refused.time_ms)
+    detail = any_pb2.Any()
+    detail.Pack(info)
+    return status_pb2.Status(code=STATUS[row.status].value[0], message=refused.message, details=[detail])
+
+
+async def abort(context: grpc.aio.ServicerContext[Any, Any], refused: Refused) -> NoReturn:
+    """End a call with `refused`; does not return."""
+    metadata = ((DETAILS_KEY, to_status(refused).SerializeToString()),)
+    try:
+        await context.abort(STATUS[refused.row.status], refused.message, trailing_metadata=metadata)
+    except grpc.aio.InternalError as error:
+        if not str(error).startswith(UNSENT):
+            # gRPC did not even try, and the client may be there, and wait: that is for the log.
+            raise
+        # Its client went before it was told, as some of thousands do when a node stops. gRPC itself ends a call of such
+        # a client in this way; of its own error it would log a traceback each time.
+        raise asyncio.CancelledError from None
+    raise AssertionError("abort returned")
