@@ -195,9 +195,8 @@ def refusal(half: HalfState, command: Decide, decision: Decision, both: dict[tup
     source = half.source
     if source.instance != decision.instance or source.sequence != decision.sequence:
         return Refusal.WRONG_HANDLE
-    is_operator = command.producer_group == "" and command.decided_by.startswith("operator")
     is_owner = command.producer_group == half.producer_group and command.principal == half.principal
-    if not is_operator and not is_owner:
+    if not is_owner and not command.by_operator:
         return Refusal.FOREIGN_HANDLE
     wanted = decision.commit | decision.roll_back
     if wanted >> source.reference.count:
