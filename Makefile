@@ -8,29 +8,30 @@ MAKEFLAGS += --no-builtin-rules
 PYTHON ?= python3
 PYTHON312 ?= python3.12
 BIN := .venv/bin
-# Most tests wait for others more than they compute: three processes for two cores, and one file's tests in one of them.
-TEST_PROCESSES ?= $(shell echo $$(( ($$(nproc) * 3 + 1) / 2 )))
-# Of wall clock, in the long part.
-SIMULATED_MINUTES ?= 6
-ROOMS := proto raftlog service sdk txn
-OURS := $(ROOMS) tests examples benchmarks
-# Without it `python -m` would put this folder first on the path, and each room would be importable under two names.
+# Many tests spend their time waiting for servers, so each core gets two processes.
+TEST_PROCESSES ?= $(shell echo $$(( $$(nproc) * 2 )))
+# How long `make long` runs the simulator, in real minutes.
+SIMULATED_MINUTES ?= 0.5
+PACKAGES := proto raftlog service sdk txn
+OURS := $(PACKAGES) tests examples benchmarks
+# Without it `python -m` would put this folder first on the path, and each package would be importable under two names.
 export PYTHONSAFEPATH := 1
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
-# The tests start hundreds of programs: without it each would compile all of TallyMQ anew, which takes longer than it.
+# The tests start hundreds of programs. Without cached bytecode each of them would compile all of TallyMQ.
 export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long simulate \
-	mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE
+	mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE soak long-tests long-faults \
+	long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator soak-chaos
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
 		printf '  make %-14s %s\n' "$$name" "$$what"; done
 
-# The development install is a farm of links, one for each file: made anew when a file comes or goes, and only then.
-build/rooms.txt: FORCE
+# The development install has one link per source file, so it is rebuilt when a file is added or removed.
+build/sources.txt: FORCE
 	@mkdir -p build
-	@new=$@.$$$$; find $(ROOMS) -type f -not -path '*/__pycache__/*' | LC_ALL=C sort > $$new; \
+	@new=$@.$$$$; find $(PACKAGES) -type f -not -path '*/__pycache__/*' | LC_ALL=C sort > $$new; \
 	cmp -s $$new $@ && rm $$new || mv $$new $@
 
 .venv/bin/pip:
@@ -39,25 +40,25 @@ build/rooms.txt: FORCE
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "$(PYTHON) comes without its module venv here:" \
 		"install it (Debian, Ubuntu: apt-get install python3-venv), then run make again." >&2; exit 1; }
 	@$(PYTHON) -m venv .venv
-	@$(BIN)/pip install --quiet --upgrade pip  # The one that comes with Python 3.11 takes twice as long over the rest.
+	@$(BIN)/pip install --quiet --upgrade pip  # The pip bundled with Python 3.11 takes twice as long.
 
-# A dependency that comes as source is built as it expects: with its own folder on the path, and alike by every pip.
-# Twice quiet: the build has a warning about build/ for whoever installs by hand. Errors are shown.
+# Source distributions expect their own folder on the path; --use-pep517 makes every pip build them the same way.
+# -qq hides a warning about build/ that only concerns manual installs. Errors are still shown.
 INSTALL := PYTHONSAFEPATH= $(BIN)/pip install -qq --use-pep517 --constraint constraints.txt \
 	--config-settings editable_mode=strict --editable
 
-.venv/installed: pyproject.toml constraints.txt build/rooms.txt | .venv/bin/pip
+.venv/installed: pyproject.toml constraints.txt build/sources.txt | .venv/bin/pip
 	@echo "Installing TallyMQ and its development tools into .venv: a minute or two, once"
 	@$(INSTALL) '.[dev]' --no-compile  # Compiled when used: most of the tools' files never are.
 	@touch $@
 
 # Without the development tools, which take most of the time.
-.venv/runs: pyproject.toml constraints.txt build/rooms.txt | .venv/bin/pip
+.venv/runs: pyproject.toml constraints.txt build/sources.txt | .venv/bin/pip
 	@echo "Installing TallyMQ into .venv: a minute, once"
 	@$(INSTALL) '.[server]'
 	@touch $@
 
-constraints: .venv/installed ## Take the newest development tools, and write down which
+constraints: .venv/installed ## Upgrade the development tools and pin their versions
 	@$(BIN)/pip install --quiet --use-pep517 --upgrade --upgrade-strategy eager --editable '.[dev]' \
 		--config-settings editable_mode=strict
 	@{ sed -n '/^#/p' constraints.txt; $(BIN)/pip freeze --exclude-editable; } > build/constraints.txt
@@ -74,36 +75,74 @@ python312: .venv/installed ## Create build/python312 for the tests that need Pyt
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.support.environments build/python312 --constraint constraints.txt \
 		--extras aiosqlite,django,memory,sqlalchemy
 
-demo: $(or $(wildcard .venv/installed),.venv/runs) ## The main job on one node: two SQLite banks, kill -9, the sum to the yuan
+demo: $(or $(wildcard .venv/installed),.venv/runs) ## Transfers between two SQLite banks on one node, with kill -9
 	@PYTHONPATH='$(CURDIR)/examples/bank' $(BIN)/python examples/bank/demo.py
 
 # LONG=1: 20,000 transfers and at least 100 kills.
-demo-cluster: .venv/installed ## The main job on three nodes, PostgreSQL and MariaDB (LONG=1: the long run)
+demo-cluster: .venv/installed ## Transfers on three nodes, PostgreSQL and MariaDB (LONG=1: the long run)
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.transfers $(if $(LONG),--long)
 
-bank: .venv/installed ## Two banks that send each other money while all is killed (LONG=1: 100,000 transfers, 504 kills)
+bank: .venv/installed ## Two banks that send each other money while processes are killed (LONG=1: 100,000 transfers, 504 kills)
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.two_banks $(if $(LONG),--long)
 
-test: .venv/installed ## The tests, without the long ones (ARGS="-k name" chooses)
-	@$(BIN)/python -m pytest -m 'not long' --dist loadfile --maxprocesses 4 -n $(TEST_PROCESSES) $(ARGS)
+# Each file runs in one process, so that its tests share their servers.
+PYTEST := $(BIN)/python -m pytest
+IN_PARALLEL := --dist loadfile --maxprocesses 6 -n
 
-# With what each of them found, figures too, also when all is well. Clusters under faults want the machine for themselves;
-# of the others two files run at a time. All three parts run, whatever the first ones found.
-LONG_TESTS := $(BIN)/python -m pytest -m long -rA --durations 12
-long: .venv/installed ## The long tests: real clusters, real databases, real faults (ARGS="-k name" chooses)
+test: .venv/installed ## The quick tests (ARGS="-k name" selects)
+	@$(PYTEST) -m 'not long and not soak' $(IN_PARALLEL) $(TEST_PROCESSES) $(ARGS)
+
+# Runs `make PREFIX-PART` for every part, also after one has failed, and names the parts that failed.
+define run_parts
+	trap 'exit 130' INT; failed=; \
+	for part in $(2); do started=$$SECONDS; \
+		$(MAKE) --no-print-directory $(1)-$$part || failed+=" $$part"; \
+		echo "$(1)-$$part took $$((SECONDS - started)) s"; done; \
+	[ -z "$$failed" ] || { echo "Failed:$$failed" >&2; exit 1; }
+endef
+
+long: .venv/installed ## The other tests of CI: real clusters, databases and faults (ARGS="-k name" selects)
 ifdef ARGS
-	@$(LONG_TESTS) $(ARGS)
+	@$(PYTEST) -m 'long and not soak' -rA $(ARGS)
 else
-	@trap 'exit 130' INT; failed=; \
-	$(LONG_TESTS) tests/cluster || failed+=' the clusters'; \
-	$(LONG_TESTS) --ignore tests/cluster -n 2 --dist loadfile || failed+=' the other long tests'; \
-	PYTHONPATH='$(CURDIR)' PYTHONHASHSEED=0 $(BIN)/python -m tests.simulator --first 0 \
-		--minutes $(SIMULATED_MINUTES) --judge 4 || failed+=' the simulator'; \
-	[ -z "$$failed" ] || { echo "Red:$$failed" >&2; exit 1; }
+	@$(call run_parts,long,tests faults simulator)
 endif
 
-# SEED=n replays one run exactly; MINUTES=m runs many seeds by wall clock, one process a core. JUDGE=n: the models of
-# tests/linearizability judge each n-th history, too.
+long-tests: .venv/installed
+	@$(PYTEST) -m 'long and not soak and not alone' --durations 12 $(IN_PARALLEL) $(TEST_PROCESSES)
+
+long-faults: .venv/installed
+	@$(PYTEST) -m 'long and not soak and alone' -rA tests/cluster
+
+long-simulator:
+	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0'
+
+soak: .venv/installed ## What CI only samples, about an hour (PARTS="tests faults mutants fuzz simulator chaos")
+ifdef ARGS
+	@$(PYTEST) -m soak -rA $(ARGS)
+else
+	@$(call run_parts,soak,$(or $(PARTS),tests faults mutants fuzz simulator chaos))
+endif
+
+soak-tests: .venv/installed
+	@$(PYTEST) -m 'soak and not alone' --durations 12 $(IN_PARALLEL) $(TEST_PROCESSES)
+
+soak-faults: .venv/installed
+	@$(PYTEST) -m 'soak and alone' -rA tests/cluster
+
+soak-mutants: mutants
+
+soak-fuzz:
+	@$(MAKE) --no-print-directory fuzz EXECUTIONS=$(or $(EXECUTIONS),20000)
+
+soak-simulator:
+	@$(MAKE) --no-print-directory simulate MINUTES=$(or $(MINUTES),6) JUDGE=4
+
+soak-chaos:
+	@$(MAKE) --no-print-directory chaos MINUTES=$(or $(MINUTES),6)
+
+# SEED=n replays one run exactly; MINUTES=m runs many seeds, one process per core. JUDGE=n also checks every n-th
+# history for linearizability.
 simulate: .venv/installed ## The cluster under virtual time (SEED=n or MINUTES=m); traces go to build/simulator/
 	@PYTHONPATH='$(CURDIR)' PYTHONHASHSEED=0 $(BIN)/python -m tests.simulator \
 		$(if $(SEED),--seed $(SEED),--minutes $(or $(MINUTES),1)) $(if $(JUDGE),--judge $(JUDGE)) $(ARGS)
@@ -113,8 +152,8 @@ chaos: .venv/installed ## Real nodes under real faults, as root (MINUTES=10 NEME
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.cluster.chaos --minutes $(or $(MINUTES),10) \
 		--nemesis $(or $(NEMESIS),all) --nodes $(or $(NODES),3) $(ARGS)
 
-# TARGETS="message entry" chooses; what is found lies in build/fuzz.
-fuzz: .venv/installed ## Fuzz every decoder of what a peer, a client or a disk sends (EXECUTIONS=100000)
+# TARGETS="message entry" selects; failing inputs are saved in build/fuzz.
+fuzz: .venv/installed ## Fuzz every decoder of peer, client and disk bytes (EXECUTIONS=100000)
 	@$(BIN)/python -c 'import atheris' 2>/dev/null \
 		|| $(BIN)/pip install --quiet --editable '.[dev,fuzz]' --constraint constraints.txt \
 			--config-settings editable_mode=strict
@@ -154,7 +193,7 @@ define generate
 		grep -q '^service ' "$$proto" || rm build/stubs/tallymq/proto/"$$name"_pb2_grpc.py*; done
 endef
 
-stubs: .venv/installed $(PROTOC) ## Make the stubs of proto/ anew
+stubs: .venv/installed $(PROTOC) ## Regenerate the stubs of proto/
 	@$(generate)
 	@rm -f proto/*_pb2.py proto/*_pb2.pyi proto/*_pb2_grpc.py proto/*_pb2_grpc.pyi
 	@cp build/stubs/tallymq/proto/* proto/
@@ -165,20 +204,20 @@ verify-stubs: .venv/installed $(PROTOC)
 	@diff -r build/stubs/tallymq/proto build/stubs/committed >/dev/null \
 		|| { echo "The stubs in proto/ are not what proto/*.proto says: run make stubs" >&2; exit 1; }
 
-mutants: .venv/installed ## Let each deliberate bug in, one at a time: the tests must notice (ARGS="--only raft")
+mutants: .venv/installed ## Check that the tests catch each deliberate bug (ARGS="--only raft")
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.mutants $(ARGS)
 
-bench: .venv/installed ## The figures of this machine (ARGS="--seconds 10"); writes build/bench/
+bench: .venv/installed ## Benchmark this machine (ARGS="--seconds 10"); writes build/bench/
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m benchmarks $(ARGS)
 
-# Calls, or instructions, however busy the machine is; ARGS="--functions 40" says whose, --profile where the time goes.
-hot-path: .venv/installed ## What a frame costs on the hot path, beside what is saved (ARGS=--instructions, --save)
+# Counts calls or instructions, which do not depend on load. ARGS="--functions 40" lists functions, --profile times them.
+hot-path: .venv/installed ## Compare the cost per frame with the saved baseline (ARGS=--instructions, --save)
 	@PYTHONPATH='$(CURDIR)' PYTHONHASHSEED=0 $(BIN)/python -m tests.hotpath $(ARGS)
 
 bench-compare: .venv/installed ## Compare two runs: make bench-compare A=old.json B=new.json
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m benchmarks.compare '$(A)' '$(B)'
 
-clean: ## Remove what make made
+clean: ## Remove everything that make created
 	rm -rf .venv build dist tallymq.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 	find $(OURS) -name __pycache__ -type d -prune -exec rm -rf {} +
 

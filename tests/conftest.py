@@ -1,45 +1,53 @@
-"""What holds for all tests: a test is left out only by a mark `needs_...`, and in the whole examination none is."""
+"""Rules for all tests: the three tiers, and when a test may be skipped.
+
+Unmarked tests run in `make test`, `long` ones in `make long` and `soak` ones in `make soak`. CI runs the first two.
+Only a `needs_...` mark may skip a test, and in CI (TALLYMQ_NO_SKIPS=1) a skipped test is a failure.
+"""
 
 import functools
+import gc
 import importlib.util
 import os
+import random
 import shutil
 import signal
 import subprocess
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import pytest
 
-# Debian keeps servers out of the path of ordinary users.
+# Debian keeps servers out of the PATH of ordinary users.
 SERVER_FOLDERS = ("/usr/sbin", "/usr/local/go/bin")
 ROOT = Path(__file__).resolve().parents[1]
 # Created by `make python312`, with the client, SQLAlchemy, Django and aiosqlite installed.
 PYTHON312 = ROOT / "build" / "python312" / "bin" / "python"
 RELEASED_COMMIT = "f879a525"
-LEFT_OUT = pytest.StashKey[bool]()
+SKIPPED_BY_MARK = pytest.StashKey[bool]()
+SAMPLE_SEED = os.environ.get("SAMPLE_SEED", "0")
 
 
 def find_program(name: str) -> str | None:
-    """The path of a program, or None where this machine has none of that name."""
+    """Return the path of a program, or None if it is not installed."""
     path = os.pathsep.join((os.environ.get("PATH", os.defpath), *SERVER_FOLDERS))
     return shutil.which(name, path=path)
 
 
 def missing_program(name: str) -> str | None:
-    """Why a test that wants this program cannot run here, or None if it can."""
+    """Return the reason to skip a test that needs this program, or None if it is installed."""
     return None if find_program(name) else f"needs {name}"
 
 
 def missing_postgres() -> str | None:
-    """The same for PostgreSQL, which Debian keeps in a folder of its version."""
+    """Check for PostgreSQL, which Debian installs in a versioned folder."""
     found = any(Path("/usr/lib/postgresql").glob("*/bin/initdb")) or find_program("initdb")
     return None if found else "needs PostgreSQL"
 
 
 @functools.cache
 def missing_go() -> str | None:
-    """The same for a Go that takes the example's go.mod: since 1.21 it fetches the version asked for by itself."""
+    """Check for a Go that accepts the example's go.mod. Go 1.21 and later download the required version."""
     go = find_program("go")
     if go is None:
         return "needs go"
@@ -49,28 +57,28 @@ def missing_go() -> str | None:
 
 
 def missing_root() -> str | None:
-    """The same for a root that may mount a file system."""
-    # Only where it is asked for: tests/test_examination.py uses this file alone, elsewhere.
+    """Check for the privilege to mount a file system."""
+    # Imported late because tests/test_examination.py runs a copy of this file without the other helpers.
     from tests.support.real_root import root_is_missing
 
     return root_is_missing()
 
 
 def missing_fork() -> str | None:
-    """The same for an operating system that forks."""
+    """Check for os.fork."""
     return None if hasattr(os, "fork") else "needs an operating system that forks"
 
 
 @functools.cache
 def missing_release() -> str | None:
-    """The same for the released commit, which a shallow clone or a source archive lacks."""
+    """Check for the released commit, which a shallow clone or a source archive lacks."""
     git = find_program("git")
     command = [git, "cat-file", "-e", RELEASED_COMMIT]
     found = git and subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode == 0
     return None if found else f"needs commit {RELEASED_COMMIT} in the git history"
 
 
-# The marks, and nothing else, by which a test may be left out. pyproject.toml registers each.
+# The only marks that may skip a test. pyproject.toml registers each.
 NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_postgres": missing_postgres,
     "needs_mariadb": lambda: missing_program("mariadbd"),
@@ -93,35 +101,62 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
 
 
 def pytest_configure() -> None:
-    """Lets Ctrl-C reach the programs that tests start: what a shell runs in the background inherits it ignored."""
+    """Let Ctrl-C reach the programs that tests start: a shell's background jobs inherit SIGINT as ignored."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def no_skips() -> bool:
-    """True where not even a test whose program is missing may be left out."""
+    """Return True if a missing program fails its tests instead of skipping them."""
     return os.environ.get("TALLYMQ_NO_SKIPS", "") == "1"
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Leaves out the tests whose programs this machine lacks."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Keep the garbage collector away from modules and test items, which live for the whole run."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+def apply_samples(items: list[pytest.Item]) -> None:
+    """For each test marked `sample(n)`, keep n seeded cases in its tier and mark the other cases `rest` (or soak)."""
+    grids = defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("sample"):
+            grids[item.nodeid.partition("[")[0]].append(item)
+    for name, cases in grids.items():
+        sample = cases[0].get_closest_marker("sample")
+        random.Random(f"{SAMPLE_SEED} {name}").shuffle(cases)
+        for case in cases[sample.args[0] :]:
+            case.add_marker(sample.kwargs.get("rest", "soak"))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
+    """Assign sampled cases to tiers before `-m` selects, then skip the selected tests whose programs are missing."""
+    apply_samples(items)
+    yield
     for item in items:
         for marker in item.iter_markers():
             reason = NEEDS[marker.name]() if marker.name.startswith("needs_") else None
             if reason is not None:
-                item.stash[LEFT_OUT] = True
+                item.stash[SKIPPED_BY_MARK] = True
                 item.add_marker(pytest.mark.skip(reason=reason))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
-    """Turns a test that was left out by other means, or was expected to fail, into a failure."""
+    """Fail a test that is expected to fail, or that is skipped without a `needs_...` mark."""
     report = yield
     expected = hasattr(report, "wasxfail")
-    if expected or (report.skipped and (no_skips() or LEFT_OUT not in item.stash)):
+    if expected or (report.skipped and (no_skips() or SKIPPED_BY_MARK not in item.stash)):
         report.outcome = "failed"
-        what = "was expected to fail" if expected else "was left out"
-        why = "here nothing may be" if LEFT_OUT in item.stash else "only a mark needs_... leaves a test out"
+        what = "was expected to fail" if expected else "was skipped"
+        why = "this run allows no skips" if SKIPPED_BY_MARK in item.stash else "only a needs_... mark may skip a test"
         report.longrepr = f"{item.nodeid} {what}, and {why}: {report.longrepr}"
         if expected:
             del report.wasxfail
@@ -130,11 +165,11 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
-    """The same for a whole file that leaves itself out."""
+    """Fail a file that skips itself."""
     report = yield
     if report.skipped:
         report.outcome = "failed"
         report.longrepr = (
-            f"{collector.nodeid} was left out, and only a mark needs_... leaves a test out: {report.longrepr}"
+            f"{collector.nodeid} was skipped, and only a needs_... mark may skip a test: {report.longrepr}"
         )
     return report

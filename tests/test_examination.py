@@ -1,4 +1,4 @@
-"""A test may be left out by a mark `needs_...` alone, and in the whole examination by nothing."""
+"""The rules of the test suite: only a `needs_...` mark skips a test, and every promise has a test in CI."""
 
 import ast
 import os
@@ -15,6 +15,7 @@ import pytest
 from tests.conftest import NEEDS
 
 HERE = Path(__file__).resolve().parent
+TIER_MARKS = ("long", "soak", "sample", "alone")
 LEFT_OUT = "import pytest\n\n@pytest.mark.skip(reason='no')\ndef test_left_out():\n    assert True\n"
 LEFT_OUT_IF = "import pytest\n\n@pytest.mark.skipif(True, reason='no')\ndef test_left_out():\n    assert True\n"
 EXPECTED_TO_FAIL = "import pytest\n\n@pytest.mark.xfail(reason='no')\ndef test_expected_to_fail():\n    assert False\n"
@@ -48,6 +49,7 @@ QUESTIONS = frozenset(
         "os.getuid", "importlib.util.find_spec",
     }
 )  # fmt: skip
+QUESTION_ENDINGS = frozenset(question.rpartition(".")[2] for question in QUESTIONS)
 MODULES = frozenset({"os", "signal", "socket", "sys", "select", "asyncio"})
 
 
@@ -83,8 +85,11 @@ def ways_out(module: ast.Module) -> Iterator[str]:
 def questions(module: ast.Module) -> Iterator[str]:
     """Where a file of tests asks what this machine has: the marks do that."""
     for node in ast.walk(module):
-        asked = ast.unparse(node) if isinstance(node, ast.Attribute | ast.Name) else ""
-        if isinstance(node, ast.Call) and ast.unparse(node.func) in {"hasattr", "getattr"}:
+        last = node.attr if isinstance(node, ast.Attribute) else node.id if isinstance(node, ast.Name) else ""
+        # Unparsing every name would take most of this file's time.
+        suspect = last in QUESTION_ENDINGS or getattr(getattr(node, "value", None), "id", "") == "platform"
+        asked = ast.unparse(node) if last and suspect else ""
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") in {"hasattr", "getattr"}:
             asked = ast.unparse(node) if ast.unparse(node.args[0]) in MODULES else ""
             if asked:
                 yield f"{asked} at line {node.lineno}"
@@ -105,17 +110,20 @@ def early_ends(module: ast.Module) -> Iterator[str]:
             )
 
 
-def run(folder: Path, no_skips: str, *texts: str, path: str | None = None) -> subprocess.CompletedProcess[str]:
+def run(
+    folder: Path, no_skips: str, *texts: str, path: str | None = None, options: tuple[str, ...] = ()
+) -> subprocess.CompletedProcess[str]:
     """Runs pytest over files of tests, test_0.py and so on, under our own conftest."""
     shutil.copy(HERE / "conftest.py", folder / "conftest.py")
     for number, text in enumerate(texts):
         (folder / f"test_{number}.py").write_text(text, encoding="utf-8")
-    marks = "".join(f"    {name}: one of ours\n" for name in NEEDS)
+    marks = "".join(f"    {name}: one of ours\n" for name in (*NEEDS, *TIER_MARKS))
     (folder / "pytest.ini").write_text(f"[pytest]\naddopts = --strict-markers\nmarkers =\n{marks}", encoding="utf-8")
     environment = {**os.environ, "TALLYMQ_NO_SKIPS": no_skips, "PATH": path or os.environ["PATH"]}
+    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--continue-on-collection-errors"]
     return subprocess.run(
-        [*command, "--rootdir", str(folder), str(folder)],
+        [*command, *options, "--rootdir", str(folder), str(folder)],
         env=environment, capture_output=True, text=True, timeout=120, check=False,
     )  # fmt: skip
 
@@ -126,7 +134,7 @@ def test_a_test_left_out_by_other_means_than_a_mark_fails_every_run(tmp_path: Pa
     assert ran.returncode == 1, ran.stdout
     for number in range(len(OTHER_MEANS)):
         assert re.search(rf"^(FAILED|ERROR) \S*test_{number}\.py", ran.stdout, re.MULTILINE), OTHER_MEANS[number]
-        told = rf"test_{number}\.py\S* was .*, and only a mark needs_\.\.\. leaves a test out"
+        told = rf"test_{number}\.py\S* was .*, and only a needs_\.\.\. mark may skip a test"
         assert re.search(told, ran.stdout), OTHER_MEANS[number]
 
 
@@ -135,9 +143,9 @@ def test_a_mark_leaves_a_test_out_where_its_program_is_missing(tmp_path: Path) -
     assert (ran.returncode, "1 skipped" in ran.stdout) == (0, True), ran.stdout
 
 
-def test_in_the_whole_examination_a_missing_program_fails_the_run(tmp_path: Path) -> None:
+def test_in_ci_a_missing_program_fails_the_run(tmp_path: Path) -> None:
     ran = run(tmp_path, "1", WANTS_WHAT_IS_MISSING, path=str(tmp_path))
-    assert (ran.returncode, "here nothing may be: " in ran.stdout) == (1, True), ran.stdout
+    assert (ran.returncode, "this run allows no skips: " in ran.stdout) == (1, True), ran.stdout
 
 
 def test_a_mark_of_no_known_need_fails_the_run(tmp_path: Path) -> None:
@@ -145,16 +153,54 @@ def test_a_mark_of_no_known_need_fails_the_run(tmp_path: Path) -> None:
     assert ran.returncode != 0, ran.stdout
 
 
-def test_a_test_that_passes_passes_the_examination(tmp_path: Path) -> None:
+def test_a_passing_test_passes_in_ci(tmp_path: Path) -> None:
     assert run(tmp_path, "1", PASSES).returncode == 0
+
+
+def test_a_sample_keeps_some_cases_in_their_tier_and_the_others_run_in_the_next(tmp_path: Path) -> None:
+    grid = "import pytest\n@pytest.mark.sample(3)\n@pytest.mark.parametrize('n', range(8))\ndef test_it(n):\n    pass\n"
+    kept, moved = (
+        re.findall(r"\[(\d)\]", run(tmp_path, "1", grid, options=("--collect-only", "-m", tier)).stdout)
+        for tier in ("not soak", "soak")
+    )
+    assert (len(kept), sorted(kept + moved)) == (3, list("01234567"))
+
+
+def names_in_ci(source: str) -> set[str]:
+    """Return the tests of a file that have no `soak` mark, on themselves, on a case or on the file."""
+    if "mark.soak" not in source:
+        return set(re.findall(r"^(?:async )?def (test_\w+)", source, re.MULTILINE))
+    body = ast.parse(source).body
+    if any(isinstance(node, ast.Assign) and "mark.soak" in ast.unparse(node) for node in body):
+        return set()
+    functions = [node for node in body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    return {each.name for each in functions if not any("mark.soak" in ast.unparse(d) for d in each.decorator_list)}
+
+
+def test_soak_tests_do_not_count_as_run_in_ci() -> None:
+    assert names_in_ci(f"@pytest.mark.soak\ndef test_slow():\n    pass\n{PASSES}") == {"test_passes"}
+    assert names_in_ci(f"pytestmark = [pytest.mark.soak]\n{PASSES}") == set()
+
+
+def test_every_promise_has_a_test_that_runs_in_ci() -> None:
+    in_ci = {name for path in HERE.rglob("test_*.py") for name in names_in_ci(path.read_text(encoding="utf-8"))}
+    promises = re.findall(r"^\| (P\d+) \|(.*)", (HERE.parent / "docs/promises.md").read_text("utf-8"), re.MULTILINE)
+    assert promises
+    assert [number for number, row in promises if not in_ci & set(re.findall(r"`(test_\w+)`", row))] == []
+
+
+def test_compatibility_tests_all_run_in_ci() -> None:
+    for path in (HERE / "compatibility").glob("*.py"):
+        assert not re.search(r"mark\.(soak|sample)", path.read_text(encoding="utf-8")), path
 
 
 def test_the_marks_are_those_that_are_registered() -> None:
     settings = tomllib.loads((HERE.parent / "pyproject.toml").read_text(encoding="utf-8"))
-    marks = {line.partition(":")[0] for line in settings["tool"]["pytest"]["ini_options"]["markers"]}
-    assert marks == {*NEEDS, "long"}
+    marks = {re.split("[:(]", line)[0] for line in settings["tool"]["pytest"]["ini_options"]["markers"]}
+    assert marks == {*NEEDS, *TIER_MARKS}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", sources())
 def test_no_file_of_tests_knows_another_way_out(path: Path) -> None:
     module = ast.parse(path.read_text(encoding="utf-8"))

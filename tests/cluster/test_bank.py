@@ -9,7 +9,7 @@ import pytest
 from tests.workloads.bank_books import Books, execute
 from tests.workloads.two_banks import PARTS, Outcome, Run, Watch, report, run
 
-pytestmark = [pytest.mark.long, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
+pytestmark = [pytest.mark.soak, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
 
 TRANSFERS = 2_000
 ROUNDS = 2
@@ -17,6 +17,7 @@ SETTLE_S = 600.0
 """Ten times what is promised on a machine of one's own: this one is shared with a whole cluster and two databases."""
 
 
+@pytest.mark.alone
 def test_the_books_are_right_all_the_time_whatever_dies(tmp_path: Path) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"\nseed {seed}")

@@ -1,7 +1,7 @@
 """Nothing that was acknowledged is lost, twice or wrong, whatever happens to machines, disks, clocks and network.
 
-The short form, about seven minutes: kinds of faults and victims are drawn, and each run says its seed. `make chaos
-MINUTES=60` is the long one.
+CI runs one seeded sample of faults. `make soak` runs the other tests, which draw and print their seeds, and
+`make chaos MINUTES=60` runs for as long as asked.
 """
 
 import os
@@ -15,10 +15,12 @@ import pytest
 from tests.cluster.field import KINDS
 from tests.cluster.load import ROOT
 from tests.cluster.nemeses import NEMESES
+from tests.conftest import SAMPLE_SEED
 from tests.support.filesystem import BALLAST, LoopFileSystem, cut_power_together
 
 pytestmark = [
     pytest.mark.long,
+    pytest.mark.alone,
     pytest.mark.needs_root,
     pytest.mark.needs_go,
     pytest.mark.needs_nft,
@@ -56,23 +58,26 @@ def kinds(said: str) -> int:
 
 
 def test_three_nodes_keep_their_promises_under_every_fault(tmp_path: Path) -> None:
-    code, said = chaos(tmp_path, "--nodes", "3", "--minutes", "1.8", *MANY)
+    code, said = chaos(tmp_path, "--nodes", "3", "--minutes", "0.1", "--seed", SAMPLE_SEED, *MANY)
     assert code == 0, said
     assert kinds(said) >= FAULTS
 
 
+@pytest.mark.soak
 def test_five_nodes_keep_their_promises_under_every_fault(tmp_path: Path) -> None:
     code, said = chaos(tmp_path, "--nodes", "5", "--minutes", "1.2", *MANY)
     assert code == 0, said
     assert kinds(said) >= FAULTS
 
 
+@pytest.mark.soak
 def test_clocks_that_jump_back_and_forth_change_nothing(tmp_path: Path) -> None:
     code, said = chaos(tmp_path, "--nemesis", CLOCKS, "--minutes", "0.1", "--faults", "2", "--hold-s", HOLD_S)
     assert code == 0, said
     assert kinds(said) == len(CLOCKS.split(","))
 
 
+@pytest.mark.soak
 def test_nodes_come_and_go_while_other_things_go_wrong(tmp_path: Path) -> None:
     code, said = chaos(tmp_path, "--nemesis", "member", "--nodes", "3", "--minutes", "0.1", "--hold-s", HOLD_S)
     assert code == 0, said
@@ -81,6 +86,7 @@ def test_nodes_come_and_go_while_other_things_go_wrong(tmp_path: Path) -> None:
 
 @pytest.mark.needs_eatmydata
 @pytest.mark.parametrize("control", ["no-sync", "lying-sync"])
+@pytest.mark.soak
 def test_disks_that_do_not_keep_their_word_are_noticed(tmp_path: Path, control: str) -> None:
     """The control: the same run finds what is lost when syncs do nothing."""
     code, said = chaos(tmp_path, "--control", control, "--minutes", "0.1", "--nemesis", "power-all")

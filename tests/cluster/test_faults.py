@@ -36,6 +36,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield nodes
 
 
+@pytest.mark.alone
 async def test_killing_the_leader_under_load_loses_nothing_and_writes_resume(cluster: Cluster) -> None:
     load = begin(cluster)
     await load.start()
@@ -83,6 +84,7 @@ async def test_a_power_cut_of_the_only_node_loses_nothing_acknowledged(tmp_path:
 
 
 @pytest.mark.needs_root
+@pytest.mark.soak
 async def test_a_power_cut_of_one_of_three_nodes_loses_nothing_acknowledged(tmp_path: Path) -> None:
     with LoopFileSystem(tmp_path / "disk") as disk, Cluster.create(tmp_path / "cluster") as cluster:
         async with power_cut_under_load(cluster, disk) as load:
@@ -176,6 +178,8 @@ async def power_cut_under_load(cluster: Cluster, disk: LoopFileSystem) -> AsyncI
         victim.kill()
 
 
+@pytest.mark.soak
+@pytest.mark.alone
 async def test_a_node_with_a_million_messages_starts_quickly(tmp_path: Path) -> None:
     """Promised are 5 s; where others want the cores too, what counts is its own time. Not all of the log is read."""
     with Cluster.create(tmp_path / "cluster", 1) as cluster:

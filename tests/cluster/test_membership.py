@@ -60,6 +60,7 @@ def shard_of(operated: Operated, queue: int) -> int:
     return operated.cluster.create_topic(TOPIC).queue_shards[queue]
 
 
+@pytest.mark.soak
 async def test_three_nodes_become_five_and_three_again_under_load(operated: Operated) -> None:
     ports = {name: free_port() for name in ("node-4", "node-5")}
     async with load(operated, *ports.values()) as publishing:
@@ -81,6 +82,7 @@ async def test_three_nodes_become_five_and_three_again_under_load(operated: Oper
     assert {name for name, stage in listed.items() if stage == "joined"} == {"node-3", "node-4", "node-5"}
 
 
+@pytest.mark.soak
 def test_a_machine_joins_also_while_a_node_leads_that_cannot_sign_its_certificate(tmp_path: Path) -> None:
     with operating(tmp_path, signs=("node-2",)) as operated:
         if operated.cluster.wait_leaders()[0] != "node-3":
@@ -96,6 +98,7 @@ def test_a_machine_joins_also_while_a_node_leads_that_cannot_sign_its_certificat
 
 
 @pytest.mark.parametrize("words", [("add", "node-4"), ("replace", "node-3", "node-4")], ids=lambda words: words[0])
+@pytest.mark.soak
 async def test_whoever_is_killed_on_the_way_a_new_node_comes_to_count(
     operated: Operated, words: tuple[str, ...]
 ) -> None:
@@ -130,6 +133,7 @@ def join_among_kills(operated: Operated, words: tuple[str, ...], port: int) -> N
 
 
 @pytest.mark.parametrize("words", [("add", "node-4"), ("replace", "node-3", "node-4")], ids=lambda words: words[0])
+@pytest.mark.soak
 def test_what_a_program_began_that_was_killed_with_its_token_can_be_cancelled(
     operated: Operated, words: tuple[str, ...]
 ) -> None:
@@ -142,6 +146,7 @@ def test_what_a_program_began_that_was_killed_with_its_token_can_be_cancelled(
 
 
 @pytest.mark.parametrize("step", ["begun", "leaving"])
+@pytest.mark.sample(1)
 async def test_whoever_is_killed_on_the_way_a_node_that_is_removed_goes(operated: Operated, step: str) -> None:
     async with load(operated):
         await asyncio.to_thread(remove_among_kills, operated, step)
@@ -199,6 +204,7 @@ def end(program: "subprocess.Popen[Any]", how: signal.Signals) -> int:
     return program.wait(END_S)
 
 
+@pytest.mark.soak
 def test_progress_survives_ctrl_c_and_the_death_of_the_node_it_talked_to(operated: Operated) -> None:
     said = operated.folder / "watching.txt"
     operation, joining = operated.begin("add", "node-4")
@@ -297,6 +303,7 @@ def refused(node: Node, why: str) -> None:
     assert not (node.data / "node.toml").exists()
 
 
+@pytest.mark.soak
 def test_a_copied_and_an_emptied_data_directory_are_heard_by_nobody(operated: Operated) -> None:
     original, others = operated.cluster.node("node-1"), [operated.cluster.node(name) for name in ("node-2", "node-3")]
     original.stop()
@@ -343,6 +350,7 @@ def test_a_copied_and_an_emptied_data_directory_are_heard_by_nobody(operated: Op
     operated.wait_voters("node-1", "node-2", "node-3")
 
 
+@pytest.mark.soak
 def test_a_node_that_moves_is_found_and_entered_where_it_is(operated: Operated) -> None:
     """The others are to dial it, and know nothing of where: so it dials them."""
     node = operated.cluster.node("node-3")

@@ -9,7 +9,7 @@ from tallymq.proto import admin_pb2
 from tests.support.operating import END_S, Operated, operating
 from tests.support.waiting import wait_for
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.soak
 
 NAMES = tuple(f"node-{number}" for number in range(1, 8))
 

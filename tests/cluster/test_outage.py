@@ -6,7 +6,7 @@ import pytest
 
 from tests.workloads.outage import RATE, report, run
 
-pytestmark = [pytest.mark.long, pytest.mark.needs_postgres]
+pytestmark = [pytest.mark.soak, pytest.mark.alone, pytest.mark.needs_postgres]
 
 
 def test_business_goes_on_while_every_node_is_dead(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from tallymq.raftlog.node.placement import NodePlace, wished_voters
 from tests.support.operating import END_S, TOPIC, Operated, operating
 from tests.support.waiting import wait_for
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.soak
 
 COPIES, SHARDS = 3, 6
 NAMES = ("node-1", "node-2", "node-3", "node-4", "node-5")

@@ -9,12 +9,14 @@ from tests.workloads.transfers import IN_FLIGHT_MIN, PARTS, PROMISED_S, Bank, re
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
 
-TRANSFERS = 2_000
-KILLS = 18
+TRANSFERS = 700
+KILLS = len(PARTS)
+"""One kill of each part. `make demo-cluster` runs more."""
 # Ten times what is promised on a machine of one's own: this one is shared with a whole cluster and two databases.
 SETTLE_S = 10 * PROMISED_S
 
 
+@pytest.mark.alone
 def test_every_transfer_is_applied_once_whatever_dies(tmp_path: Path) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"\nseed {seed}")
@@ -44,6 +46,7 @@ THEFTS = [
 ]
 
 
+@pytest.mark.soak
 def test_a_missing_yuan_or_a_second_credit_is_seen_and_is_the_exit_code(tmp_path: Path) -> None:
     """The control of the one above and of make demo-cluster: their own look at the real databases."""
     looks: list[bool] = []

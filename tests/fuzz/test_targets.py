@@ -12,7 +12,7 @@ from types import FrameType
 from tests.fuzz.targets import TARGETS
 
 ROOT = Path(__file__).resolve().parents[2]
-ROOMS = ("proto", "raftlog", "service", "txn")
+PACKAGES = ("proto", "raftlog", "service", "txn")
 NAMED_SO = re.compile(r"_?decode(_|$)")
 PARSERS = {"FromString", "MergeFromString", "ParseFromString"}
 WITHOUT = {
@@ -38,13 +38,13 @@ def decoders(owner: ast.AST, name: str) -> Iterator[str]:
             yield f"{name}.{node.name}"
 
 
+def module_name(path: Path) -> str:
+    return ".".join(("tallymq", *path.relative_to(ROOT).with_suffix("").parts)).removesuffix(".__init__")
+
+
 def test_every_decoder_of_the_server_has_a_fuzzer() -> None:
-    paths = [path for room in ROOMS for path in (ROOT / room).glob("*.py") if "_pb2" not in path.name]
-    wanted = {
-        decoder
-        for path in paths
-        for decoder in decoders(ast.parse(path.read_text()), f"tallymq.{path.parent.name}.{path.stem}")
-    }
+    paths = [path for name in PACKAGES for path in (ROOT / name).rglob("*.py") if "_pb2" not in path.name]
+    wanted = {decoder for path in paths for decoder in decoders(ast.parse(path.read_text()), module_name(path))}
     ran: set[str] = set()
 
     def note(frame: FrameType, event: str, _argument: object) -> None:

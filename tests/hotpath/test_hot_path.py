@@ -17,7 +17,7 @@ def test_the_hot_path_costs_hardly_more_calls_than_are_saved(work: Work) -> None
     assert not worse, lines
 
 
-@pytest.mark.long
+@pytest.mark.soak
 @pytest.mark.needs_valgrind
 def test_the_hot_path_costs_hardly_more_instructions_than_are_saved() -> None:
     found = count_instructions(WORKS)
@@ -27,7 +27,7 @@ def test_the_hot_path_costs_hardly_more_instructions_than_are_saved() -> None:
     assert all(found[name] > saved / 4 for name, saved in INSTRUCTIONS.read().items()), "the frames were not counted"
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_the_same_work_takes_the_same_calls() -> None:
     first, second = (run(WORKS[-1], count=True) for _ in range(2))
     assert first.by_function == second.by_function

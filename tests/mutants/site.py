@@ -13,8 +13,8 @@ from pathlib import Path
 
 from tests.mutants.catalogue import ROOT, Mutant
 
-ROOMS = ("proto", "raftlog", "service", "txn")
-COPIED = (*ROOMS, "benchmarks", "sdk", "tests", "pyproject.toml")
+PACKAGES = ("proto", "raftlog", "service", "txn")
+COPIED = (*PACKAGES, "benchmarks", "sdk", "tests", "pyproject.toml")
 
 
 def withheld_s(process: int) -> float:
@@ -26,7 +26,7 @@ def withheld_s(process: int) -> float:
 
 
 class Site:
-    """Copies of all that the tests read. Importing from it finds its rooms, not the installed ones."""
+    """Copies of all that the tests read. Importing from it finds its packages, not the installed ones."""
 
     def __init__(self, folder: Path) -> None:
         self.root = folder / "project"
@@ -43,8 +43,8 @@ class Site:
         package.mkdir(parents=True)
         for entry in (self.root / "sdk").iterdir():
             (package / entry.name).symlink_to(entry)
-        for room in ROOMS:
-            (package / room).symlink_to(self.root / room)
+        for name in PACKAGES:
+            (package / name).symlink_to(self.root / name)
 
     def put(self, mutant: Mutant) -> None:
         """Let the bug in."""

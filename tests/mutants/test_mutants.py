@@ -50,6 +50,7 @@ def test_a_mutant_is_of_this_source(mutant: Mutant) -> None:
     assert mutant.source(ROOT) != (ROOT / mutant.file).read_text()
 
 
+@pytest.mark.long
 def test_every_aimed_test_is_there() -> None:
     """By its whole name: one whose parameters have other names now would be red for that, whatever the bug."""
     aimed = sorted({test for mutant in MUTANTS for test in mutant.aimed})
@@ -103,7 +104,7 @@ def test_a_mutant_is_what_runs_until_it_is_taken_out_though_its_file_was_compile
     assert first_word() == "Consumer"
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_all_aimed_tests_can_be_loaded_where_mutants_live(tmp_path: Path) -> None:
     """A sample meets the one that cannot only on its day, and a run of all mutants would not begin."""
     aimed = sorted({test for mutant in MUTANTS for test in mutant.aimed})
@@ -111,7 +112,7 @@ def test_all_aimed_tests_can_be_loaded_where_mutants_live(tmp_path: Path) -> Non
     assert code == 0, said
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_mutant_that_changes_nothing_is_a_survivor(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -130,5 +131,5 @@ def test_a_seed_that_fails_without_the_mutant_too_kills_nothing(failing: set[str
 
 @pytest.mark.long
 def test_todays_sample_is_killed(capfd: pytest.CaptureFixture[str]) -> None:
-    code = main(["--sample", "8"])
+    code = main(["--sample", "4"])
     assert code == 0, capfd.readouterr().out

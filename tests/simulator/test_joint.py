@@ -71,7 +71,7 @@ def test_an_assertion_that_breaks_once_in_a_carrier_fails_the_run(monkeypatch: p
         play(1, ())
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_it_is_all_or_none_through_a_thousand_kills_of_coordinator_and_participants() -> None:
     killed = Counter[tuple[str, int]]()
     committed = Counter[str]()

@@ -1,5 +1,6 @@
 """Real database servers as processes of one's own, in folders of their own: started, killed, started again."""
 
+import fcntl
 import os
 import pwd
 import shutil
@@ -17,6 +18,8 @@ from tests.support.waiting import wait_for
 
 READY_S = 120.0
 SETUP_S = 300.0
+TEMPLATES = Path(__file__).resolve().parents[2] / "build" / "database-templates"
+SMALL_REDO_LOG = "--innodb-log-file-size=16M"
 
 
 def owner(name: str) -> str | None:
@@ -173,17 +176,32 @@ class MariaDb(Server):
         return shutil.which(name, path=os.environ.get("PATH", "") + ":/usr/sbin:/usr/bin") or name
 
     def set_up(self) -> None:
-        """Makes an empty database."""
+        """Copy an empty database from a template under build/, which the first server of this version creates."""
+        TEMPLATES.mkdir(parents=True, exist_ok=True)
+        template = TEMPLATES / f"mariadb-{os.geteuid()}-{Path(self.program('mariadbd')).stat().st_mtime_ns}"
+        with (TEMPLATES / f"lock-{os.geteuid()}").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if template.exists():
+                subprocess.run(["cp", "-a", template, self.folder / "data"], check=True)
+                return
+            self._install()
+            unfinished = template.with_suffix(".new")
+            shutil.rmtree(unfinished, ignore_errors=True)
+            subprocess.run(["cp", "-a", self.folder / "data", unfinished], check=True)
+            unfinished.rename(template)
+
+    def _install(self) -> None:
         script = self.folder / "bank.sql"
         script.write_text("CREATE DATABASE bank;\n")
         options = ["--no-defaults", f"--datadir={self.folder / 'data'}", "--skip-test-db", f"--extra-file={script}"]
-        self.run([self.program("mariadb-install-db"), *options, "--auth-root-authentication-method=normal"])
+        options += ["--auth-root-authentication-method=normal", SMALL_REDO_LOG]
+        self.run([self.program("mariadb-install-db"), *options])
 
     def command(self) -> list[str]:
         """What runs it."""
         places = [f"--datadir={self.folder / 'data'}", f"--socket={self.folder / 'socket'}", f"--port={self.port}"]
         places += [f"--pid-file={self.folder / 'pid'}", "--bind-address=127.0.0.1"]
-        options = ["--max-connections=200", "--skip-log-bin", *self._options]
+        options = ["--max-connections=200", "--skip-log-bin", SMALL_REDO_LOG, *self._options]
         return [self.program("mariadbd"), "--no-defaults", *places, *options]
 
     def connect(self) -> "pymysql.Connection[pymysql.cursors.Cursor]":

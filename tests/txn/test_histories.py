@@ -11,10 +11,9 @@ import pytest
 from tests.txn.history import STEPS_MIN, History
 
 HISTORIES = 10_000
-QUICK = 3_000
-BLOCK = 500
+QUICK = 300
+BLOCK = 100
 QUICK_BLOCK = 30
-"""Many small ones: of the files that wait, one with many tests is begun first, and this one takes longest."""
 SEED = os.environ.get("SEED", "")
 QUICK_BLOCKS = (
     [range(int(SEED), int(SEED) + 1)] if SEED else [range(n, n + QUICK_BLOCK) for n in range(0, QUICK, QUICK_BLOCK)]
@@ -45,7 +44,7 @@ def test_random_histories_end_as_the_model_says(seeds: range) -> None:
     check_histories(seeds)
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_all_other_histories_end_as_the_model_says() -> None:
     """In a process for each core: here nothing is waited for."""
     with ProcessPoolExecutor(mp_context=multiprocessing.get_context("spawn"), initializer=gc.disable) as pool:

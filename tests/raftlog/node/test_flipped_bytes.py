@@ -103,7 +103,7 @@ async def test_a_node_that_starts_on_a_flipped_byte_never_serves_it(tmp_path: Pa
     assert found["damaged"] > 1
 
 
-@pytest.mark.long
+@pytest.mark.soak
 async def test_a_node_that_starts_on_any_997th_byte_flipped_never_serves_it(tmp_path: Path) -> None:
     found = await flipped(tmp_path, STEP)
     assert sum(found.values()) == -(-LOG_BYTES // STEP)

@@ -67,7 +67,8 @@ def moved(world: World, desired: set[str]) -> None:
     raise AssertionError(f"seed {world.seed}: {desired} is not reached: {said}")
 
 
-@pytest.mark.parametrize("seed", [*range(12), *[pytest.param(seed, marks=pytest.mark.long) for seed in range(12, 200)]])
+@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.sample(8)
 def test_a_shard_that_moves_under_faults_loses_nothing_and_leaves_nothing_behind(seed: int) -> None:
     chance = random.Random(f"moves {seed}")
     world = World("abcde", seed=seed)

@@ -341,7 +341,8 @@ def test_a_rejoin_removes_the_vote_and_assigns_a_new_id() -> None:
     assert changed(listener, Renew("x", 1), 9) is Refusal.NOT_A_MEMBER
 
 
-@pytest.mark.parametrize("seed", [*range(3), *[pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 40)]])
+@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.sample(3)
 def test_state_loss_at_any_moment_violates_no_invariant(seed: int) -> None:
     """Virtual time, lost messages and power failures. At most one member at a time has lost state."""
     world = World("abcde" if seed % 3 == 0 else "abc", seed=seed)

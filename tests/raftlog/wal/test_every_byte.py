@@ -97,7 +97,7 @@ def test_a_flipped_byte_is_found_by_the_reader() -> None:
     assert flip_between_rounds(log, 499) > 100
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_every_flipped_byte_is_found_by_the_reader() -> None:
     log = OneMib()
     assert flip_in_records(log, 1) + flip_between_rounds(log, 1) == LOG_BYTES
@@ -154,7 +154,7 @@ def test_a_node_that_starts_on_a_flipped_byte_refuses_or_finds_it() -> None:
     assert damaged > 5
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_every_997th_flipped_byte_is_refused_found_or_harmless_at_a_start() -> None:
     refused, damaged, harmless = restarted(997)
     assert refused + damaged + harmless >= LOG_BYTES // 997 - 1

@@ -24,7 +24,7 @@ def calls_of(path: Path) -> list[ast.Call]:
 
 
 def test_there_are_modules_to_look_at() -> None:
-    assert {"client.py", "_engine.py", "checker.py"} <= {path.name for path in MODULES}
+    assert {"client.py", "engine.py", "checker.py"} <= {path.name for path in MODULES}
 
 
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: str(path.relative_to(ROOM)))

@@ -210,6 +210,7 @@ def room(disk: LoopFileSystem) -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("free_bytes_min", [64 << 20, 0])
+@pytest.mark.sample(1)
 def test_a_full_disk_empties_by_retention_and_writes_resume_by_themselves(
     cluster: Cluster, disk: LoopFileSystem, free_bytes_min: int
 ) -> None:

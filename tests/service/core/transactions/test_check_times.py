@@ -133,7 +133,7 @@ async def test_after_a_day_away_a_producer_that_returns_resolves_all_it_left_in_
     assert fenced == (halves // 2,)
 
 
-@pytest.mark.long
+@pytest.mark.soak
 async def test_a_million_in_doubt_resolve_at_the_pace_of_the_producer_that_returns(instant_hasty: Running) -> None:
     """It takes two checks at a time, whatever waits for it; each is about a thousand transactions."""
     node, frames, each = instant_hasty, 1_000, 1_000
