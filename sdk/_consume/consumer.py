@@ -49,7 +49,10 @@ class Consumer:
         self._failures: dict[int, Failures] = {}
         self._held: dict[Leased, Work] = {}
         self._received = asyncio.Event()
-        self._workers = [Worker(spec, number) for number in range(spec.concurrency)]
+        locked: set[str] = set()
+        self._workers = [Worker(spec, number, locked) for number in range(spec.concurrency)]
+        self._reserved: dict[Worker, Sequence[Work]] = {}
+        """Messages that stay with a worker although they wait: releasing them would only start their wait over."""
         self._work_queue = WorkQueue(by_key=spec.ordered == "key")
         self._tasks: list[asyncio.Task[None]] = []
         self._watcher: asyncio.Task[None] | None = None
@@ -70,10 +73,10 @@ class Consumer:
         shards = await self._engine.routes.queue_shards(self._spec.topic, deadline)
         if self._spec.topic in self._engine.routes.ordered_by_key:
             await probe(self._workers[0].probe_turns(), "tallymq_turn")
-        await join_group(self._engine, self._spec, self._calls, shards, deadline)
+        has_position = await join_group(self._engine, self._spec, self._calls, shards, deadline)
         self._tasks += [asyncio.create_task(self._work(worker)) for worker in self._workers]
         self._watcher = asyncio.create_task(self._watch_buffer())
-        self._subscription.start()
+        self._subscription.start(has_position=has_position)
 
     @property
     def is_settled(self) -> bool:
@@ -121,6 +124,7 @@ class Consumer:
             try:
                 await self._handle_all(worker, works)
             finally:
+                self._reserved.pop(worker, None)
                 self._work_queue.done(works)
                 self._busy -= 1
                 if self._busy == 0:
@@ -140,6 +144,7 @@ class Consumer:
             log.info("Old turns of %s stay for now: %s", self._spec.topic, described(error))
 
     async def _handled_together(self, worker: Worker, works: list[Work]) -> bool:
+        await worker.wait_for_thread()
         try:
             with closing(self._isolation.enter(self, suspect=False)) as slot:
                 await self._call(worker, works, slot)
@@ -147,6 +152,7 @@ class Consumer:
             return False
         except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, it is one message's fault
             log.info("%d messages of %s go each alone: %s", len(works), self._spec.topic, _reason(error))
+            self._reserved[worker] = works
             return False
         for work in works:
             self._settle(work, None)
@@ -155,6 +161,10 @@ class Consumer:
     async def _handle_alone(self, worker: Worker, work: Work) -> None:
         if not self._keep_valid([work]):
             return
+        await worker.wait_for_thread()
+        if work.suspect and not self._isolation.blocks(self):
+            # The consumer drains for this one. Further suspects may go to other consumers meanwhile.
+            self._reserved[worker] = [work]
         with closing(self._isolation.enter(self, suspect=work.suspect)) as slot:
             try:
                 if not await self._call(worker, [work], slot):
@@ -183,7 +193,6 @@ class Consumer:
             if self._closing or any_lost():
                 raise LetGo
 
-        await worker.wait_for_thread()
         await slot.wait()
         check_wanted()
         for work in works:
@@ -208,6 +217,7 @@ class Consumer:
     def _outlasted_lease(self, worker: Worker, work: Work, slot: Slot) -> None:
         """Stop holding others back for a call that may never return, and warn about it."""
         slot.close()
+        self._reserved.pop(worker, None)
         self._subscription.update()
         now = self._engine.loop.time()
         if worker.reached and now >= self._slow_warning_time:
@@ -272,10 +282,12 @@ class Consumer:
                 self._subscription.resume()
 
     def _waiting(self) -> list[Work]:
-        """Return the messages that no handler has, except those that must follow a running message of their key."""
-        held = self._held.values()
-        keys = {self._work_queue.key_of(work) for work in held if work.running} - {0}
-        return [work for work in held if not work.running and self._work_queue.key_of(work) not in keys]
+        """Return the messages that may go to another consumer: not running, reserved, or behind one of those."""
+        staying = {work for work in self._held.values() if work.running}
+        if not self._closing:
+            staying.update(*self._reserved.values())
+        keys = {self._work_queue.key_of(work) for work in staying} - {0}
+        return [w for w in self._held.values() if w not in staying and self._work_queue.key_of(w) not in keys]
 
     def _release(self, works: list[Work]) -> None:
         for work in self._keep_valid(works):

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Sequence
 
 from tallymq._consume.handlers import ConsumerSpec
-from tallymq._consume.leases import LeaseCalls, is_unimplemented
+from tallymq._consume.leases import LeaseCalls
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import TallyError
@@ -15,11 +16,17 @@ from tallymq.types import Retry
 
 log = logging.getLogger("tallymq")
 
+JOIN_S_MAX = 10.0
+"""How long start() waits for the leader of a shard. The consumer then serves the other shards without it."""
+
 
 async def join_group(
     engine: Engine, spec: ConsumerSpec, calls: LeaseCalls, shards: Sequence[int], deadline: float
-) -> None:
-    """Store what the consumer asks of its group, by `deadline` (loop time). Raises TallyError."""
+) -> bool:
+    """Store what the consumer asks of its group, by `deadline` (loop time). Raises TallyError.
+
+    Return whether the group's position was fixed on every shard, as `start_at="latest"` needs.
+    """
     if spec.ordered == "key" and spec.topic not in engine.routes.ordered_by_key:
         log.warning(
             'Group %s asks for ordered="key", but topic %s was created without `--order key`. The messages of a key '
@@ -29,9 +36,10 @@ async def join_group(
         )
     if spec.retry is not None:
         await _put_retry(engine, spec, spec.retry, deadline)
-    if not spec.from_start:
-        for shard in sorted(set(shards)):
-            await _fix_position(spec, calls, shard, deadline - engine.loop.time())
+    if spec.from_start:
+        return False
+    timeout_s = min(JOIN_S_MAX, (deadline - engine.loop.time()) / 2)
+    return all(await asyncio.gather(*(_fix_position(spec, calls, shard, timeout_s) for shard in set(shards))))
 
 
 async def _put_retry(engine: Engine, spec: ConsumerSpec, retry: Retry, deadline: float) -> None:
@@ -43,7 +51,7 @@ async def _put_retry(engine: Engine, spec: ConsumerSpec, retry: Retry, deadline:
     )
     request = admin_pb2.PutGroupRequest(name=spec.group, topic=spec.topic, settings=settings)
     reply = await engine.call_any(ADMIN + "PutGroup", request, admin_pb2.PutGroupReply, deadline - engine.loop.time())
-    if reply.group_wide:
+    if all(each.topic != spec.topic for each in reply.group.topic_settings) or reply.group_wide:
         log.warning("Until all nodes are upgraded, retry= of %s applies to every topic of %s", spec.topic, spec.group)
     if reply.HasField("replaced") and _policy(reply.replaced) != _policy(reply.group.settings):
         log.warning(
@@ -59,19 +67,22 @@ def _policy(settings: admin_pb2.GroupSettings) -> str:
     return f'Retry({settings.attempts_max}, "{settings.backoff_ms_min}ms..{settings.backoff_ms_max}ms")'
 
 
-async def _fix_position(spec: ConsumerSpec, calls: LeaseCalls, shard: int, timeout_s: float) -> None:
+async def _fix_position(spec: ConsumerSpec, calls: LeaseCalls, shard: int, timeout_s: float) -> bool:
     request = messaging_pb2.JoinGroupRequest(
         consumer_group=spec.group, topic=spec.topic, shard=shard, start_at=messaging_pb2.START_AT_LATEST
     )
     try:
         await calls.call(shard, "JoinGroup", request, messaging_pb2.JoinGroupReply, timeout_s)
     except TallyError as error:
-        if not is_unimplemented(error):
+        # A node of the first release answers UNIMPLEMENTED, which counts as retryable.
+        if not error.retryable:
             raise
         log.warning(
-            'The leader of shard %d runs an older version: if group %s is new, start_at="latest" may miss what is '
-            "published to %s in the next moments",
-            shard,
+            'If group %s is new, start_at="latest" may miss messages of %s until shard %d serves this consumer: %s',
             spec.group,
             spec.topic,
+            shard,
+            error.message,
         )
+        return False
+    return True

@@ -11,6 +11,8 @@ import functools
 import inspect
 import logging
 import secrets
+import threading
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
@@ -83,22 +85,44 @@ class HandlerTimeout(Exception):
     """A handler call took longer than `handler_timeout_s`."""
 
 
-@dataclass(slots=True)
 class _Call:
     """One call of the handler, shared by the loop and the thread that makes it."""
 
-    messages: Sequence[Message]
-    reached: bool = False
-    abandoned: bool = False
-    on_loop: Future[object] | None = None
-    """The awaitable that the handler returned to its thread, while the loop runs it."""
+    def __init__(self, messages: Sequence[Message]) -> None:
+        self.messages = messages
+        self.reached = False
+        self.on_loop: Future[object] | None = None
+        """The awaitable that the handler returned to its thread, while the loop runs it."""
+        self._lock = threading.Lock()
+        self._began: float | None = None
+        self._expired = False
+
+    def begin(self) -> None:
+        """In the thread: start the clock. Time spent on the inbox's own statements does not count."""
+        self._began = time.monotonic()
+
+    def end(self) -> None:
+        """In the thread: stop the clock. Raises HandlerTimeout if the message has gone back, so nothing commits."""
+        with self._lock:
+            self._began = None
+            if self._expired:
+                raise HandlerTimeout
+
+    def time_left_s(self, timeout_s: float) -> float:
+        """On the loop: return how much longer the call may take. Once that is 0, the call has expired for good."""
+        with self._lock:
+            left_s = timeout_s if self._began is None else max(0.0, self._began + timeout_s - time.monotonic())
+            self._expired = left_s == 0
+            return left_s
 
 
 class Worker:
     """Handles one message, or one batch, at a time. Its thread and its database connection are its own."""
 
-    def __init__(self, spec: ConsumerSpec, number: int) -> None:
+    def __init__(self, spec: ConsumerSpec, number: int, locked: set[str] | None = None) -> None:
         self._spec = spec
+        self._locked = set() if locked is None else locked
+        """IDs of messages whose inbox row a timed-out call still locks; shared by the workers of a consumer."""
         self._name = f"tallymq-{spec.topic}-{number}"
         self._thread, self._inbox = self._new_resources()
         self._abandoned: set[asyncio.Future[None]] = set()
@@ -131,7 +155,7 @@ class Worker:
         """
         call = self._call = _Call(messages)
         try:
-            return await self._within_timeout(call)
+            return await self._handle(call)
         except HandlerTimeout:
             # The turn of its key is not noted: the abandoned call may hold that row's lock, and cannot commit.
             raise
@@ -151,38 +175,14 @@ class Worker:
         except Exception as error:  # noqa: BLE001 - whatever a driver raises, what the handler raised says more
             log.info("That an attempt failed could not be noted: %s: %s", type(error).__name__, error)
 
-    async def _within_timeout(self, call: _Call) -> bool:
-        if self._spec.timeout_s is None:
-            return await self._handle(call)
-        try:
-            async with asyncio.timeout(self._spec.timeout_s) as timeout:
-                return await self._handle(call)
-        except Exception as error:
-            if not timeout.expired():
-                raise
-            self._abandon(call)
-            raise HandlerTimeout(f"no result within handler_timeout_s ({self._spec.timeout_s:g} s)") from error
-
-    def _abandon(self, call: _Call) -> None:
-        """Leave a thread to its call, which cannot be interrupted, and take a new thread and connection."""
-        call.abandoned = True
-        self.is_in_handler = False
-        if call.on_loop is not None:
-            call.on_loop.cancel()
-        if self._thread is not None:
-            ended = asyncio.wrap_future(self._end_thread(self._thread))
-            self._abandoned.add(ended)
-            ended.add_done_callback(self._abandoned.discard)
-            self._thread, self._inbox = self._new_resources()
-
     async def _handle(self, call: _Call) -> bool:
-        loop = asyncio.get_running_loop()
+        if len(call.messages) == 1 and call.messages[0].id in self._locked:
+            call.reached = True
+            raise HandlerTimeout("an earlier call for this message timed out and still holds its transaction")
         goes_on = False
         self.is_in_handler = True
         try:
-            if self._thread is not None:
-                return await loop.run_in_executor(self._thread, self._in_thread, call, self._inbox, loop)
-            return await self._on_loop(call)
+            return await (self._on_loop(call) if self._thread is None else self._wait_for_call(call, self._thread))
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
             if task is None or task.cancelling():
@@ -192,19 +192,48 @@ class Worker:
         finally:
             self.is_in_handler = goes_on
 
+    async def _wait_for_call(self, call: _Call, thread: DaemonThreads) -> bool:
+        loop = asyncio.get_running_loop()
+        result = loop.run_in_executor(thread, self._in_thread, call, self._inbox, loop)
+        try:
+            while self._spec.timeout_s is not None and not result.done():
+                if not (left_s := call.time_left_s(self._spec.timeout_s)):
+                    self._abandon(call, thread)
+                    raise self._timed_out()
+                await asyncio.wait([result], timeout=left_s)
+            return await result
+        finally:
+            result.cancel()
+            if call.on_loop is not None:
+                call.on_loop.cancel()
+
+    def _timed_out(self) -> HandlerTimeout:
+        return HandlerTimeout(f"no result within handler_timeout_s ({self._spec.timeout_s:g} s)")
+
+    def _abandon(self, call: _Call, thread: DaemonThreads) -> None:
+        """Leave a thread to its call, which cannot be interrupted, and take a new thread and connection."""
+        ended = asyncio.wrap_future(self._end_thread(thread))
+        self._abandoned.add(ended)
+        ended.add_done_callback(self._abandoned.discard)
+        if self._inbox is not None and len(call.messages) == 1:
+            self._locked.add(call.messages[0].id)
+            ended.add_done_callback(lambda _ended: self._locked.discard(call.messages[0].id))
+        self._thread, self._inbox = self._new_resources()
+
     def _in_thread(self, call: _Call, inbox: Inbox | None, loop: asyncio.AbstractEventLoop) -> bool:
         def run(*database: object) -> None:
-            result = None if call.abandoned else self._invoke(call, database)
-            if not inspect.isawaitable(result):
-                reject_generator(result)
-            elif self._spec.async_client:
-                call.on_loop = asyncio.run_coroutine_threadsafe(_guarded(finish(result)), loop)
-                call.on_loop.result()
-            else:
-                asyncio.run(finish(result))
-            if call.abandoned:
-                # The message has gone back, so the transaction must not commit.
-                raise HandlerTimeout
+            call.begin()
+            try:
+                result = self._invoke(call, database)
+                if not inspect.isawaitable(result):
+                    reject_generator(result)
+                elif self._spec.async_client:
+                    call.on_loop = asyncio.run_coroutine_threadsafe(_guarded(finish(result)), loop)
+                    call.on_loop.result()
+                else:
+                    asyncio.run(finish(result))
+            finally:
+                call.end()
 
         try:
             if inbox is not None:
@@ -221,7 +250,13 @@ class Worker:
             result = self._invoke(call, database)
             if not inspect.isawaitable(result):
                 raise TypeError("The handler has an async inbox but returned nothing to await.")
-            await finish(result)
+            try:
+                async with asyncio.timeout(self._spec.timeout_s) as timeout:
+                    await finish(result)
+            except TimeoutError as error:
+                if timeout.expired():
+                    raise self._timed_out() from error
+                raise
 
         if self._inbox is not None:
             return await _guarded(self._inbox.handle_async(call.messages, run))

@@ -163,7 +163,7 @@ class LeaseCalls:
                     )
                 except TallyError as problem:
                     error = problem
-            if not error.retryable or is_unimplemented(error) or loop.time() >= deadline:
+            if not error.retryable or _is_unimplemented(error) or loop.time() >= deadline:
                 raise error
             self._learn(shard, error)
             await asyncio.sleep(jitter(min(1.0, 0.02 * 2**attempt)))
@@ -177,7 +177,7 @@ class LeaseCalls:
             self._routes.refresh_soon([self._topic])
 
 
-def is_unimplemented(error: TallyError) -> bool:
+def _is_unimplemented(error: TallyError) -> bool:
     """Return whether the node is of a version that does not have the method."""
     return error.message.startswith("UNIMPLEMENTED:")
 

@@ -65,8 +65,10 @@ class Subscription:
         self._topic_is_missing = False
         self._per_node = PerNode(engine.routes, self._serve, f"Subscription to {spec.topic}")
 
-    def start(self) -> None:
-        """Open the streams."""
+    def start(self, *, has_position: bool) -> None:
+        """Open the streams. If the group has a position everywhere, a queue without one is newer than the consumer."""
+        if has_position:
+            self._start.start_at = messaging_pb2.START_AT_EARLIEST
         self._resumed.set()
         self._per_node.start()
 

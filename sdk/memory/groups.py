@@ -27,7 +27,8 @@ def put_group(core: Core, raw: bytes) -> admin_pb2.PutGroupReply:
         _require(core, PutTopicPolicy(request.name, policy, remove=not request.HasField("settings")))
     else:
         core.apply(PutGroup(request.name, *settings))
-    return admin_pb2.PutGroupReply(group=admin_pb2.Group(name=request.name, settings=given))
+    own = [admin_pb2.GroupTopicSettings(topic=request.topic, settings=given)] if request.topic else []
+    return admin_pb2.PutGroupReply(group=admin_pb2.Group(name=request.name, settings=given, topic_settings=own))
 
 
 def join_group(core: Core, raw: bytes) -> messaging_pb2.JoinGroupReply:

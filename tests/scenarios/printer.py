@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tallymq.txn.consumption.retry import REFUND_DUE_MS
 from tallymq.txn.model.answers import (
     DeadLetterInfo,
     GroupQueueInfo,
@@ -42,6 +43,8 @@ def clock(time_ms: int) -> str:
     """When, from the start; "never" for 0."""
     if time_ms == 0:
         return "never"
+    if time_ms == REFUND_DUE_MS:
+        return "at once"
     ms = time_ms - START_MS
     return f"+{ms // 1000}s" if ms % 1000 == 0 else f"+{ms}ms"
 

@@ -18,6 +18,8 @@ from tallymq.txn.model.state import CursorState, DeadState, GroupState, PieceSta
 
 LEASE_ENDED = "lease ended"
 """The reason of a dead letter whose last consumer said nothing."""
+REFUND_DUE_MS = 1
+"""One due time for all refunded messages, so that they come again in offset order whenever they were refunded."""
 
 
 def retry_or_bury(
@@ -60,9 +62,7 @@ def refund(draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, ou
     if cursor.together:
         cursor, outstanding, parts = _step_back(draft, seat, cursor, piece, outstanding)
     for part, members in parts:
-        due = replace(
-            part, attempt=part.attempt - 1, lease=0, consumer=0, due_ms=draft.stamped_ms, refund_expired=False
-        )
+        due = replace(part, attempt=part.attempt - 1, lease=0, consumer=0, due_ms=REFUND_DUE_MS, refund_expired=False)
         put_piece(draft, seat, members, due)
     draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
     count = outstanding.bit_count()

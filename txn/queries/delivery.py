@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from tallymq.txn.consumption.in_flight import Spanning, entries_at, overlapping, spanning
+from tallymq.txn.consumption.retry import REFUND_DUE_MS
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import GroupStanding, HalfInfo, MessageStanding
 from tallymq.txn.model.draft import Draft, reading
@@ -71,7 +72,7 @@ def _standing(draft: Draft, seat: bytes, cursor: CursorState, offset: int) -> Gr
             stage = StandingStage.NOT_YET if piece.due_ms else StandingStage.BEHIND
             return GroupStanding(cursor.group, stage)
         stage = StandingStage.LEASED if piece.lease else StandingStage.COMES_AGAIN
-        return GroupStanding(cursor.group, stage, piece.attempt, piece.due_ms)
+        return GroupStanding(cursor.group, stage, piece.attempt, 0 if piece.due_ms == REFUND_DUE_MS else piece.due_ms)
     letter = _holding(spanning(draft, keys.dead_key(seat, offset), offset + 1, DeadState), offset)
     if letter is not None:
         return GroupStanding(cursor.group, StandingStage.DEAD_LETTER, letter.attempts, letter.time_ms, letter.reason)

@@ -5,10 +5,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tallymq import Tally
+from tallymq import AsyncTally, Tally
+from tallymq._consume import consumer
 from tallymq._consume.isolation import Isolation
 from tests.sdk.brokers import RealNode
-from tests.support.waiting import wait_for
+from tests.support.waiting import until, wait_for
 
 POISONED = Path(__file__).parents[1] / "poisoned_program.py"
 
@@ -35,6 +36,30 @@ async def test_a_suspect_overlaps_with_no_call_of_its_consumer_and_no_other_susp
     assert await may_run(suspect, after, other_suspect) == [True, False, False]
     suspect.close()
     assert await may_run(after, other_suspect) == [True, True]
+
+
+async def test_a_suspect_is_kept_while_the_consumer_drains_for_it(place, monkeypatch):
+    monkeypatch.setattr(consumer, "BUFFERED_S_MAX", 0.01)
+    place.create_topic("t", 1)
+    finish, calls = asyncio.Event(), []
+    async with AsyncTally(place.url) as tally:
+
+        @tally.consumer("t", group="g", concurrency=2, prefetch=9)
+        async def handle(message):
+            calls.append(message.text())
+            await finish.wait()
+
+        await tally.publish("t", "slow")
+        await tally.start()
+        (running,) = tally._runtime._started.values()
+        await until(lambda: calls)
+        place.advance(60)
+        await until(lambda: any(work.suspect for work in running._held.values()))
+        await tally.publish("t", "next")
+        await tally.publish("t", "buffered")
+        await until(lambda: running._stalled)
+        assert [work.suspect for work in running._held.values()] == [False, True]
+        finish.set()
 
 
 def test_a_message_that_kills_its_worker_is_the_only_dead_letter(cluster, tmp_path):

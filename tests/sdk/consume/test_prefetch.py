@@ -109,6 +109,60 @@ async def test_a_lone_consumer_gets_its_released_messages_back_in_order(place, m
     assert handled == [(number, 1) for number in range(5)]
 
 
+async def test_messages_that_are_released_twice_keep_their_order(place, monkeypatch):
+    monkeypatch.setattr(_consumer, "BUFFERED_S_MAX", 0.05)
+    place.create_topic("t", 1)
+    handled = []
+    async with AsyncTally(place.url) as tally:
+
+        @tally.consumer("t", group="g", concurrency=1, prefetch=20)
+        async def handle(message):
+            handled.append(message.json())
+            if message.json() < 2:
+                (consumer,) = tally._runtime._started.values()
+                await until(lambda: len(consumer._held) == 1)
+                # From now on it takes back only a part of what it has released.
+                consumer._prefetch.target = 4
+
+        for number in range(20):
+            await tally.publish("t", number)
+        await tally.start()
+        await until(lambda: len(handled) == 20)
+    assert handled == list(range(20))
+
+
+async def test_a_slow_batch_that_failed_is_tried_singly_and_not_released(place, monkeypatch):
+    monkeypatch.setattr(_consumer, "BUFFERED_S_MAX", 0.01)
+    place.create_topic("t", 1)
+    calls = []
+    async with AsyncTally(place.url) as tally:
+
+        @tally.consumer("t", group="g", concurrency=1, batch=5, retry=Retry(1))
+        async def handle(messages):
+            calls.append(len(messages))
+            await asyncio.sleep(0.05)
+            if messages[-1].json() == 4:
+                raise LookupError
+
+        for number in range(5):
+            await tally.publish("t", number)
+        await tally.start()
+        await until(lambda: place.dead_letters("t", "g"))
+    assert calls == [5, 1, 1, 1, 1, 1]
+
+
+def test_a_timed_out_call_that_holds_its_inbox_row_blocks_no_worker(place, path):
+    finish = threading.Event()
+    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+        options = {"concurrency": 1, "handler_timeout_s": 0.05, "retry": Retry(3, "1ms")}
+        tally.consumer("t", group="g", **options)(lambda message, db: finish.wait(60))
+        tally.publish("t", 1)
+        tally.start()
+        (letter,) = wait_for("the dead letter", lambda: place.dead_letters("t", "g"), 30)
+        finish.set()
+    assert (letter.attempts, "still holds its transaction" in letter.reason) == (3, True)
+
+
 def test_a_client_that_closes_at_once_strands_nothing(cluster, topic):
     """Its deliveries are still in flight when close() begins."""
     attempts = {}
