@@ -6,7 +6,7 @@ import re
 
 import click
 
-from tallymq._base.settings import check_cluster
+from tallymq._base.settings import _trimmed, check_cluster
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import utc_time
 
@@ -86,13 +86,13 @@ def header(text: str) -> tuple[str, bytes]:
 
 
 def servers(text: str) -> tuple[str, ...]:
-    """Return addresses, written as host:port and separated by commas, each once. Raises BadParameter."""
+    """Return comma-separated addresses, host:port or tally://host:port, each once. Raises BadParameter."""
     addresses: dict[str, None] = {}
     for part in text.split(","):
-        match = _ADDRESS.match(part.strip())
+        match = _ADDRESS.match(_trimmed(part).removeprefix("tally://").removesuffix("/"))
         port = int(match.group(2) or CLIENT_PORT) if match else 0
         if match is None or not 1 <= port <= 65_535:
-            raise click.BadParameter(f"{part.strip()!r} is not an address; write host:port.")
+            raise click.BadParameter(f"{part.strip()!r} is not an address; write host:port or tally://host:port.")
         addresses[f"{match.group(1)}:{port}"] = None
     return tuple(addresses)
 

@@ -88,3 +88,13 @@ def test_nodes_hidden_by_a_port_mapping_name_the_setting(tallymq: Tallymq, serve
     server.will("ListNodes", admin.ListNodesReply(nodes=nodes))
     server.will("ListShards", admin.ListShardsReply())
     assert tallymq("node", "list", "-o", "json").out.count("`advertise`") == 1
+
+
+@pytest.mark.parametrize("form", ["tally://{0}", "tally://{0},{0}/", "\u00a0tally://{0}, tally://{0}"])
+def test_a_url_is_accepted_as_the_server(
+    bare: Tallymq, server: Canned, form: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.will("ListTopics", TOPICS)
+    assert bare("--server", form.format(server.address), "topic", "list").code == 0
+    monkeypatch.setenv("TALLYMQ_SERVER", form.format(server.address))
+    assert bare("topic", "list").code == 0
