@@ -41,14 +41,14 @@ async def test_where_operators_are_named_nobody_else_decides_by_hand(tmp_path: P
         # Whatever it is about: nobody else learns even whether there is such a transaction.
         for request in (decision(), decision(transaction_id=id_of(0, sequence=9))):
             with pytest.raises(Refused, match="leia is not in `operators`") as refused:
-                await transactions(node).decide_transaction(request, "leia")
+                await transactions(node).decide_transaction(request, Principal("leia"))
             assert refused.value.name == "NOT_AN_OPERATOR"
             with pytest.raises(grpc.aio.AioRpcError) as nameless:
                 await node.admin.DecideTransaction(request, timeout=SECONDS)
             assert error_info(nameless.value).reason == "NOT_AN_OPERATOR"
         assert node.state() == before
         assert (await transaction(node, id_of(0))).decided_by == "", "whoever may connect may look"
-        reply = await transactions(node).decide_transaction(decision(), "han")
+        reply = await transactions(node).decide_transaction(decision(), Principal("han"))
         assert (reply.transaction.state, reply.transaction.decided_by) == (
             COMMITTED,
             "operator han: seen in the ledger",
@@ -94,5 +94,5 @@ async def test_who_decided_is_told_so_though_the_lead_of_the_shard_is_lost_in_th
             return answer
 
         monkeypatch.setattr(shard, "propose", propose_and_lose)
-        reply = await transactions(node).decide_transaction(decision(), "han")
+        reply = await transactions(node).decide_transaction(decision(), Principal("han"))
         assert reply.transaction.state == COMMITTED
