@@ -105,7 +105,11 @@ def test_a_transfer_arrives(
 
 
 def test_every_example_is_run() -> None:
-    assert {path.stem for path in (EXAMPLES / "stacks").glob("*.py")} == set(DRIVERS)
+    assert {path.stem for path in (EXAMPLES / "stacks").glob("*.py")} == {*DRIVERS, "typed_bodies"}
+
+
+def test_a_typed_body_arrives(tmp_path: Path) -> None:
+    assert ran(sys.executable, str(EXAMPLES / "stacks" / "typed_bodies.py"), "memory://", folder=tmp_path) == "100.10\n"
 
 
 def test_the_django_project_runs(cluster: Cluster, tmp_path: Path) -> None:
