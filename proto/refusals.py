@@ -1,378 +1,633 @@
-"""Every refusal a caller can meet, as data: one table for the service, the client and `tallymq explain`.
+"""The error table, shared by the service, the Python client, `tallymq explain` and docs/errors.md.
 
-A code is `TMQ-<ROOM>-<NNN>` and stable: rows are added at the end of their room and never renumbered. `definite` says
-that what was asked certainly did not happen; `retryable` that the same request may be sent again and may succeed.
-`status` is the name of the gRPC status. Nothing here needs more than Python itself, so any program may read it.
+A code has the form `TMQ-<AREA>-<NNN>` and is stable: add rows at the end of their area and never renumber them. This
+module uses only the standard library, so it is cheap to import.
 """
 
 from __future__ import annotations
 
-from tallymq.proto import refusals_groups, refusals_joint, refusals_nodes, refusals_order
-from tallymq.proto.refusal import Refusal
-from tallymq.proto.refusal import refusal as _refusal
+from typing import NamedTuple
 
-__all__ = ["BY_CODE", "BY_NAME", "REFUSALS", "Refusal"]
+__all__ = ["BY_CODE", "BY_NAME", "CLIENT", "CLIENT_BY_NAME", "REFUSALS", "Refusal"]
 
-_RULES = (
-    _refusal(
+
+class Refusal(NamedTuple):
+    """One error.
+
+    Attributes:
+        name: The stable name, such as `UNKNOWN_TOPIC`.
+        code: The stable code, such as `TMQ-TXN-010`.
+        status: The name of the gRPC status; "" for an error raised by the client itself.
+        definite: Whether the request certainly had no effect.
+        retryable: Whether the same request may succeed if it is sent again.
+        message: What happened.
+        hint: What to do next.
+    """
+
+    name: str
+    code: str
+    status: str
+    definite: bool
+    retryable: bool
+    message: str
+    hint: str
+
+
+def _row(head: str, message: str, hint: str, *, definite: bool = True, retryable: bool = False) -> Refusal:
+    """Build a row; `head` is "AREA-NNN NAME STATUS", and the status is optional."""
+    code, name, *status = head.split()
+    return Refusal(name, "TMQ-" + code, "".join(status), definite, retryable, message, hint)
+
+
+REFUSALS: tuple[Refusal, ...] = (
+    # The state machine.
+    _row(
         "TXN-001 HANDLE_EXPIRED FAILED_PRECONDITION",
-        "The transaction was decided earlier and forgotten since, or was never prepared; this call changed nothing.",
-        "The outcome is not known here any more. Look at the marker row in your own database for what was decided.",
+        "The transaction was never prepared, or it was decided and its record has expired; this call changed nothing.",
+        "The service no longer knows the outcome. Look up the marker row in your own database.",
     ),
-    _refusal(
+    _row(
         "TXN-002 WRONG_HANDLE INVALID_ARGUMENT",
-        "The handle does not name a transaction: instance, sequence or bits differ from what is stored.",
-        "Send the handle exactly as the prepare reply gave it.",
+        "The handle does not identify a transaction: its instance, sequence or bits do not match the stored batch.",
+        "Send the handle exactly as the prepare reply returned it.",
     ),
-    _refusal(
+    _row(
         "TXN-003 ALREADY_COMMITTED FAILED_PRECONDITION",
-        "The transaction was committed before; the first decision is final.",
-        "Nothing can roll it back. See who decided with `tallymq transaction show ID`.",
+        "The transaction is already committed; the first decision is final.",
+        "It cannot be rolled back. `tallymq transaction show ID` shows who decided it.",
     ),
-    _refusal(
+    _row(
         "TXN-004 ALREADY_ROLLED_BACK FAILED_PRECONDITION",
-        "The transaction was rolled back before; the first decision is final.",
-        "Nothing can commit it. See who decided with `tallymq transaction show ID`.",
+        "The transaction is already rolled back; the first decision is final.",
+        "It cannot be committed. `tallymq transaction show ID` shows who decided it.",
     ),
-    _refusal(
+    _row(
         "TXN-005 FOREIGN_HANDLE PERMISSION_DENIED",
         "The transaction was prepared by another producer group or another principal.",
-        "Decide it under the group and the client certificate that prepared it, or as an operator.",
+        "Decide it with the producer group and client certificate that prepared it, or as an operator.",
     ),
-    _refusal(
+    _row(
         "TXN-006 CONTRADICTION INVALID_ARGUMENT",
-        "One decision asks to commit and to roll back the same transaction.",
-        "Put each transaction in one of the two bit sets.",
+        "The request both commits and rolls back the same transaction.",
+        "Put each transaction in only one of the two bit sets.",
     ),
-    _refusal(
+    _row(
         "TXN-007 DEADLINE_PASSED FAILED_PRECONDITION",
-        "The frame's deadline had passed when it came to be stored.",
-        "Send the messages again as a new frame with a later deadline, unless an earlier sending of this one was not "
-        "answered: that may have been stored. Check this machine's clock if it happens often.",
+        "The frame's deadline passed before it could be stored.",
+        "Resend the messages in a new frame with a later deadline, unless an earlier attempt went unanswered: that "
+        "attempt may have been stored. If this happens often, check this machine's clock.",
     ),
-    _refusal(
+    _row(
         "TXN-008 DEADLINE_TOO_FAR INVALID_ARGUMENT",
         "The frame's deadline is more than 15 minutes ahead.",
-        "Use a deadline within 15 minutes, or 0 for 60 seconds; check this machine's clock.",
+        "Use a deadline within 15 minutes, or 0 for 60 seconds. Check this machine's clock.",
     ),
-    _refusal(
+    _row(
         "TXN-009 FRAME_DIFFERS ALREADY_EXISTS",
-        "Another frame with the same instance and sequence is stored.",
-        "Use each sequence number for one frame, and draw a new instance after a fork or a restart.",
+        "A different frame with the same instance and sequence is already stored.",
+        "Use each sequence number for one frame only, and generate a new instance after a fork or restart.",
     ),
-    _refusal(
+    _row(
         "TXN-010 UNKNOWN_TOPIC NOT_FOUND",
-        "There is no topic of this name.",
-        "Make it with `tallymq topic create NAME`, or look for a typing error in `tallymq topic list`.",
+        "The topic does not exist.",
+        "Create it with `tallymq topic create NAME`, or check the spelling with `tallymq topic list`.",
     ),
-    _refusal(
+    _row(
         "TXN-011 UNKNOWN_QUEUE NOT_FOUND",
-        "The topic has no queue of this number on this shard.",
-        "Ask for the topic's route again; queues are numbered from 0.",
+        "The topic has no queue with this number on this shard.",
+        "Refresh the topic's route. Queues are numbered from 0.",
     ),
-    _refusal(
+    _row(
         "TXN-012 UNKNOWN_GROUP NOT_FOUND",
-        "There is no consumer group of this name.",
-        "A group is made when its first consumer subscribes; see `tallymq group list`.",
+        "The consumer group does not exist.",
+        "A group is created when its first consumer subscribes; see `tallymq group list`.",
     ),
-    _refusal(
+    _row(
         "TXN-013 QUEUE_COUNT_CHANGED FAILED_PRECONDITION",
-        "The queue was chosen by another queue count than the topic has.",
-        "Ask for the topic's route again, choose the queue anew and send the records as a new frame.",
+        "The client chose the queue using a queue count that differs from the topic's.",
+        "Refresh the topic's route, choose the queue again and send the records in a new frame.",
     ),
-    _refusal(
+    _row(
         "TXN-014 QUEUE_TWICE INVALID_ARGUMENT",
-        "Two batches of one frame are for the same queue.",
-        "Join the records of one queue into one batch.",
+        "The frame has two batches for the same queue.",
+        "Put all records for a queue in one batch.",
     ),
-    _refusal(
+    _row(
         "TXN-015 DELIVERY_TIME_TOO_FAR INVALID_ARGUMENT",
         "A delivery time is more than 40 days ahead.",
         "Use a delivery time within 40 days.",
     ),
-    _refusal(
+    _row(
         "TXN-016 LEASE_LOST FAILED_PRECONDITION",
-        "The lease had ended; the messages were or will be delivered again.",
-        "Drop these messages; extend the lease in time when handling takes long.",
+        "The lease has ended; the messages were or will be redelivered.",
+        "Discard these messages. If handling takes long, extend the lease before it expires.",
     ),
-    _refusal(
+    _row(
         "TXN-017 TOPIC_EXISTS ALREADY_EXISTS",
-        "A topic of this name exists with another number of queues, or another order.",
-        "Use it as it is, choose another name, or delete it first.",
+        "A topic with this name already exists with a different queue count or ordering.",
+        "Use the existing topic, choose another name, or delete it first.",
     ),
-    _refusal(
+    _row(
         "TXN-018 TOPIC_DELETING FAILED_PRECONDITION",
         "The topic is being deleted.",
-        "Wait until it is gone from `tallymq topic list`, then make it again.",
+        "Wait until it disappears from `tallymq topic list`, then create it again.",
         retryable=True,
     ),
-    _refusal(
+    _row(
         "TXN-019 TOPIC_IN_DOUBT FAILED_PRECONDITION",
-        "The topic holds transactions in doubt, so it was not deleted.",
-        "Wait for their checks or decide them: `tallymq transaction list --in-doubt`.",
+        "The topic has transactions in doubt, so it was not deleted.",
+        "Wait for checks to resolve them, or decide them yourself: `tallymq transaction list --in-doubt`.",
     ),
-    _refusal(
+    _row(
         "TXN-020 NOT_METADATA_SHARD INTERNAL",
-        "A command about topics or groups reached a shard that does not keep them.",
-        "This is an error in TallyMQ; please report it with the server's log.",
+        "A topic or group command reached a shard other than the metadata shard.",
+        "This is a bug in TallyMQ; please report it with the server's log.",
     ),
-    _refusal(
+    _row(
         "TXN-021 METADATA_BEHIND UNAVAILABLE",
-        "This node, or one that asked it, does not know yet which topics there are by now.",
-        "Try again: it catches up by itself. Who leads shard 0 knows whether a topic exists.",
+        "This node, or the node that forwarded the request, has stale topic metadata.",
+        "Retry: the node catches up automatically. The leader of shard 0 knows whether a topic exists.",
         retryable=True,
     ),
-)
-
-_WIRE = (
-    _refusal(
-        "PROTO-001 MALFORMED_REQUEST INVALID_ARGUMENT",
-        "The request cannot be read as a message of this call, or is larger than one may be.",
-        "Generate the client from this server's proto files; the message gives the limit of what is too large.",
+    _row(
+        "TXN-022 NODE_EXISTS ALREADY_EXISTS",
+        "The cluster already has a node with this name.",
+        "Choose another name, or run `tallymq node replace NAME NAME` if the node lost its disk.",
     ),
-    _refusal(
+    _row(
+        "TXN-023 NOT_A_MEMBER NOT_FOUND",
+        "The node is not a member of this cluster.",
+        "See `tallymq node list` for the members.",
+    ),
+    _row(
+        "TXN-024 TOO_MANY_NODES FAILED_PRECONDITION",
+        "The cluster already has the maximum number of nodes: 5, or 16 if the replication factor (`copies`) is below "
+        "5.",
+        "Replace a node with `tallymq node replace OLD NEW`, or remove one first.",
+    ),
+    _row(
+        "TXN-025 LAST_NODE FAILED_PRECONDITION",
+        "This is the last node: it holds the only replica of every shard.",
+        "Add another node first with `tallymq node add NAME`.",
+    ),
+    _row(
+        "TXN-026 OPERATION_IN_PROGRESS FAILED_PRECONDITION",
+        "Another node operation is in progress, and only one runs at a time.",
+        "Wait for it or cancel it; see `tallymq operation list`.",
+        retryable=True,
+    ),
+    _row(
+        "TXN-027 UNKNOWN_OPERATION NOT_FOUND",
+        "The operation does not exist, or its record has expired.",
+        "See `tallymq operation list` for recent operations.",
+    ),
+    _row(
+        "TXN-028 OPERATION_ENDED FAILED_PRECONDITION",
+        "The operation has already ended.",
+        "See its outcome with `tallymq operation show ID`.",
+    ),
+    _row(
+        "TXN-029 OPERATION_CHANGED FAILED_PRECONDITION",
+        "The operation can no longer end with the proposed outcome: a node joined, or it was cancelled.",
+        "Read the operation's current state and try again.",
+    ),
+    _row(
+        "TXN-030 TOKEN_UNKNOWN PERMISSION_DENIED",
+        "The cluster did not issue this join token, or has revoked it.",
+        "Copy the whole command that `tallymq node add` printed, or add the node again.",
+    ),
+    _row(
+        "TXN-031 TOKEN_USED PERMISSION_DENIED",
+        "The join token was already used with a different key.",
+        "Each new machine needs its own token. If you do not know who used this one, cancel the operation.",
+    ),
+    _row(
+        "TXN-032 TOKEN_EXPIRED PERMISSION_DENIED",
+        "The join token has expired.",
+        "Run `tallymq node add` again for a new one.",
+    ),
+    _row(
+        "TXN-033 WRONG_QUEUE INVALID_ARGUMENT",
+        "The topic is ordered by key, and a record in the batch has a key that belongs to another queue.",
+        "A key's queue is XXH64(key, seed 0) modulo the topic's queue count. Put each record in that queue's batch.",
+    ),
+    _row(
+        "TXN-034 TOPIC_ORDER_CHANGED FAILED_PRECONDITION",
+        "The topic was deleted and recreated as ordered by key, and the proposing node still had the old settings.",
+        "Resend the frame; the node catches up automatically.",
+        retryable=True,
+    ),
+    _row(
+        "TXN-035 NOT_COORDINATOR FAILED_PRECONDITION",
+        "The half message belongs to a transaction that spans several frames, and only its coordinator can be decided.",
+        "Decide the transaction by its id, which is the id of the first record in the coordinator's frame.",
+    ),
+    _row(
+        "TXN-036 FENCED FAILED_PRECONDITION",
+        "The coordinator frame arrived too late: a participant had already asked about it and was rolled back.",
+        "The transaction did not take effect. Retry it as a new one; check_after_ms sets how long participants wait.",
+    ),
+    _row(
+        "TXN-037 EMPTY_BATCH INVALID_ARGUMENT",
+        "A frame that forms one transaction contains a batch with no records.",
+        "Omit the empty batch.",
+    ),
+    _row(
+        "TXN-038 GROUP_DELETING FAILED_PRECONDITION",
+        "The group was deleted and its state is still being removed.",
+        "Retry shortly; the name becomes available when the removal finishes.",
+        retryable=True,
+    ),
+    _row(
+        "TXN-039 TOO_MANY_POLICIES FAILED_PRECONDITION",
+        "The group already has retry policies for 256 topics.",
+        "Use another group for this topic, or omit the retry policy so that the group's settings apply.",
+    ),
+    # Request validation.
+    _row(
+        "PROTO-001 MALFORMED_REQUEST INVALID_ARGUMENT",
+        "The request is not a valid message for this call, or it is too large.",
+        "Generate the client from this server's proto files. If a size limit was exceeded, the message states it.",
+    ),
+    _row(
         "PROTO-002 REPEATED_FIELD INVALID_ARGUMENT",
-        "A field that may stand once stands twice in the request.",
+        "A singular field appears more than once in the request.",
         "Encode each singular field once.",
     ),
-    _refusal(
+    _row(
         "PROTO-003 MISSING_FIELD INVALID_ARGUMENT",
         "A required field is missing or empty.",
-        "Set the field that the message names.",
+        "Set the field named in the message.",
     ),
-    _refusal(
+    _row(
         "PROTO-004 ILLEGAL_NAME INVALID_ARGUMENT",
-        "A name is not 1 to 255 bytes of letters, digits, dot, underscore and hyphen, with at most one slash inside.",
+        "A name must be 1 to 255 bytes of letters, digits, dot, underscore and hyphen, with at most one slash inside.",
         "Use a name such as `transfers` or `tenant/transfers`.",
     ),
-    _refusal(
+    _row(
         "PROTO-005 OUT_OF_RANGE INVALID_ARGUMENT",
         "A number is outside its documented limits.",
-        "Use a number within the limits that the message gives.",
+        "Use a number within the limits stated in the message.",
     ),
-    _refusal(
+    _row(
         "PROTO-006 WRONG_BATCH_COUNT INVALID_ARGUMENT",
-        "A frame has no batch or more than 256.",
-        "Send 1 to 256 batches in a frame.",
+        "A frame has no batches, or more than 256.",
+        "Send 1 to 256 batches per frame.",
     ),
-    _refusal(
+    _row(
         "PROTO-007 SEVERAL_SHARDS INVALID_ARGUMENT",
         "The parts of one request belong to different shards.",
-        "Send one request per shard; the route tells the shard of each queue.",
+        "Send one request per shard; the route gives the shard of each queue.",
     ),
-    _refusal(
+    _row(
         "PROTO-008 MALFORMED_BATCH INVALID_ARGUMENT",
         "The bytes of a batch are not an encoded RecordBatch.",
         "Encode the batch as `repeated Record records = 1`.",
     ),
-    _refusal(
+    _row(
         "PROTO-009 WRONG_RECORD_COUNT INVALID_ARGUMENT",
-        "A batch has no record or another number than its header states, or a frame has more than 16,384 of them.",
-        "Send 1 to 16,384 records in all batches of a frame, and one record_lengths item for each.",
+        "A batch is empty or its record count differs from its header, or a frame has more than 16,384 records.",
+        "Send 1 to 16,384 records per frame, with one record_lengths item for each record.",
     ),
-    _refusal(
+    _row(
         "PROTO-010 WRONG_RECORD_LENGTHS INVALID_ARGUMENT",
-        "The record lengths in a batch header are not those of its records.",
-        "State the encoded size of each record, in order, without its tag and length prefix.",
+        "The record lengths in a batch header do not match its records.",
+        "Give the encoded size of each record, in order, without its tag and length prefix.",
     ),
-    _refusal(
+    _row(
         "PROTO-011 BATCH_TOO_LARGE INVALID_ARGUMENT",
-        "The encoded records of a batch, or of a frame, are larger than 4,128,768 bytes.",
-        "Send fewer records at once; keep large payloads elsewhere and send a reference.",
+        "The encoded records of a batch or frame exceed 4,128,768 bytes.",
+        "Send fewer records at once. Store large payloads elsewhere and send a reference.",
     ),
-    _refusal(
+    _row(
         "PROTO-012 KEY_TOO_LONG INVALID_ARGUMENT",
         "A routing key is longer than 1,024 bytes.",
         "Use a shorter key, for example a hash of it.",
     ),
-    _refusal(
+    _row(
         "PROTO-013 TAG_TOO_LONG INVALID_ARGUMENT",
         "A tag is longer than 255 bytes.",
         "Use a shorter tag.",
     ),
-    _refusal(
+    _row(
         "PROTO-014 ILLEGAL_SEARCH_KEYS INVALID_ARGUMENT",
         "A record has more than 16 search keys, or one that is not 1 to 255 bytes.",
         "Use at most 16 search keys of 1 to 255 bytes.",
     ),
-    _refusal(
+    _row(
         "PROTO-015 TOO_MANY_HEADERS INVALID_ARGUMENT",
-        "A record has more than 128 headers, or a frame more than 131,072.",
-        "Use at most 128 headers in a record, and fewer records in a frame that have so many.",
+        "A record has more than 128 headers, or a frame has more than 131,072.",
+        "Use at most 128 headers per record, and send fewer records per frame if they have many headers.",
     ),
-    _refusal(
+    _row(
         "PROTO-016 ILLEGAL_HEADER_NAME INVALID_ARGUMENT",
-        "A header's name is not 1 to 255 bytes.",
+        "A header name is empty or longer than 255 bytes.",
         "Use header names of 1 to 255 bytes.",
     ),
-    _refusal(
+    _row(
         "PROTO-017 HEADERS_TOO_LARGE INVALID_ARGUMENT",
-        "The headers of a record are larger than 32 KiB together.",
-        "Put large values into the body.",
+        "The headers of a record exceed 32 KiB in total.",
+        "Put large values in the body.",
     ),
-    _refusal(
+    _row(
         "PROTO-018 ILLEGAL_RECORD INVALID_ARGUMENT",
-        "A record's priority, born time or compression is outside its limits, or plain_bytes is missing.",
-        "Use priority 0 to 9, a compression this version knows, and state plain_bytes with compression.",
+        "A record's priority, creation time or compression is out of range, or plain_bytes is missing.",
+        "Use a priority from 0 to 9 and a supported compression, and set plain_bytes on compressed records.",
     ),
-    _refusal(
+    _row(
         "PROTO-019 WRONG_DELIVERY_TIMES INVALID_ARGUMENT",
-        "A batch header states delivery times, but not one for each record, or one below 0.",
+        "A batch header has a negative delivery time, or does not have exactly one delivery time per record.",
         "Leave delivery_times_ms empty or give one for each record.",
     ),
-    _refusal(
+    _row(
         "PROTO-020 TOO_MANY_ITEMS INVALID_ARGUMENT",
         "A list in the request is empty or longer than allowed.",
-        "Split the request; the message gives the limit.",
+        "Split the request; the message states the limit.",
     ),
-    _refusal(
+    _row(
         "PROTO-021 TEXT_TOO_LONG INVALID_ARGUMENT",
-        "A text in the request is longer than allowed.",
-        "Shorten it; the message gives the limit.",
+        "A string in the request is longer than allowed.",
+        "Shorten it; the message states the limit.",
     ),
-    _refusal(
+    _row(
         "PROTO-022 ILLEGAL_ID INVALID_ARGUMENT",
         "A message or transaction id is not 16 bytes.",
-        "Use the id as the client gave it: 32 hexadecimal digits on the command line, 16 bytes on the wire.",
+        "Use the id that the client returned: 32 hexadecimal digits on the command line, 16 bytes on the wire.",
     ),
-    _refusal(
+    _row(
         "PROTO-023 STREAM_OUT_OF_ORDER INVALID_ARGUMENT",
-        "The first message of the stream is not the one that opens it, did not come within 30 s, or came again.",
-        "Open a session with hello and a subscription with start, once each.",
+        "The stream's opening message was not sent first, did not arrive within 30 s, or was sent twice.",
+        "Open a session with hello and a subscription with start, exactly once.",
     ),
-    _refusal(
+    _row(
         "PROTO-024 UNKNOWN_CHECK INVALID_ARGUMENT",
-        "The answer is for a check that is not open on this session, or has bits that were not asked about.",
-        "Answer each check once, on the session it came on, with the bits it asked about.",
+        "The answer is for a check that is not open on this session, or sets bits that the check did not ask about.",
+        "Answer each check once, on the session that received it, using only the bits it asked about.",
     ),
-)
-
-_MEMORY = (
-    _refusal(
+    _row(
+        "PROTO-025 KEY_MISSING INVALID_ARGUMENT",
+        "The topic is ordered by key, and a record has no key.",
+        "Give every message on this topic a key. Messages with the same key are delivered in the order they were "
+        "stored.",
+    ),
+    # Replication and storage.
+    _row(
         "RAFTLOG-001 NOT_LEADER UNAVAILABLE",
         "This node does not lead the shard.",
-        "Send it to the leader, whose address is given where it is known; otherwise try again shortly.",
+        "Send the request to the leader, whose address is included if known; otherwise retry shortly.",
         retryable=True,
     ),
-    _refusal(
+    _row(
         "RAFTLOG-002 OVERLOADED RESOURCE_EXHAUSTED",
-        "More is waiting to be stored than this node accepts.",
-        "Wait a moment and send it again; send less at once.",
+        "The node is overloaded: too much data is waiting to be stored.",
+        "Back off and retry, and send less at once.",
         retryable=True,
     ),
-    _refusal(
+    _row(
         "RAFTLOG-003 OUTCOME_UNKNOWN UNAVAILABLE",
-        "Leadership was lost before it was known whether the request was stored: it may have happened.",
-        "Send the very same request again: it is recognised and done once.",
+        "The node lost leadership before it knew whether the request was stored: it may have happened.",
+        "Retry the identical request; it is deduplicated and takes effect once.",
         definite=False,
         retryable=True,
     ),
-    _refusal(
+    _row(
         "RAFTLOG-004 SHARD_STOPPED UNAVAILABLE",
-        "The shard does not serve on this node.",
-        "See `tallymq shard show SHARD` for the reason; another node may lead it soon.",
+        "The shard is stopped on this node.",
+        "See `tallymq shard show SHARD` for the reason; another node may become its leader soon.",
         retryable=True,
     ),
-    _refusal(
+    _row(
         "RAFTLOG-005 DISK_FULL RESOURCE_EXHAUSTED",
-        "The node's disk is full; it refuses writes and goes on reading.",
-        "Free space on the node's disk: writes are accepted again by themselves, before that by a node that has room. "
-        "Where all disks are full nothing is given to consumers either, so they free nothing: delete a topic or dead "
-        "letters, enlarge the disks, or add a node. A node that refuses to delete, too, finds some room for it when it "
-        "is restarted.",
+        "The node's disk is full; it rejects writes and still serves reads.",
+        "Free space on the node's disk and writes resume automatically; until then a node with space takes over. If "
+        "every disk is full, deliveries stop too, so consumers cannot free space: delete a topic or dead letters, "
+        "enlarge the disks, or add a node. If a node rejects deletions as well, restart it to make space for them.",
         retryable=True,
     ),
-    _refusal(
+    _row(
         "RAFTLOG-006 BODY_DAMAGED DATA_LOSS",
-        "Stored bytes failed their checksum and were not served.",
-        "Look at the server's log; try another node.",
+        "Stored data failed its checksum and was not served.",
+        "Check the server's log, and try another node.",
         retryable=True,
     ),
-)
-
-_FACE = (
-    _refusal(
+    # The service.
+    _row(
         "SERVICE-001 UNKNOWN_TRANSACTION NOT_FOUND",
-        "This node knows no transaction of this id.",
-        "It may have been decided and forgotten since, or lives on a shard that another node holds.",
+        "This node has no transaction with this id.",
+        "It may have been decided and since expired, or it may be on a shard that another node holds.",
     ),
-    _refusal(
+    _row(
         "SERVICE-002 UNKNOWN_MESSAGE NOT_FOUND",
-        "This node knows no message of this id.",
-        "It may have been retained no longer; compare the id.",
+        "This node has no message with this id.",
+        "Check the id. The message may have passed its retention.",
     ),
-    _refusal(
+    _row(
         "SERVICE-003 SHUTTING_DOWN UNAVAILABLE",
-        "The node is shutting down and takes nothing new.",
-        "Send it to another node, or again when this one is back.",
+        "The node is shutting down and accepts no new requests.",
+        "Send the request to another node, or retry when this one is back.",
         retryable=True,
     ),
-    _refusal(
+    _row(
         "SERVICE-004 TIMED_OUT DEADLINE_EXCEEDED",
-        "The call's time was over before the outcome was known: it may have happened.",
-        "Send the very same request again: it is recognised and done once.",
+        "The call timed out before the outcome was known: it may have happened.",
+        "Retry the identical request; it is deduplicated and takes effect once.",
         definite=False,
         retryable=True,
     ),
-    _refusal(
+    _row(
         "SERVICE-005 INTERNAL_ERROR INTERNAL",
-        "The server failed in a way it should not have: it may have happened.",
+        "The server failed unexpectedly while handling the request: it may have happened.",
         "Please report it with the server's log.",
         definite=False,
     ),
-    _refusal(
+    _row(
         "SERVICE-006 TOPIC_NOT_READY UNAVAILABLE",
-        "The topic exists, but its queue is not yet made on its shard.",
-        "Try again in a moment.",
+        "The topic exists, but the queue has not been created on its shard yet.",
+        "Retry shortly.",
         retryable=True,
     ),
-    _refusal(
+    _row(
         "SERVICE-007 TOO_MANY_STREAMS RESOURCE_EXHAUSTED",
-        "More sessions, produce streams, subscriptions, fetches or browses are open on this node than it accepts.",
-        "Share one client within a process; raise `sessions_max` or `subscriptions_max` if this is meant.",
+        "The node has reached its limit of open sessions, produce streams, subscriptions, fetches or browses.",
+        "Share one client per process, or raise `sessions_max` or `subscriptions_max` if the load is intended.",
         retryable=True,
     ),
-    _refusal(
+    _row(
         "SERVICE-008 CREDIT_TOO_LARGE INVALID_ARGUMENT",
         "More than 1,000,000 records or 1 GiB of credit is outstanding.",
-        "Grant credit for what the consumer can hold.",
+        "Grant only as much credit as the consumer can buffer.",
     ),
-    _refusal(
+    _row(
         "SERVICE-009 CERTIFICATE_REQUIRED UNAUTHENTICATED",
-        "The client's certificate has no common name by which to know it.",
-        "Use a certificate made by `tallymq certs`.",
+        "The client's certificate has no common name to identify it.",
+        "Use a certificate issued by `tallymq certs`.",
     ),
-    _refusal(
+    _row(
         "SERVICE-010 UNKNOWN_NODE NOT_FOUND",
-        "The cluster has no node of this name.",
+        "The cluster has no node with this name.",
         "See `tallymq node list` for the names.",
     ),
-    _refusal(
+    _row(
         "SERVICE-011 UNKNOWN_SHARD NOT_FOUND",
-        "The cluster has no shard of this number.",
-        "See `tallymq shard list` for the numbers; they begin with 0.",
+        "The cluster has no shard with this number.",
+        "See `tallymq shard list`. Shards are numbered from 0.",
+    ),
+    _row(
+        "SERVICE-012 NO_AUTHORITY FAILED_PRECONDITION",
+        "No node that can lead the metadata shard has the cluster CA's key, so none can sign certificates.",
+        "Set `peer_ca_key` on a node that `tallymq shard show 0` lists as a voter, restart it, and retry.",
+    ),
+    _row(
+        "SERVICE-013 COPIES_LEAVING UNAVAILABLE",
+        "The node's previous replicas are still being removed from their shards.",
+        "The join is retried automatically; `tallymq operation list` shows the progress.",
+        retryable=True,
+    ),
+    _row(
+        "SERVICE-014 WOULD_LOSE_QUORUM FAILED_PRECONDITION",
+        "The change would leave a shard without a reachable majority.",
+        "Bring the unreachable nodes back, or replace a dead one with `tallymq node replace OLD NEW`.",
+    ),
+    _row(
+        "SERVICE-015 LAST_COPY FAILED_PRECONDITION",
+        "The change would remove the only complete and reachable replica of a shard.",
+        "Bring another node back or add one, and wait until it has caught up.",
+    ),
+    _row(
+        "SERVICE-016 NODE_UNREACHABLE UNAVAILABLE",
+        "The node is not connected to the node that handled this request.",
+        "Check `tallymq cluster health`, and retry when the node is back.",
+        retryable=True,
+    ),
+    _row(
+        "SERVICE-017 NOT_CAUGHT_UP UNAVAILABLE",
+        "The node's replica is too far behind, in replicating or in applying, to lead the shard.",
+        "Retry when it has caught up; `tallymq shard show SHARD` shows its progress.",
+        retryable=True,
+    ),
+    _row(
+        "SERVICE-018 NOT_A_VOTER FAILED_PRECONDITION",
+        "The node is not a voter in the shard, so it cannot lead it.",
+        "See `tallymq shard show SHARD` for the voters.",
+    ),
+    _row(
+        "SERVICE-019 TRANSFER_FAILED UNAVAILABLE",
+        "The leadership transfer did not finish in time; the current leader continues for now.",
+        "Check the leader with `tallymq shard show SHARD`, and retry.",
+        definite=False,
+        retryable=True,
+    ),
+    _row(
+        "SERVICE-020 REGISTRY_NOT_READY UNAVAILABLE",
+        "Some of the cluster's nodes are not in its registry yet.",
+        "Retry shortly.",
+        retryable=True,
+    ),
+    _row(
+        "SERVICE-021 CHANGE_IN_PROGRESS UNAVAILABLE",
+        "The shard's leader is busy with another membership change, or was only just elected.",
+        "Retry shortly.",
+        retryable=True,
+    ),
+    _row(
+        "SERVICE-022 NOT_AN_OPERATOR PERMISSION_DENIED",
+        "Only operators may change the cluster's nodes or decide transactions manually.",
+        "On the nodes, add the client certificate's common name to `operators` and its CA to `client_ca`, and set "
+        "`client_certificate_required`. Then present the certificate with --tls-cert and --tls-key.",
+    ),
+    _row(
+        "SERVICE-023 SINGLE_NODE FAILED_PRECONDITION",
+        "This node is configured as a single node: it has no peer address, so other nodes cannot reach it.",
+        "List it in its `members` setting with its peer and client addresses, restart it, then add the new node.",
+    ),
+    _row(
+        "SERVICE-024 MEMBERSHIP_ENDED FAILED_PRECONDITION",
+        "This node was permanently removed from the cluster; its peers ignore it.",
+        "To rejoin this machine, run `tallymq node add NAME` and join with an empty --data.",
+    ),
+    _row(
+        "SERVICE-025 JOINT_UNSUPPORTED UNIMPLEMENTED",
+        "A replica of the shard runs, or may run, a version that does not support transactions spanning several "
+        "frames.",
+        "Prepare each record as its own transaction, or retry when all nodes are up and run the same version.",
+    ),
+    _row(
+        "SERVICE-026 GROUP_IN_USE FAILED_PRECONDITION",
+        "The group has consumers, so it was not deleted.",
+        "Stop them first; `tallymq group show NAME` shows how many there are.",
+    ),
+    _row(
+        "SERVICE-027 UPGRADE_UNFINISHED UNIMPLEMENTED",
+        "A node runs, or may run, a version that does not support this request.",
+        "Retry when all nodes are up and run the same version (`tallymq node list`), or remove a node that stays down.",
+    ),
+    _row(
+        "SERVICE-028 WRONG_ADDRESS INVALID_ARGUMENT",
+        "The new machine advertised an address that the other nodes cannot reach.",
+        "Restart it with --listen and --listen-peers set to addresses that the other machines can reach.",
+    ),
+    _row(
+        "SERVICE-029 OTHER_CLUSTER UNAVAILABLE",
+        "This node belongs to a different cluster than the one the call is for.",
+        "If this is the intended cluster, name it (`cluster=` in Python, `--cluster` in tallymq) and restart the "
+        "program.",
+        retryable=True,
     ),
 )
+"""The errors that the service returns, by area and number."""
 
-REFUSALS: tuple[Refusal, ...] = (
-    _RULES
-    + refusals_nodes.RULES
-    + refusals_order.RULES
-    + refusals_joint.RULES
-    + refusals_groups.RULES
-    + _WIRE
-    + refusals_order.WIRE
-    + _MEMORY
-    + tuple(
-        sorted(
-            _FACE + refusals_nodes.FACE + refusals_joint.FACE + refusals_groups.FACE, key=lambda refusal: refusal.code
-        )
-    )
+CLIENT: tuple[Refusal, ...] = (
+    _row(
+        "SDK-001 CONFIGURATION_ERROR",
+        "The program's configuration or arguments are invalid, as the error's text explains; nothing was sent.",
+        "",
+    ),
+    _row(
+        "SDK-002 FORKED_HANDLE",
+        "A transaction, half message or AsyncTally from before a fork was used after the fork.",
+        "Create it in the process that uses it. A Tally reconnects automatically after a fork.",
+    ),
+    _row(
+        "SDK-003 CLOSED",
+        "The client was closed.",
+        "Create a new client, or use this one before close().",
+    ),
+    _row(
+        "SDK-004 UNAVAILABLE",
+        "No node was reachable, or the shard had no leader, before the timeout.",
+        "Check `tallymq cluster health`; the call is safe to retry.",
+        retryable=True,
+    ),
+    _row(
+        "SDK-005 OUTCOME_UNKNOWN",
+        "The request was sent, but no reply arrived in time: it may have happened.",
+        "Retry the call if it must take effect; it may have happened already.",
+        definite=False,
+        retryable=True,
+    ),
+    _row(
+        "SDK-006 DECODE_ERROR",
+        "A message's body could not be decoded as requested.",
+        "",
+    ),
+    _row(
+        "SDK-007 MEMORY_FULL",
+        "The in-memory broker (`memory://`) has no space for this message; nothing was stored.",
+        "Give the test its own broker, or raise the limit with Broker(bytes_max=...).",
+    ),
+    _row(
+        "SDK-008 STALE_ATTEMPT",
+        "A delivery reached its handler after a later delivery of the same key had been handled; it changed nothing.",
+        "If this happens often, handlers run longer than lease_s, or the process is paused for that long.",
+        retryable=True,
+    ),
 )
-"""All of them, by room and number."""
+"""The errors that the Python client raises itself. They have no gRPC status, and one may share its name with an error
+of the service. The hint is empty if the raised error's own text says what to do."""
 
 BY_NAME: dict[str, Refusal] = {refusal.name: refusal for refusal in REFUSALS}
-"""By name, as in `google.rpc.ErrorInfo.reason` and `Refusal.name` on the wire."""
+"""The service's errors by name, as sent in `google.rpc.ErrorInfo.reason` and `Refusal.name`."""
 
 BY_CODE: dict[str, Refusal] = {refusal.code: refusal for refusal in REFUSALS}
-"""By code, as people quote it."""
+
+CLIENT_BY_NAME: dict[str, Refusal] = {refusal.name: refusal for refusal in CLIENT}

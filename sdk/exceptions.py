@@ -17,8 +17,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from tallymq.proto import messaging_pb2
-from tallymq.proto.refusals import BY_NAME, REFUSALS, Refusal
-from tallymq.proto.refusals_client import CLIENT_BY_NAME
+from tallymq.proto.refusals import BY_NAME, CLIENT_BY_NAME, REFUSALS, Refusal
 
 Error = TypeVar("Error", bound="TallyError")
 

@@ -8,8 +8,7 @@ from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit, exit_of_status
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
-from tallymq.proto.refusals import BY_CODE, BY_NAME, REFUSALS, Refusal
-from tallymq.proto.refusals_client import CLIENT, CLIENT_BY_NAME
+from tallymq.proto.refusals import BY_CODE, BY_NAME, CLIENT, CLIENT_BY_NAME, REFUSALS, Refusal
 
 _BY_CODE = BY_CODE | {refusal.code: refusal for refusal in CLIENT}
 _BY_NAME = CLIENT_BY_NAME | BY_NAME

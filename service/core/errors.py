@@ -9,8 +9,7 @@ import textwrap
 from collections.abc import Collection
 
 from tallymq.proto import messaging_pb2
-from tallymq.proto.refusals import BY_NAME, REFUSALS, Refusal
-from tallymq.proto.refusals_client import CLIENT
+from tallymq.proto.refusals import BY_NAME, CLIENT, REFUSALS, Refusal
 from tallymq.raftlog import errors as raftlog_errors
 from tallymq.txn.model import outcomes
 

@@ -16,8 +16,7 @@ from tallymq.cli.exits import MEANINGS, Exit
 from tallymq.cli.program import root
 from tallymq.cli.values import duration, duration_text, servers, size, size_text, time_text
 from tallymq.proto import admin_pb2 as admin
-from tallymq.proto.refusals import REFUSALS
-from tallymq.proto.refusals_client import CLIENT
+from tallymq.proto.refusals import CLIENT, REFUSALS
 from tests.cli import replies
 from tests.cli.canned import Canned, Hang
 from tests.cli.conftest import Tallymq

@@ -55,9 +55,9 @@ def test_create_is_refused_where_the_topic_exists_otherwise(tallymq: Tallymq, se
     assert refused.code == 4
     assert refused.out == ""
     assert refused.err == (
-        "error: A topic of this name exists with another number of queues, or another order.\n"
+        "error: A topic with this name already exists with a different queue count or ordering.\n"
         "  code: TMQ-TXN-017 TOPIC_EXISTS\n"
-        "  hint: Use it as it is, choose another name, or delete it first.\n"
+        "  hint: Use the existing topic, choose another name, or delete it first.\n"
         "  It certainly did not happen.\n"
     )
 
@@ -146,10 +146,10 @@ def test_show_of_an_unknown_topic_is_not_found(tallymq: Tallymq, server: Canned)
     missing = tallymq("topic", "show", "nothing", "-o", "json")
     assert (missing.code, missing.out) == (3, "")
     assert missing.error == {
-        "message": "There is no topic of this name.",
+        "message": "The topic does not exist.",
         "code": "TMQ-TXN-010",
         "name": "UNKNOWN_TOPIC",
-        "hint": "Make it with `tallymq topic create NAME`, or look for a typing error in `tallymq topic list`.",
+        "hint": "Create it with `tallymq topic create NAME`, or check the spelling with `tallymq topic list`.",
         "definite": None,
         "retryable": False,
         "exit_code": 3,
@@ -181,8 +181,8 @@ def test_delete_of_which_nothing_was_done_exits_as_its_first_refusal(tallymq: Ta
 def test_what_is_refused_is_named_once(tallymq: Tallymq, server: Canned) -> None:
     server.will("DeleteTopic", Refuse("UNKNOWN_TOPIC", detail="a"), Refuse("UNKNOWN_TOPIC", detail="b"))
     refused = tallymq("topic", "delete", "a", "b", "--yes")
-    assert "error: a: There is no topic of this name.\n" in refused.err
-    assert "error: b: There is no topic of this name.\n" in refused.err
+    assert "error: a: The topic does not exist.\n" in refused.err
+    assert "error: b: The topic does not exist.\n" in refused.err
 
 
 def test_a_retention_that_is_no_duration_is_usage(tallymq: Tallymq, server: Canned) -> None:

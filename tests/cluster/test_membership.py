@@ -73,7 +73,7 @@ async def test_three_nodes_become_five_and_three_again_under_load(operated: Oper
             await publishing.until(LIVELY)
         await asyncio.to_thread(operated.wait_voters, "node-1", "node-2", "node-3", "node-4", "node-5")
         sixth = await asyncio.to_thread(operated.tallymq, "node", "add", "node-6", "--yes", "--no-wait")
-        assert (sixth.returncode, "Five nodes hold copies already" in sixth.stderr + sixth.stdout) == (4, True)
+        assert (sixth.returncode, "the maximum number of nodes" in sixth.stderr + sixth.stdout) == (4, True)
         for name in ("node-1", "node-2"):
             await asyncio.to_thread(operated.remove, name)
             await publishing.until(LIVELY)
@@ -281,15 +281,15 @@ async def test_a_dead_node_is_replaced_and_one_that_lost_its_disk_comes_back(ope
 def test_a_wrong_a_used_and_an_expired_token_let_nobody_in(operated: Operated) -> None:
     operation, joining = operated.begin("add", "node-4")
     wrong = joining._replace(token=replace(parse(joining.token), secret=bytes(32)).text)
-    refused(operated.machine("node-4", wrong, "wrong"), "given out no such token")
+    refused(operated.machine("node-4", wrong, "wrong"), "did not issue this join token")
     right = operated.machine("node-4", joining)
     operated.cluster.nodes.append(right)
     right.start()
     operated.wait(operation)
-    refused(operated.machine("node-4", joining, "thief"), "was used before, with another key")
+    refused(operated.machine("node-4", joining, "thief"), "already used with a different key")
     late, joining = operated.begin("add", "node-5", "--token-lifetime", "1s")
     wait_for("the token's end", lambda: operated.ask("operation", "show", str(late))["stage"] == "failed", END_S)
-    refused(operated.machine("node-5", joining), "The token's time is over.")
+    refused(operated.machine("node-5", joining), "The join token has expired.")
     operated.wait_voters("node-1", "node-2", "node-3", "node-4")
     assert operated.stages().get("node-5", "removed") == "removed"
 

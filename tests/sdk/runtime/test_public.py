@@ -9,8 +9,7 @@ import pytest
 import tallymq
 from tallymq import exceptions
 from tallymq.exceptions import AlreadyDecided, Refused, TallyError
-from tallymq.proto.refusals import REFUSALS
-from tallymq.proto.refusals_client import CLIENT
+from tallymq.proto.refusals import CLIENT, REFUSALS
 
 BASES = {TallyError, Refused, AlreadyDecided}
 

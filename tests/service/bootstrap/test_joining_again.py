@@ -39,7 +39,7 @@ def test_a_machine_that_is_a_node_no_more_is_told_so_and_does_not_start(
         anew = Token("node-4", bytes(32), token_of(made).authority, is_tls=True)
         for token in (token_of(made), anew):
             served.refusals = [Refuse("MEMBERSHIP_ENDED")]
-            with pytest.raises(JoinFailed, match=r"of no use any more: .* taken away for good.* an empty --data"):
+            with pytest.raises(JoinFailed, match=r"of no use any more: .* permanently removed.* an empty --data"):
                 run(data, served.address, token, ports)
         for passing in (Refuse("SHUTTING_DOWN"), Refuse("TOKEN_UNKNOWN"), Bare(grpc.StatusCode.UNIMPLEMENTED)):
             served.refusals = [passing]
