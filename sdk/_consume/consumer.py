@@ -10,12 +10,12 @@ from contextlib import closing, suppress
 from tallymq._base.settings import SETTLE_S_MIN
 from tallymq._base.tasks import end_tasks
 from tallymq._consume.credit import Credit, Prefetch
-from tallymq._consume.failures import Failures
+from tallymq._consume.failures import FailedKeys
 from tallymq._consume.groups import join_group
 from tallymq._consume.handlers import ConsumerSpec, Worker, described
-from tallymq._consume.inbox_outage import LetGo, Reach
+from tallymq._consume.inbox_outage import InboxOutage, Unwanted
 from tallymq._consume.isolation import Isolation, Slot
-from tallymq._consume.leases import LOST_HINT, LeaseCalls, Leased, LeaseLane, Negative, cut_reason
+from tallymq._consume.leases import LOST_HINT, LeaseCalls, Leased, Nack, OutcomeBatcher, cut_reason
 from tallymq._consume.received import Work, credit_bytes, message_of
 from tallymq._consume.subscription import Subscription
 from tallymq._consume.work_queue import WorkQueue
@@ -28,7 +28,7 @@ from tallymq.types import Message, Reject, RetryLater
 log = logging.getLogger("tallymq")
 
 BATCH_BYTES_MAX = 32 * 1024 * 1024
-"""Of the bodies that a handler gets together, decompressed; one goes whatever its size."""
+"""Limit on the decompressed bodies of one batch. A single message may exceed it."""
 BUFFERED_S_MAX = 1.0
 """Once a message has waited this long for a worker, the buffer is released to the other consumers of the group."""
 SLOW_WARNING_INTERVAL_S = 60.0
@@ -45,8 +45,8 @@ class Consumer:
         self._prefetch = Prefetch(spec)
         self._subscription = Subscription(engine, spec, self._prefetch, self)
         self._calls = LeaseCalls(spec.group, spec.topic, engine.routes, engine.channels)
-        self._lanes: dict[int, LeaseLane] = {}
-        self._failures: dict[int, Failures] = {}
+        self._batchers: dict[int, OutcomeBatcher] = {}
+        self._failures: dict[int, FailedKeys] = {}
         self._held: dict[Leased, Work] = {}
         self._received = asyncio.Event()
         locked: set[str] = set()
@@ -60,7 +60,7 @@ class Consumer:
         self._stalled = False
         """Set when the buffer is released: no credit is granted until a worker can begin a message."""
         self._slow_warning_time = 0.0
-        self._reach = Reach(spec)
+        self._outage = InboxOutage(spec)
         self._busy = 0
         self._none_busy = asyncio.Event()
         self._none_busy.set()
@@ -91,9 +91,9 @@ class Consumer:
 
     def receive(self, delivery: messaging_pb2.Delivery, shard: int, credit: Credit) -> None:
         """Queue the messages of a delivery for the workers."""
-        if shard not in self._lanes:
-            self._lanes[shard] = LeaseLane(shard, self._calls)
-            self._failures[shard] = Failures()
+        if shard not in self._batchers:
+            self._batchers[shard] = OutcomeBatcher(shard, self._calls)
+            self._failures[shard] = FailedKeys()
             self._tasks.append(asyncio.create_task(self._keep_leases(shard)))
         now = self._engine.loop.time()
         for number, record in enumerate(delivery.records.records):
@@ -141,17 +141,22 @@ class Consumer:
         try:
             await worker.clean()
         except Exception as error:  # noqa: BLE001 - whatever a driver raises, it is tried again
-            log.info("Old turns of %s stay for now: %s", self._spec.topic, described(error))
+            log.info("Could not delete old key locks of %s: %s", self._spec.topic, described(error))
 
     async def _handled_together(self, worker: Worker, works: list[Work]) -> bool:
         await worker.wait_for_thread()
         try:
             with closing(self._isolation.enter(self, suspect=False)) as slot:
                 await self._call(worker, works, slot)
-        except LetGo:
+        except Unwanted:
             return False
         except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, it is one message's fault
-            log.info("%d messages of %s go each alone: %s", len(works), self._spec.topic, _reason(error))
+            log.info(
+                "A batch of %d messages of %s failed and is retried singly: %s",
+                len(works),
+                self._spec.topic,
+                _reason(error),
+            )
             self._reserved[worker] = works
             return False
         for work in works:
@@ -171,27 +176,27 @@ class Consumer:
                     log.info(
                         "Message %s of %s was done before; acknowledged, not run", work.message.id, self._spec.topic
                     )
-            except LetGo:
+            except Unwanted:
                 # Its lease is lost, or close() releases it.
                 self._keep_valid([work])
                 return
             except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
-                self._settle(work, _negative_for(work.message, error))
+                self._settle(work, _nack_for(work.message, error))
             else:
                 self._settle(work, None)
             if work.suspect:
                 # If the next suspect killed the process first, this one would be charged too.
-                await self._lanes[work.shard].flush()
+                await self._batchers[work.shard].flush()
 
     async def _call(self, worker: Worker, works: Sequence[Work], slot: Slot) -> bool:
-        """Call the handler as soon as it may run; see Worker.handle. Raises LetGo if it is not to run here any more."""
+        """Call the handler as soon as it may run; see Worker.handle. Raises Unwanted if it must not run."""
 
         def any_lost() -> bool:
             return any(self._is_lost(work) for work in works)
 
         def check_wanted() -> None:
             if self._closing or any_lost():
-                raise LetGo
+                raise Unwanted
 
         await slot.wait()
         check_wanted()
@@ -205,7 +210,7 @@ class Consumer:
                 check_wanted()
             began = loop.time()
             try:
-                return await self._reach.handle(worker, await _readable(worker, works), any_lost)
+                return await self._outage.handle(worker, await _readable(worker, works), any_lost)
             finally:
                 self._prefetch.observe((loop.time() - began) / len(works))
         finally:
@@ -231,15 +236,15 @@ class Consumer:
                 self._spec.lease_ms / 1000,
             )
 
-    def _settle(self, work: Work, failure: Negative | None) -> None:
+    def _settle(self, work: Work, failure: Nack | None) -> None:
         """Report how a message was handled, unless its lease is lost."""
         self._drop(work)
         if work.lost:
             return
         if failure is None:
-            self._lanes[work.shard].acknowledge(work.leased)
+            self._batchers[work.shard].acknowledge(work.leased)
             return
-        self._lanes[work.shard].give_back(work.leased, failure)
+        self._batchers[work.shard].nack(work.leased, failure)
         if work.message.attempt_token and not failure.dead_letter:
             self._failures[work.shard].note(work.leased, work.message.key_hash, self._engine.loop.time())
 
@@ -291,14 +296,14 @@ class Consumer:
 
     def _release(self, works: list[Work]) -> None:
         for work in self._keep_valid(works):
-            self._lanes[work.shard].release(work.leased, refundable=work.refundable)
+            self._batchers[work.shard].release(work.leased, refundable=work.refundable)
             self._forget(work)
 
     async def _flush(self, timeout_s: float) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                for lane in list(self._lanes.values()):
-                    await lane.flush()
+                for batcher in list(self._batchers.values()):
+                    await batcher.flush()
 
     async def _keep_leases(self, shard: int) -> None:
         """Extend the leases on a shard that are half over.
@@ -331,7 +336,7 @@ class Consumer:
     async def close(self, timeout_s: float) -> None:
         """Release what waits, let handlers finish within `timeout_s`, and report their outcomes."""
         self._closing = True
-        self._reach.close()
+        self._outage.close()
         loop = self._engine.loop
         deadline = loop.time() + timeout_s
         if self._watcher is not None:
@@ -343,7 +348,7 @@ class Consumer:
         # The lease of a handler that goes on regardless is left to expire.
         self._release([work for work in self._held.values() if not work.running])
         await self._flush(max(deadline - loop.time(), SETTLE_S_MIN))
-        await asyncio.gather(*(lane.close() for lane in self._lanes.values()))
+        await asyncio.gather(*(batcher.close() for batcher in self._batchers.values()))
         for worker in self._workers:
             await worker.close(wait=finished)
 
@@ -371,24 +376,24 @@ async def _readable(worker: Worker, works: Sequence[Work]) -> list[Message]:
     def read() -> list[Message]:
         return [work.readable() for work in works]
 
-    return await worker.aside(read) if any(work.compressed is not None for work in works) else read()
+    return await worker.run_in_thread(read) if any(work.compressed is not None for work in works) else read()
 
 
-def _negative_for(message: Message, error: Exception) -> Negative:
+def _nack_for(message: Message, error: Exception) -> Nack:
     """Return how a message goes back after its handler raised `error`, and log what was not deliberate."""
     if isinstance(error, RetryLater):
         delay_ms = min(DELAY_MS_MAX, max(1, round(error.delay_s * 1000)))
-        return Negative(delay_ms=delay_ms, reason=cut_reason(str(error)))
+        return Nack(delay_ms=delay_ms, reason=cut_reason(str(error)))
     if isinstance(error, StaleAttempt):
         # Its lease has ended, so this changes nothing; if it has not after all, it comes again with a higher token.
         log.warning("%s", error)
     elif not isinstance(error, Reject):
         log.warning("Message %s of %s, attempt %d, failed", message.id, message.topic, message.attempt, exc_info=error)
-    return Negative(reason=cut_reason(_reason(error)), dead_letter=isinstance(error, Reject))
+    return Nack(reason=cut_reason(_reason(error)), dead_letter=isinstance(error, Reject))
 
 
 def _reason(error: BaseException) -> str:
-    """The exception's type and text; a Reject's is its text alone, for the user wrote it for this."""
+    """Return the reason to store with a dead letter. A Reject's text was written for that."""
     if isinstance(error, Reject):
         return str(error) or "rejected"
     return described(error)

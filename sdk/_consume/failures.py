@@ -1,12 +1,12 @@
-"""What failed of a key in a lease: messages that were delivered behind it are not to be handled, they come again."""
+"""Failed keys per lease. Later messages of a failed key must be skipped; the server delivers them again."""
 
 from __future__ import annotations
 
 from tallymq._consume.leases import Leased
 
 
-class Failures:
-    """Of one consumer and one shard, for only who keeps the shard's leases knows when they have ended.
+class FailedKeys:
+    """One per consumer and shard, because the task that extends a shard's leases also expires these entries.
 
     A lease may hold several messages of a key, and some may arrive after the first has failed.
     """
@@ -15,7 +15,7 @@ class Failures:
         self._failed: dict[tuple[int, int, int], tuple[int, float]] = {}
 
     def note(self, leased: Leased, key_hash: int, now_s: float) -> None:
-        """This message goes back: the service takes what is behind it out of the lease."""
+        """Record a nack, which makes the server take the key's later messages out of the lease."""
         self._failed.setdefault((leased.queue, leased.lease, key_hash), (leased.offset, now_s))
 
     def is_behind_one(self, leased: Leased, key_hash: int) -> bool:
@@ -24,7 +24,7 @@ class Failures:
         return offset < leased.offset
 
     def forget(self, until_s: float) -> None:
-        """Forget what failed before then: its lease has ended."""
+        """Forget failures before `until_s`, whose leases have ended."""
         while self._failed:
             first = next(iter(self._failed))
             if self._failed[first][1] >= until_s:

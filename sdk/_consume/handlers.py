@@ -1,8 +1,4 @@
-"""Runs a consumer's handler for one message, or for several: blocking ones in a thread of their worker, async ones on
-the loop.
-
-With an inbox, the handler's effect and the proof that it was done commit in one transaction of the user's database.
-"""
+"""Calls a consumer's handler: a blocking one in its worker's thread, an async one on the event loop."""
 
 from __future__ import annotations
 
@@ -41,7 +37,7 @@ ABANDONED_THREADS_MAX = 4
 
 @dataclass(frozen=True, slots=True)
 class ConsumerSpec:
-    """What @consumer was told."""
+    """The options of one @consumer."""
 
     topic: str
     group: str
@@ -53,8 +49,7 @@ class ConsumerSpec:
     from_start: bool
     source: Source | None
     batch: int = 0
-    """At most so many messages in one call, as a list; 0: one, as itself."""
-
+    """The longest list of messages per call; 0 passes single messages."""
     prefetch: int | None = None
     timeout_s: float | None = None
     """How long one call of the handler may take."""
@@ -69,7 +64,7 @@ class ConsumerSpec:
 
 
 def wants_database(handler: Handler) -> bool:
-    """Tell (message, db) from (message), or (messages, db) from (messages). Raises ConfigurationError otherwise."""
+    """Return whether the handler takes `db`. Raises ConfigurationError unless it takes one or two arguments."""
     parameters = list(inspect.signature(handler).parameters.values())
     needed = [each for each in parameters if each.default is each.empty and each.kind is not each.VAR_POSITIONAL]
     if not 1 <= len(needed) <= 2 or any(each.kind is each.KEYWORD_ONLY for each in needed):
@@ -78,7 +73,7 @@ def wants_database(handler: Handler) -> bool:
 
 
 class HandlerLeft(Exception):
-    """A handler raised what is no Exception; its message goes back like any that failed."""
+    """A handler raised a BaseException such as SystemExit, which would stop the event loop. The attempt fails."""
 
 
 class HandlerTimeout(Exception):
@@ -138,7 +133,7 @@ class Worker:
 
     @property
     def reached(self) -> bool:
-        """Whether the handler itself was called last time: what failed before that is not a message's fault."""
+        """Whether the last `handle` got as far as the handler. An earlier failure is not the message's fault."""
         return self._call.reached
 
     async def wait_for_thread(self) -> None:
@@ -148,32 +143,30 @@ class Worker:
             await asyncio.wait(self._abandoned, return_when=asyncio.FIRST_COMPLETED)
 
     async def handle(self, messages: Sequence[Message]) -> bool:
-        """Run the handler; False if the inbox says that the message was done before. Raises what the handler raises.
+        """Call the handler. Return False if the inbox shows that the message was already handled.
 
-        Several, all different, are one call and one local transaction: NotTogether if any of them was done before.
-        What is no Exception (SystemExit, a cancellation of its own) is raised as HandlerLeft: it would end our loop.
+        A batch of distinct messages is one call and one transaction. Raises what the handler raises, and SplitBatch if
+        any message of a batch was already handled.
         """
         call = self._call = _Call(messages)
         try:
             return await self._handle(call)
-        except HandlerTimeout:
-            # The turn of its key is not noted: the abandoned call may hold that row's lock, and cannot commit.
-            raise
-        except Exception:
-            # Several go each alone now, and are noted then.
-            if self.reached and len(messages) == 1 and messages[0].attempt_token:
+        except Exception as error:
+            # An abandoned thread may still lock the key's row. A failed batch is retried singly and recorded then.
+            abandoned = isinstance(error, HandlerTimeout) and self._thread is not None
+            if self.reached and not abandoned and len(messages) == 1 and messages[0].attempt_token:
                 await self._note_failed(messages)
             raise
 
     async def _note_failed(self, messages: Sequence[Message]) -> None:
-        """Note the turn that was rolled back with the handler's transaction, before the message is given back.
+        """Store the fencing token that was rolled back with the handler's transaction, before the nack.
 
-        It may be a dead letter next, and whoever was paused with an earlier delivery must not do it after that.
+        The message may become a dead letter next, and a consumer paused on an earlier delivery must not apply it then.
         """
         try:
-            await self._run(lambda inbox, dialect: inbox.turns.take(dialect, messages), commit=True)
-        except Exception as error:  # noqa: BLE001 - whatever a driver raises, what the handler raised says more
-            log.info("That an attempt failed could not be noted: %s: %s", type(error).__name__, error)
+            await self._run(lambda inbox, dialect: inbox.key_locks.take(dialect, messages), commit=True)
+        except Exception as error:  # noqa: BLE001 - the handler's own error matters more
+            log.info("Could not store the fencing token of a failed attempt: %s: %s", type(error).__name__, error)
 
     async def _handle(self, call: _Call) -> bool:
         if len(call.messages) == 1 and call.messages[0].id in self._locked:
@@ -268,47 +261,47 @@ class Worker:
         call.reached = True
         return self._spec.handler(list(call.messages) if self._spec.batch else call.messages[0], *database)
 
-    async def aside(self, work: Callable[[], Result]) -> Result:
-        """Do what may take long in the worker's thread, if it has one."""
+    async def run_in_thread(self, work: Callable[[], Result]) -> Result:
+        """Run slow work in the worker's thread, if it has one."""
         if self._thread is None:
             return work()
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     async def clean(self) -> None:
-        """Let a page of old turns go, if it is time for one. Raises the driver's error."""
-        if self._inbox is not None and self._inbox.turns.cleaning_is_due:
-            await self._run(lambda inbox, dialect: inbox.turns.clean(dialect), commit=True)
+        """Delete a page of old key locks if that is due. Raises the driver's error."""
+        if self._inbox is not None and self._inbox.key_locks.cleaning_is_due:
+            await self._run(lambda inbox, dialect: inbox.key_locks.clean(dialect), commit=True)
 
     async def probe_inbox(self) -> None:
-        """Look whether the inbox is there; the driver's error says if it is not."""
+        """Raise the driver's error if the inbox table is missing."""
         await self._run(lambda _inbox, _dialect: steps.probe_inbox(), commit=False)
 
     async def probe_turns(self) -> None:
-        """Look whether the table of turns is there; the driver's error says if it is not."""
+        """Raise the driver's error if the table of key locks is missing."""
         await self._run(lambda _inbox, _dialect: probe_turns(), commit=False)
 
-    async def trouble(self, like: Message) -> BaseException | None:
-        """Return the error with which no message like this one could be begun now; None if others can be.
+    async def probe_claim(self, like: Message) -> BaseException | None:
+        """Return the error that would keep any such message from being claimed now, or None.
 
-        It claims one that does not exist, and rolls that back. So it tells a database that is out of reach, read-only
-        or without our tables from a message that cannot be claimed, as where another consumer holds it.
+        It claims a made-up message and rolls back. That tells a database that is unreachable, read-only or without our
+        tables from a problem with one message, such as another consumer holding its row.
         """
-        nobody = replace(like, id=secrets.token_hex(16), outbox_id="", key_hash=secrets.randbits(63))
+        made_up = replace(like, id=secrets.token_hex(16), outbox_id="", key_hash=secrets.randbits(63))
 
         def claim(inbox: Inbox, dialect: str) -> Plain:
-            yield from inbox.claims(dialect, [nobody])
+            yield from inbox.claims(dialect, [made_up])
 
         try:
             await self._run(claim, commit=False)
         except StaleAttempt:
-            # So the database says.
+            # The database answered.
             return None
         except asyncio.CancelledError as error:
             raise_if_cancelled()
             return error
         except GeneratorExit:
             raise
-        except BaseException as error:  # noqa: BLE001 - SystemExit of a user's connect() too: it would end our loop
+        except BaseException as error:  # noqa: BLE001 - a SystemExit from connect() would stop the loop
             return error
         return None
 

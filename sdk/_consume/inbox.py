@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any
 
-from tallymq._consume.key_locks import NotTogether, Turns
+from tallymq._consume.key_locks import KeyLocks, SplitBatch
 from tallymq.databases import errors, steps
 from tallymq.databases.sources import Source
 from tallymq.databases.stack import Stack, drive, drive_async
@@ -29,7 +29,7 @@ _IN_FAILED_TRANSACTION = "25P02"
 
 
 class RolledBack(Exception):
-    """The handler returned, but there is nothing of its transaction left to commit; its message goes back."""
+    """The handler returned, but its transaction was rolled back. The attempt fails."""
 
     def __init__(self, what: str) -> None:
         super().__init__(
@@ -48,12 +48,12 @@ class Inbox:
         self._claimed_ms = 0
         self._in_handler = False
         """True from the call of the handler until it returns, so also after it raised."""
-        self.turns = Turns(group, topic)
+        self.key_locks = KeyLocks(group, topic)
 
     def handle(self, messages: Sequence[Message], handler: Callable[[Any], None]) -> bool:
         """Claim the messages and call `handler(connection)` in one transaction. Return False if already handled."""
 
-        def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
+        def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             first = drive(stack, connection, self.claims(stack.dialect, messages))
             if first:
                 self._in_handler = True
@@ -67,7 +67,7 @@ class Inbox:
     async def handle_async(self, messages: Sequence[Message], handler: Callable[[Any], Awaitable[None]]) -> bool:
         """The async form of `handle`."""
 
-        async def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
+        async def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             first = await drive_async(stack, connection, self.claims(stack.dialect, messages))
             if first:
                 self._in_handler = True
@@ -81,7 +81,7 @@ class Inbox:
     def run(self, make: Callable[[str], Plain], commit: bool) -> None:
         """Run the statements of `make(dialect)` in a transaction, then commit or roll back."""
 
-        def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
+        def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             drive(stack, connection, make(stack.dialect))
             return commit
 
@@ -90,7 +90,7 @@ class Inbox:
     async def run_async(self, make: Callable[[str], Plain], commit: bool) -> None:
         """The async form of `run`."""
 
-        async def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - a driver's
+        async def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             await drive_async(stack, connection, make(stack.dialect))
             return commit
 
@@ -115,24 +115,23 @@ class Inbox:
                 _log_not_closed(error)
 
     def claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
-        """First in the handler's transaction: tell whether none was done before. Raises NotTogether, StaleAttempt."""
-        # By its number is known what an outbox sends again, with another id, if its database lost that it was out.
-        # By its id alone consumers of earlier builds know it, and while a program is upgraded both are at work.
+        """Insert the inbox rows and lock the keys. Return whether all are new. Raises SplitBatch, StaleAttempt."""
+        # An outbox that lost its progress sends a message again under a new ID, so the outbox ID is claimed too.
+        # The message ID is still claimed, because inbox rows of older consumers have only that.
         named = [(name, each) for each in messages for name in (each.id, each.outbox_id) if name]
         rows = [(self._group, name, each.topic, each.queue, each.offset) for name, each in named]
         self._claimed_ms = steps.now_ms()
         claimed = yield from steps.claim(dialect, rows, self._claimed_ms)
         first = _all_new(messages, claimed - (len(rows) - len(messages)))
         if first:
-            yield from self.turns.take(dialect, messages)
+            yield from self.key_locks.take(dialect, messages)
         return first
 
     def _still_claimed(self, dialect: str, messages: Sequence[Message]) -> Plain:
-        """Last in the handler's transaction: raise RolledBack if the claims are not there any more.
+        """Raise RolledBack if the claims are gone. Runs after the handler, before COMMIT.
 
-        A handler may catch an error with which the database gave the transaction up, or roll back by itself. COMMIT
-        would say nothing of it, not even PostgreSQL's, and the message would be acknowledged without its effect. What
-        was claimed was claimed together: one row stands for all.
+        The handler may have rolled back, or caught an error that aborted the transaction. COMMIT reports neither, so
+        the message would be acknowledged without its effect. The rows were inserted together, so one stands for all.
         """
         try:
             if (yield from steps.is_in_claiming_transaction(dialect, self._claimed_ms)):
@@ -148,7 +147,7 @@ class Inbox:
             raise RolledBack("its transaction was rolled back, by the handler or with an error that it caught")
 
     def _in_transaction(self, work: Callable[[Stack, Any], bool]) -> bool:
-        """Do this in a transaction of the inbox, and commit if it returns True. Retry after a conflict."""
+        """Run `work` in a transaction, and commit if it returns True. Retry after a conflict."""
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
                 return self._try_transaction(work)
@@ -159,7 +158,7 @@ class Inbox:
         return self._try_transaction(work)
 
     def _may_retry(self, error: Exception) -> bool:
-        """Tell whether a conflict hit the inbox's statements or COMMIT. One that the handler raised is its failure."""
+        """Return whether a conflict hit the inbox's statements or COMMIT. One in the handler fails the attempt."""
         return not self._in_handler and errors.is_conflict(error)
 
     def _try_transaction(self, work: Callable[[Stack, Any], bool]) -> bool:
@@ -179,7 +178,7 @@ class Inbox:
         finally:
             self._put_away(stack, connection, clean)
 
-    def _put_away(self, stack: Stack, connection: Any, clean: bool) -> None:  # noqa: ANN401 - a driver's
+    def _put_away(self, stack: Stack, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
         try:
             if not clean:
                 stack.rollback(connection)
@@ -216,7 +215,7 @@ class Inbox:
         finally:
             await asyncio.shield(self._put_away_async(stack, connection, clean))
 
-    async def _put_away_async(self, stack: Stack, connection: Any, clean: bool) -> None:  # noqa: ANN401 - a driver's
+    async def _put_away_async(self, stack: Stack, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
         try:
             if not clean:
                 await stack.rollback(connection)
@@ -234,9 +233,9 @@ def _pause_s(retry: int) -> float:
 
 
 def _all_new(messages: Sequence[Message], claimed: int) -> bool:
-    """Tell whether none was done before. Raises NotTogether where some were and others not, or who can tell."""
+    """Return whether all messages are new. Raises SplitBatch for a batch in which some are not."""
     if claimed != len(messages) > 1:
-        raise NotTogether
+        raise SplitBatch
     return claimed == len(messages)
 
 

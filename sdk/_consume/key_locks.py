@@ -1,4 +1,4 @@
-"""What one worker knows of the turns of keys in its consumer's database: it takes them, and lets old ones go."""
+"""A worker's use of the key locks: rows with the highest fencing token that each key was handled with."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message
 
 
-class NotTogether(Exception):
-    """Some of several messages were done before, by the inbox, or came too late: they are to be handled each alone."""
+class SplitBatch(Exception):
+    """Part of a batch was already handled or is stale, so its messages must be handled singly."""
 
 
-class Turns:
-    """Of one worker's consumer group and topic."""
+class KeyLocks:
+    """The key locks of one consumer group and topic."""
 
     def __init__(self, group: str, topic: str) -> None:
         self._group = group
@@ -24,18 +24,18 @@ class Turns:
         self._after: str | None = None
 
     def take(self, dialect: str, messages: Sequence[Message]) -> Plain:
-        """In the handler's transaction, before the handler. Raises StaleAttempt, or NotTogether of several messages."""
+        """Lock the keys before the handler runs. Raises StaleAttempt, or SplitBatch for a batch."""
         wanted: dict[int, turns.Turn] = {}
         for each in messages:
             turn = turns.Turn(each.queue, each.key_hash, each.attempt_token)
             if turn.token and wanted.setdefault(each.key_hash, turn) != turn:
-                # Two of a key, of two leases: one of them has ended.
-                raise NotTogether
+                # Two messages of a key from different leases: one lease has ended.
+                raise SplitBatch
         if not wanted:
             return
         late = yield from turns.take(dialect, self._group, self._topic, list(wanted.values()))
         if late and len(messages) > 1:
-            raise NotTogether
+            raise SplitBatch
         if late:
             message = messages[0]
             raise StaleAttempt(
@@ -44,16 +44,16 @@ class Turns:
             )
         self._taken += len(wanted)
         if self._after is None:
-            # Workers begin anywhere, each somewhere else.
+            # Workers start their cleanup at different keys.
             self._after = next(iter(wanted.values())).name
 
     @property
     def cleaning_is_due(self) -> bool:
-        """Whether as many turns were taken as are looked at in one go."""
+        """Whether a page's worth of keys was locked since the last cleanup."""
         return self._taken >= turns.PAGE
 
     def clean(self, dialect: str) -> Plain:
-        """In a transaction: let old rows go, of one page; the next goes on there, and around."""
+        """Delete the old rows of one page. The next call continues after it and wraps around."""
         self._taken = 0
         self._after = yield from turns.clean(
             dialect, self._group, self._topic, self._after or "", now_ms() - turns.KEPT_MS

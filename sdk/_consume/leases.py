@@ -21,7 +21,7 @@ RANGES_MAX = 1_024
 OFFSETS_MAX = 16_384
 CALL_TIMEOUT_S = 5.0
 GIVE_UP_S = 60.0
-"""An acknowledgement not taken for so long is dropped: its lease has ended, the message comes again."""
+"""A call is given up after this long. The lease then expires and the message is delivered again."""
 REASON_BYTES_MAX = 1_024
 SHORTEST_LEASE_MS = 1_000
 LOST_HINT = (
@@ -32,7 +32,7 @@ LOST_HINT = (
 
 @dataclass(frozen=True, slots=True, order=True)
 class Leased:
-    """One delivered message, as its lease names it."""
+    """Identifies one delivery of a message."""
 
     queue: int
     lease: int
@@ -40,8 +40,8 @@ class Leased:
 
 
 @dataclass(frozen=True, slots=True)
-class Negative:
-    """How a message goes back: messages with the same answer share a request."""
+class Nack:
+    """The options of a nack. Messages with equal options share a request."""
 
     delay_ms: int = 0
     reason: str = ""
@@ -84,7 +84,7 @@ class LeaseCalls:
         self._channels = channels
 
     async def acknowledge(self, shard: int, leased: Sequence[Leased]) -> None:
-        """They are done."""
+        """Acknowledge messages."""
         for part in _parts(ranges_of(self._topic, leased)):
             request = messaging_pb2.AcknowledgeRequest(consumer_group=self._group, ranges=part)
             reply = await self.call(shard, "Acknowledge", request, messaging_pb2.LeaseReply)
@@ -98,8 +98,8 @@ class LeaseCalls:
                     LOST_HINT,
                 )
 
-    async def give_back(self, shard: int, leased: Sequence[Leased], how: Negative) -> None:
-        """They must come again, or go to the dead letters."""
+    async def nack(self, shard: int, leased: Sequence[Leased], how: Nack) -> None:
+        """Fail an attempt: the messages are retried or become dead letters."""
         for part in _parts(ranges_of(self._topic, leased)):
             request = messaging_pb2.NegativeAcknowledgeRequest(
                 consumer_group=self._group,
@@ -111,13 +111,13 @@ class LeaseCalls:
             await self.call(shard, "NegativeAcknowledge", request, messaging_pb2.LeaseReply)
 
     async def release(self, shard: int, leased: Sequence[Leased]) -> None:
-        """They were not handled: they go to another consumer at once and keep their attempt count."""
+        """Return unhandled messages. They are due at once and keep their attempt count."""
         await self._apply(shard, "Release", messaging_pb2.ReleaseRequest(consumer_group=self._group), leased)
 
     async def extend(
         self, shard: int, leased: Sequence[Leased], lease_ms: int, *, begin_attempt: bool = False
     ) -> set[Leased]:
-        """They need more time. Return those whose lease is lost."""
+        """Extend leases. Return the messages whose lease is lost."""
         request = messaging_pb2.ExtendRequest(
             consumer_group=self._group, lease_ms=lease_ms, begin_attempt=begin_attempt
         )
@@ -195,14 +195,14 @@ def _parts(ranges: list[messaging_pb2.LeasedRange]) -> list[list[messaging_pb2.L
     return [ranges[start : start + RANGES_MAX] for start in range(0, len(ranges), RANGES_MAX)]
 
 
-class LeaseLane:
-    """What is to be said about the leases of one shard; said as soon as the last was taken. Credit bounds it."""
+class OutcomeBatcher:
+    """Batches the outcomes for one shard, with one request in flight. The consumer's credit bounds the backlog."""
 
     def __init__(self, shard: int, calls: LeaseCalls) -> None:
         self._shard = shard
         self._calls = calls
         self._done: list[Leased] = []
-        self._back: dict[Negative, list[Leased]] = {}
+        self._back: dict[Nack, list[Leased]] = {}
         self._released: list[Leased] = []
         self._cut_short: list[Leased] = []
         self._wake = asyncio.Event()
@@ -211,29 +211,29 @@ class LeaseLane:
         self._task = asyncio.create_task(self._run())
 
     def acknowledge(self, leased: Leased) -> None:
-        """It is done."""
+        """Queue an acknowledgement."""
         self._done.append(leased)
         self._idle.clear()
         self._wake.set()
 
-    def give_back(self, leased: Leased, how: Negative) -> None:
-        """It must come again."""
+    def nack(self, leased: Leased, how: Nack) -> None:
+        """Queue a nack."""
         self._back.setdefault(how, []).append(leased)
         self._idle.clear()
         self._wake.set()
 
     def release(self, leased: Leased, *, refundable: bool) -> None:
-        """It was not handled. Where the cluster cannot refund the attempt, its lease is cut short instead."""
+        """Queue a release. If the cluster cannot refund the attempt, the lease is cut short instead."""
         (self._released if refundable else self._cut_short).append(leased)
         self._idle.clear()
         self._wake.set()
 
     async def flush(self) -> None:
-        """Wait until all was said."""
+        """Wait until everything queued was sent."""
         await self._idle.wait()
 
     async def close(self) -> None:
-        """Stop, whatever is left."""
+        """Stop, and drop what is still queued."""
         self._task.cancel()
         await asyncio.gather(self._task, return_exceptions=True)
 
@@ -241,7 +241,7 @@ class LeaseLane:
         while True:
             await self._wake.wait()
             self._wake.clear()
-            # One turn of the loop, so that handlers which end together are acknowledged together.
+            # Yield once, so that handlers that finish together are acknowledged together.
             await asyncio.sleep(0)
             done, self._done = self._done, []
             back, self._back = self._back, {}
@@ -250,14 +250,14 @@ class LeaseLane:
             try:
                 if done:
                     await self._calls.acknowledge(self._shard, done)
-                # Dead letters first: what is behind one of them counts as delivered once that is none any more.
+                # Dead letters first: a nack takes its key's later messages out of the lease, a dead letter does not.
                 for how, leased in sorted(back.items(), key=lambda item: not item[0].dead_letter):
-                    await self._calls.give_back(self._shard, leased, how)
+                    await self._calls.nack(self._shard, leased, how)
                 if released:
                     await self._calls.release(self._shard, released)
                 if cut_short:
                     await self._calls.extend(self._shard, cut_short, SHORTEST_LEASE_MS)
             except TallyError as error:
-                log.warning("Leases could not be settled, the messages will come again: %s", error)
+                log.warning("Could not report outcomes, so the messages will be delivered again: %s", error)
             if not (self._done or self._back or self._released or self._cut_short):
                 self._idle.set()

@@ -1,4 +1,4 @@
-"""What came from the service: as handlers see it, and as a consumer holds it, for which it gave credit."""
+"""Delivered messages, as handlers see them and as the consumer tracks them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         visible_time=utc_time(delivery.visible_time_ms) if delivery.visible_time_ms else datetime.now(UTC),
         attempt_token=delivery.lease if delivery.ordered_by_key else 0,
         key_hash=xxhash.xxh64_intdigest(record.key, 0) if record.key else 0,
-        # Looked for only where a header was left out, as ours are.
+        # Internal headers are hidden, so look for this one only if some header is.
         outbox_id=outbox_id(delivery.topic, record) if len(facts["headers"]) < len(record.headers) else "",
         **facts,
     )
@@ -60,7 +60,7 @@ class Work:
 
     @property
     def plain_size(self) -> int:
-        """The size of what a handler gets, as the producer stated it: a few bytes may become many."""
+        """The decompressed size, as the producer stated it."""
         return self.size if self.compressed is None else self.compressed.plain_bytes
 
     def readable(self) -> Message:
@@ -69,6 +69,6 @@ class Work:
 
 
 def credit_bytes(record: messaging_pb2.Record) -> int:
-    """Return the bytes a record takes in its batch: itself, its tag and its length prefix. Credit is counted so."""
+    """Return the bytes a record takes in its batch: itself, its tag and its length prefix. Credit counts these."""
     size = record.ByteSize()
     return size + 1 + max(1, (size.bit_length() + 6) // 7)

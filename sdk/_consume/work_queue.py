@@ -1,4 +1,4 @@
-"""What was received and waits for a worker of a consumer: of one key one after the other, where that is asked for."""
+"""A consumer's queue of messages that wait for a worker, optionally serialized by key."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from tallymq._consume.received import Work
 
 
 class WorkQueue:
-    """A worker takes the first that is free. While it has messages of a key, what comes of that key waits behind them.
+    """Any worker takes the first ready message. While a worker has a key, later messages of that key wait.
 
-    So a handler that hangs, or is slow, holds up its own key. Were each key one worker's, it would hold up all of that
-    worker's keys, and once these have used all credit up, everything.
+    So a slow handler blocks only its own key. With keys assigned to workers it would block all of that worker's keys,
+    and the whole consumer once those had used up the credit.
     """
 
     def __init__(self, *, by_key: bool) -> None:
         self._by_key = by_key
         self._free: deque[Work] = deque()
         self._waiting: list[asyncio.Future[None]] = []
-        """Workers that have nothing to do, the first first: as many are woken as there are messages free."""
+        """Idle workers in order of arrival. One is woken for each ready message."""
         self._behind: dict[int, deque[Work]] = {}
-        """By the hash of each key that has a message that is free, or with a worker."""
+        """The waiting messages of each key that has one ready or with a worker, by key hash."""
         self.blocked = 0
         """How many messages wait behind another of their key."""
 
     def put(self, work: Work) -> None:
-        """Take one more."""
+        """Add a message."""
         key = self.key_of(work)
         if key in self._behind:
             self._behind[key].append(work)
@@ -38,15 +38,15 @@ class WorkQueue:
         self._set_free(work)
 
     async def take(self, count_max: int, bytes_max: int) -> list[Work]:
-        """Return what is next once there is something, as many as are there. `done` has to be told of them.
+        """Wait for a message and return up to `count_max`. The caller must pass them to `done`.
 
-        One is taken whatever its size, several up to `bytes_max` as handlers get them.
+        The first is taken whatever its size; more only up to `bytes_max`, decompressed.
         """
         if len(self._free) <= len(self._waiting):
             await self._wait()
         works = [self._free.popleft()]
         size = works[0].plain_size
-        # One is left for each that waits, and of the others an equal part.
+        # Leave one message for each idle worker, and share the rest equally.
         more_free = (len(self._free) - len(self._waiting)) // (len(self._waiting) + 1)
         while len(works) < count_max:
             behind = self._behind.get(self.key_of(works[-1]))
@@ -62,7 +62,7 @@ class WorkQueue:
         return works
 
     def done(self, works: Sequence[Work]) -> None:
-        """A worker has nothing of their keys any more."""
+        """Unblock the keys of these messages."""
         for key in {self.key_of(work) for work in works} - {0}:
             if behind := self._behind[key]:
                 self.blocked -= 1
@@ -71,7 +71,7 @@ class WorkQueue:
                 del self._behind[key]
 
     async def _wait(self) -> None:
-        """Return once one is free that is nobody else's."""
+        """Return once a ready message is reserved for the caller."""
         woken = asyncio.get_running_loop().create_future()
         self._waiting.append(woken)
         try:

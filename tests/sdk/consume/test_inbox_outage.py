@@ -22,7 +22,7 @@ from tests.support.nodes import Cluster
 from tests.support.servers import Postgres, Server
 from tests.support.waiting import until, wait_for
 
-AWAY = "is out of reach"
+AWAY = "is unreachable; messages wait"
 ONCE = Retry(1, "1s")
 """One attempt: if that is lost the message is."""
 STACKS = [

@@ -7,8 +7,8 @@ from typing import cast
 from unittest.mock import patch
 
 from tallymq import Message, Retry, Tally
-from tallymq._consume.failures import Failures
-from tallymq._consume.leases import LeaseCalls, Leased, LeaseLane, Negative
+from tallymq._consume.failures import FailedKeys
+from tallymq._consume.leases import LeaseCalls, Leased, Nack, OutcomeBatcher
 from tallymq._transport.channel import Channels
 from tallymq._transport.routes import Routes
 from tallymq.memory import Broker
@@ -59,7 +59,7 @@ def test_several_of_a_key_are_one_batch_and_what_is_behind_a_failure_comes_after
 
 
 def test_what_arrives_after_a_failure_of_its_key_and_lease_is_known_to_be_behind_it() -> None:
-    failures = Failures()
+    failures = FailedKeys()
     failures.note(Leased(queue=1, lease=7, offset=20), key_hash=5, now_s=100.0)
     failures.note(Leased(queue=1, lease=8, offset=30), key_hash=5, now_s=200.0)
     assert failures.is_behind_one(Leased(1, 7, 21), 5)
@@ -93,12 +93,12 @@ async def test_dead_letters_are_told_before_what_comes_again_behind_them() -> No
     told: list[bool] = []
 
     class Calls(LeaseCalls):
-        async def give_back(self, shard: int, leased: Sequence[Leased], how: Negative) -> None:
+        async def nack(self, shard: int, leased: Sequence[Leased], how: Nack) -> None:
             told.append(how.dead_letter)
 
-    lane = LeaseLane(0, Calls("bank-b", TOPIC, cast("Routes", None), cast("Channels", None)))
-    for offset, how in enumerate((Negative(delay_ms=9), Negative(dead_letter=True), Negative(delay_ms=9))):
-        lane.give_back(Leased(0, 7, offset), how)
+    lane = OutcomeBatcher(0, Calls("bank-b", TOPIC, cast("Routes", None), cast("Channels", None)))
+    for offset, how in enumerate((Nack(delay_ms=9), Nack(dead_letter=True), Nack(delay_ms=9))):
+        lane.nack(Leased(0, 7, offset), how)
     await lane.flush()
     await lane.close()
     assert told == [True, False]

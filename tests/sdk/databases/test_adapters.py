@@ -10,7 +10,7 @@ import pytest
 
 from tallymq import Message, Retry, StaleAttempt
 from tallymq._consume.handlers import ConsumerSpec, Worker
-from tallymq._consume.key_locks import NotTogether
+from tallymq._consume.key_locks import SplitBatch
 from tallymq.databases import turns
 from tallymq.databases.checker import Checker
 from tallymq.databases.sources import source_of
@@ -252,10 +252,10 @@ async def test_of_several_the_late_one_alone_is_refused(kit: Kit) -> None:
     given = Turns(kit, batch=10)
     assert await given.handle(delivered(2, token=9))
     late, fine = delivered(1, token=5), delivered(4, token=6, key=8)
-    with pytest.raises(NotTogether):
+    with pytest.raises(SplitBatch):
         await given.handle(late, fine)
     # Two of one key: the lease of one of them has ended.
-    with pytest.raises(NotTogether):
+    with pytest.raises(SplitBatch):
         await given.handle(delivered(8, token=11), delivered(16, token=12))
     assert kit.bank.balance() == 1_002
     assert await given.handle(fine, delivered(32, token=13))
