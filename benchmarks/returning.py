@@ -1,7 +1,7 @@
 """How long callers wait when a node comes back that has missed many entries: `python -m benchmarks.returning`.
 
 Its log is up to date in a moment, applying takes far longer, and the others want to give it its share of the shards
-meanwhile (decision 0052).
+meanwhile.
 """
 
 import argparse

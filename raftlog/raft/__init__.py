@@ -22,5 +22,5 @@ part that needs such state reads it through the read-only `state.RaftView`.
 - `outbox`: messages held until term and vote are synced.
 - `pending`: proposals that wait to be applied.
 
-`docs/decisions/0003-pysyncobj-overrides.md` lists the pysyncobj faults that these modules fix.
+`docs/decisions/pysyncobj.md` lists the pysyncobj faults that these modules fix.
 """

@@ -10,8 +10,6 @@ The adapter subclasses `SyncObj` and patches nothing in pysyncobj's modules:
   `autoTick` is off and the transport sends nothing.
 - Every stock method that reads the clock, draws a random number, pickles or writes a file is replaced or disabled. The
   caller supplies time and randomness.
-
-This is override O12 in decision 0003.
 """
 
 from __future__ import annotations
@@ -64,7 +62,7 @@ def check_engine(version: str, package: Path) -> None:
     """
     advice = (
         f'install the exact release ("python -m pip install --force-reinstall pysyncobj=={VERSION}"); for another one '
-        "the overrides must be reviewed first, see docs/decisions/0003-pysyncobj-overrides.md"
+        "the overrides must be reviewed first, see docs/decisions/pysyncobj.md"
     )
     if version != VERSION:
         raise EngineRefused(f"pysyncobj {version} is installed, TallyMQ runs with {VERSION} only: {advice}")

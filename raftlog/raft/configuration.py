@@ -3,8 +3,6 @@
 A configuration takes effect as soon as its entry is appended, and a truncation restores the previous one. After a
 restart the latest one comes from the log, else from the log's base, else it is the bootstrap configuration. The node
 finds its own member ID the same way, but never takes an ID that its name had on an earlier disk.
-
-This is override O8 in decision 0003.
 """
 
 from __future__ import annotations

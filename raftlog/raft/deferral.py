@@ -1,7 +1,7 @@
 """Deferred followers: voters that the quorum does not need get their entries later, in batches.
 
 A group commit costs a follower about the same for one entry as for several, and on CPU-contended nodes callers pay for
-that time. To the rest of Raft a deferred follower looks like one on a slow link. See decision 0053.
+that time. To the rest of Raft a deferred follower looks like one on a slow link.
 
 - The proposer says whether followers may wait for an entry. A follower that has not yet been told of the commit of an
   entry that may not wait is urgent, and is never deferred.

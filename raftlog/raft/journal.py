@@ -5,8 +5,6 @@
 - Durability is tracked per group commit and never as a high-water index, which a truncation would invalidate.
 - The base moves only in `rebase`. Between appending a snapshot's base and that call, the journal is frozen.
 - The journal holds nothing that the log does not. The commit index is not stored, so it cannot lie beyond the log.
-
-This is override O1 in decision 0003.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Proposals that wait to be applied. Every caller is notified exactly once, whatever happens.
-
-This is override O7 in decision 0003.
-"""
+"""Proposals that wait to be applied. Every caller is notified exactly once, whatever happens."""
 
 from __future__ import annotations
 

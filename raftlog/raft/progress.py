@@ -10,8 +10,6 @@ A follower is in one of three states:
 
 A rejection resets the follower to probing. Replies to messages sent before the reset are recognized by their sequence
 number and ignored, so a late rejection cannot undo the progress made since the first one.
-
-This is overrides O4 and O5b in decision 0003.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ Terms
 - A leader that steps down tells its waiting callers at once that their outcome is unknown.
 - A condition that can only be a bug, here or in a peer, stops the shard on this node with a reason. Nothing is guessed.
 
-Elections (override O9 in decision 0003)
+Elections
 - Pre-vote: before it increments its term, a node asks whether the voters would elect it. A voter that hears from a
   leader says no, so a node that was partitioned returns without deposing the leader.
 - Check-quorum: a leader steps down if it has not heard from a quorum within an election timeout.
@@ -16,7 +16,7 @@ Elections (override O9 in decision 0003)
 - A node with an empty log campaigns, and gets a vote, only while both sides may bootstrap the shard. It still sends
   pre-votes, so that it can learn that it was removed.
 
-The follower's log (override O3)
+The follower's log
 - Matching entries are kept. Only a different term at the same index is a conflict, and committed entries are never
   truncated. Entries at or below the log's base are committed and count as matching.
 - The commit index never moves past the index up to which the message itself shows that the logs match.
@@ -25,13 +25,13 @@ The follower's log (override O3)
 - A follower that cannot apply what it has stops appending. It does not acknowledge the rest, so it is resent.
 - A follower applies after it has synced the new entries and replied, because only the reply has a client waiting.
 
-Snapshots (override O5)
+Snapshots
 - Only a follower installs a snapshot, and only one beyond its applied index.
 - From appending the snapshot's base until switching to it, the node appends nothing, applies nothing and does not
   campaign. Its earlier replies remain true, because the base is committed.
 - Everything up to the base counts as matched, synced and committed. Later entries follow the usual rules.
 
-Commit and apply (override O7)
+Commit and apply
 - Every voter, including a leader that is the sole voter, counts only up to its synced index.
 - The leader commits only entries of its own term by counting replicas. Earlier entries follow (Raft paper, 5.4.2).
 - An entry is applied only after it is synced on this node, however many others have it.

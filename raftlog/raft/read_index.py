@@ -6,8 +6,6 @@
 - One round of heartbeats is in flight at a time and serves all reads that arrived before it started. Replies echo the
   sequence number of their request, so rounds need no ID.
 - A round has no timeout, so it must not wait for a removed member. A quorum of the current voters completes it.
-
-This is override O10 in decision 0003.
 """
 
 from __future__ import annotations

@@ -6,11 +6,11 @@
 - An applied entry that the leader cannot read blocks only the followers that need it. The node asks its peers for the
   bytes. If none has them, a snapshot, which does not need the entry, takes the follower past it.
 - A new, empty learner gets no entries while its disk is too full to lead. No quorum depends on it. Its own node decides
-  whether a snapshot fits (`snapshot_intake`).
+  whether a snapshot fits (`snapshot.admission`).
 - No acknowledgement to a client waits for a follower to apply, so the commit index travels with messages that are sent
   anyway. The leader sends a separate commit update at once if it sent none recently, and otherwise after a short delay.
 
-This is part of override O3 in decision 0003. `Raft` implements the follower's side.
+`Raft` implements the follower's side.
 """
 
 from __future__ import annotations

@@ -26,7 +26,12 @@ from benchmarks.works import WORKS, Work, choose
 from tallymq.proto import frames_pb2, messaging_pb2
 from tests.support.nodes import Cluster
 
-FIRST_FORMAT = Path(report.__file__).parent / "results" / "2026-11-22.json"
+FIRST_FORMAT = {
+    "format": 1,
+    "commit": "2ca159cdcc72",
+    "machine": {"cores": 2},
+    "rows": [{"name": WORKS[0].name, "operations_per_s": 194_577.8, "p99_ms": 51.578, "cpu_us": 9.13}],
+}
 SUMMARY = {"operations": 1000, "body_bytes": 1_000_000, "seconds": 2.0, "client_cpu_s": 0.5}
 
 
@@ -282,7 +287,8 @@ def test_a_saved_run_is_read_again_and_compared(tmp_path: Path) -> None:
 
 def test_a_run_of_the_first_format_is_compared_with_one_of_this(tmp_path: Path) -> None:
     console = Console(file=io.StringIO(), width=250)
-    old = report.load(FIRST_FORMAT)
+    (tmp_path / "old").write_text(json.dumps(FIRST_FORMAT), encoding="utf-8")
+    old = report.load(tmp_path / "old")
     report.save(report.as_json([Row(WORKS[0], [figures(old["rows"][0]["operations_per_s"])])], {}), tmp_path / "new")
     report.print_comparison(old, report.load(tmp_path / "new"), console)
     assert WORKS[0].name in printed(console)

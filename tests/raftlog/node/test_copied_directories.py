@@ -291,7 +291,7 @@ def test_a_node_that_still_runs_is_not_ended_by_one_who_met_a_copy_that_was_made
 
 
 def test_the_latest_runs_are_kept_from_where_an_earlier_version_left_off(tmp_path: Path) -> None:
-    """Decision 0050: that one writes the file anew, with these two keys alone, and reads no others."""
+    """An earlier version rewrites the file with only these two keys, and reads no others."""
     (tmp_path / STARTS_FILE).write_text(json.dumps({"directory": "ab" * 16, "starts": 7}))
     first, *_, last = starts = [count_start(tmp_path) for _ in range(EARLIER_RUNS_MAX + 2)]
     assert (first.directory, first.number, first.earlier_runs) == (b"\xab" * 16, 8, ())

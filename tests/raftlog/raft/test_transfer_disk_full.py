@@ -156,7 +156,7 @@ def test_a_stopping_leader_prefers_a_caught_up_target_with_space() -> None:
 
 
 def test_the_lacks_space_field_is_compatible_with_earlier_versions() -> None:
-    """The field was added later (decision 0033). A reply without it does not mean a full disk."""
+    """The field was added later. A reply without it does not mean a full disk."""
     full = AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000, lacks_space=True)
     frame = b"".join(encode_message(1, full))
     assert decode_message(frame) == (1, full)

@@ -19,7 +19,7 @@ def identity(node: str, other: str, *, admits: bool = False, copies: int = VOTER
 
 
 def test_a_node_that_can_let_machines_in_says_so_and_one_that_does_not_say_so_cannot() -> None:
-    """Decision 0034: an earlier version does not know the field, and passes ours over."""
+    """An earlier version does not know the field and ignores it."""
     one, two = identity("one", "two", admits=True), identity("two", "one")
     assert two.check(one.hello("two"), "one", "one").admits
     assert not one.check(two.hello("one"), "two", "two").admits
@@ -30,7 +30,7 @@ def test_a_node_that_can_let_machines_in_says_so_and_one_that_does_not_say_so_ca
 
 
 def test_nodes_hear_each_other_only_with_the_same_number_of_copies_and_an_earlier_version_has_all() -> None:
-    """Decision 0041: who the founding members of a shard are follows from it."""
+    """A shard's bootstrap members follow from it."""
     three, everywhere = identity("one", "two", copies=3), identity("one", "two")
     assert identity("two", "one", copies=3).check(three.hello("two"), "one", "one").node == "one"
     with pytest.raises(HelloRefused, match="it has 3 copies of each shard, this node 5"):
@@ -41,7 +41,6 @@ def test_nodes_hear_each_other_only_with_the_same_number_of_copies_and_an_earlie
 
 
 def test_a_node_tells_the_runs_of_its_earlier_starts_and_an_earlier_version_none() -> None:
-    """Decision 0050."""
     runs = tuple(bytes([number]) * 16 for number in range(EARLIER_RUNS_MAX))
     one, two = replace(identity("one", "two"), earlier_runs=runs), identity("two", "one")
     assert two.check(one.hello("two"), "one", "one").earlier_runs == runs
@@ -55,7 +54,7 @@ def test_a_node_tells_the_runs_of_its_earlier_starts_and_an_earlier_version_none
 
 
 def test_a_founder_says_who_founded_the_cluster_where_shards_are_on_some_of_the_nodes(tmp_path: Path) -> None:
-    """Decision 0044: where shards are on some of the nodes, who founded each follows from all their names."""
+    """With a replication factor below the node count, each shard's first voters follow from all the names."""
     members = [Member(name, "127.0.0.1", 7071) for name in ("one", "two", "three")]
 
     def founder(node: str, count: int = 3, **more: object) -> Identity:
