@@ -119,7 +119,7 @@ class AsyncTally(Registry):
             return self._drive(flows.publish(sent, self._timeout(timeout_s)))
         from tallymq.databases.binding import add
 
-        add(self, self._bound, session, sent, self._timeout(timeout_s))
+        add(self, session, sent, self._timeout(timeout_s))
         return _Noted()
 
     async def prepare(
@@ -148,7 +148,7 @@ class AsyncTally(Registry):
         self._need_checker("bind()")
         from tallymq.databases.binding import bind_async
 
-        self._bound.append(bind_async(self, target))
+        self._bound.append(bind_async(self, target, lambda: self._opened(begun=True)))
 
     async def start(self, *, timeout_s: float | None = None) -> None:
         """Connect, answer checks from now on, start the consumers: by then, as far as the service is concerned.

@@ -115,7 +115,7 @@ class Tally(Registry):
             return self._drive(flows.publish(sent, self._timeout(timeout_s)))
         from tallymq.databases.binding import add
 
-        add(self, self._bound, session, sent, self._timeout(timeout_s))
+        add(self, session, sent, self._timeout(timeout_s))
         return None
 
     def prepare(
@@ -153,7 +153,7 @@ class Tally(Registry):
         self._need_checker("bind()")
         from tallymq.databases.binding import bind_blocking
 
-        self._bound.append(bind_blocking(self, target))
+        self._bound.append(bind_blocking(self, target, self._drive))
 
     def start(self, *, timeout_s: float | None = None) -> None:
         """Connect, answer checks from now on, start the consumers: by then, as far as the service is concerned.

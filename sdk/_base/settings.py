@@ -6,7 +6,7 @@ import json
 import re
 from dataclasses import dataclass
 from numbers import Real
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from tallymq._base.compression import Compression, check_compression
 from tallymq._base.records import check_name
@@ -14,7 +14,7 @@ from tallymq.exceptions import ConfigurationError, Refused
 from tallymq.types import Encoder, Tls
 
 if TYPE_CHECKING:
-    from tallymq.memory.broker import Broker
+    from tallymq._transport.channel import Channels
 
 MEMORY = "memory://"
 ADDRESS_HINT = "Write tally://host:port,host:port, or memory://."
@@ -30,6 +30,13 @@ _CLUSTER = re.compile(r"[A-Za-z0-9._-]{0,63}")
 _PADDING = re.compile(r"\A[\s\u200b\ufeff]+|[\s\u200b\ufeff]+\Z")
 
 
+class LocalBroker(Protocol):
+    """An in-process broker that takes the place of a cluster."""
+
+    def channels(self) -> Channels:
+        """Return the channels that connect one client to it."""
+
+
 @dataclass(frozen=True, slots=True)
 class Settings:
     """`addresses` are host:port; `group` may be empty for a client that only publishes; times in the unit they name."""
@@ -41,7 +48,7 @@ class Settings:
     check_after_ms: int
     tls: Tls | None
     client: str
-    broker: Broker | None = None
+    broker: LocalBroker | None = None
     """The broker in this process, where the address is memory://."""
     fallback: bool = False
     """Whether messages go into the database's outbox where the service cannot be reached."""
@@ -141,26 +148,18 @@ def settings_of(
     check_cluster(cluster)
     _check_encoder(encoder)
     url = _trimmed(url)
-    broker = _broker_of(url) if url.startswith(MEMORY) else None
-    addresses = (broker.url,) if broker is not None else addresses_of(url)
     return Settings(
-        addresses,
+        (url,) if url.startswith(MEMORY) else addresses_of(url),
         group,
         timeout_s,
         shutdown_timeout_s,
         check_after_ms,
         tls,
         client[:255],
-        broker,
+        None,
         fallback == "outbox",
         fallback_after_s,
         compression,
         cluster,
         encoder,
     )
-
-
-def _broker_of(url: str) -> Broker:
-    from tallymq.memory.broker import broker_at
-
-    return broker_at(url)

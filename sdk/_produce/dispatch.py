@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from tallymq._base.backoff import backoff_s
 from tallymq._produce import answers
 from tallymq._produce.batcher import Frame
 from tallymq._produce.connection import ProduceLink
@@ -104,7 +105,7 @@ class Dispatcher:
     def _retry_later(self, frame: Frame, problem: TallyError) -> None:
         self._rest(frame, problem)
         frame.attempts += 1
-        pause_s = jitter(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(frame.attempts, 10)))
+        pause_s = backoff_s(frame.attempts, RETRY_S_MIN, RETRY_S_MAX)
         self._loop.call_later(pause_s, self._dispatch, frame)
 
     def _failed(self, frame: Frame, problem: TallyError) -> None:

@@ -16,6 +16,7 @@ from typing import Any
 
 from google.protobuf.message import Message as Protobuf
 
+from tallymq._base.backoff import backoff_s
 from tallymq._base.records import Outgoing, queue_of_key
 from tallymq._base.settings import Settings
 from tallymq._produce import answers
@@ -367,7 +368,7 @@ class Engine:
                 hint = getattr(error, "leader_address", "")
                 address = hint and self.routes.reachable(hint)
             attempt += 1
-            await asyncio.sleep(jitter(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(attempt, 10))))
+            await asyncio.sleep(backoff_s(attempt, RETRY_S_MIN, RETRY_S_MAX))
 
     @property
     def closed(self) -> bool:

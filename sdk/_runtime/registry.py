@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from tallymq._base.callables import check_function, name_of
 from tallymq._base.records import check_name
-from tallymq._base.settings import Settings, check_seconds
+from tallymq._base.settings import MEMORY, Settings, check_seconds
 from tallymq._consume.handlers import ConsumerSpec, Handler, Ordered, wants_database
 from tallymq._transactions.checks import CheckFunction
 from tallymq.databases.sources import Source, source_of
@@ -34,6 +34,7 @@ class Registry:
     _takes_async = False
 
     def __init__(self, settings: Settings, checker: object, inbox: object, check_by: str = "marker") -> None:
+        settings = _with_broker(settings)
         self.by_status = _by_status(check_by, checker)
         self.settings = replace(settings, group=settings.group + GROUP_ENDING) if self.by_status else settings
         self.checker: Source | None = None if checker is None else source_of(checker)
@@ -94,7 +95,7 @@ class Registry:
         """
         from tallymq.databases.binding import way_of
 
-        return way_of(self, self._bound, session)
+        return way_of(self, session)
 
     def check(self, topic: str) -> Callable[[AnyCheck], AnyCheck]:
         """Register check code of your own for a topic: a function of a HalfMessage that returns a Decision.
@@ -197,6 +198,16 @@ class Registry:
                 hint="Give an engine, a pool, a session maker or a function that connects.",
             )
         return source
+
+
+def _with_broker(settings: Settings) -> Settings:
+    """Resolve a memory:// address to its broker. The broker's package is imported only then."""
+    if not settings.addresses[0].startswith(MEMORY):
+        return settings
+    from tallymq.memory.broker import broker_at
+
+    broker = broker_at(settings.addresses[0])
+    return replace(settings, addresses=(broker.url,), broker=broker)
 
 
 def _check_consumer_options(topic: str, group: str, retry: object, ordered: Ordered, start_at: str) -> None:

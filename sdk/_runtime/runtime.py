@@ -6,11 +6,11 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from tallymq._base.callables import wraps_async
 from tallymq._base.records import Outgoing, relayed
-from tallymq._base.settings import SETTLE_S_MIN
+from tallymq._base.settings import SETTLE_S_MIN, Settings
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
 from tallymq._consume.handlers import ConsumerSpec, Worker
@@ -18,8 +18,7 @@ from tallymq._consume.isolation import Isolation
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
-from tallymq._runtime.registry import Registry
-from tallymq._transactions.checks import Checks
+from tallymq._transactions.checks import CheckFunction, Checks
 from tallymq._transactions.cross_shard import JointPreparing
 from tallymq._transactions.markers import MarkerCleaner
 from tallymq._transactions.outbox import Outbox
@@ -36,6 +35,16 @@ from tallymq.exceptions import ConfigurationError, SimulatedCrash, TallyError, U
 Result = TypeVar("Result")
 
 THREADS = 4
+
+
+class Registrations(Protocol):
+    """What the runtime reads from its client. Checks and consumers may be added after the runtime has opened."""
+
+    settings: Settings
+    by_status: bool
+    checker: Source | None
+    functions: dict[str, CheckFunction]
+    consumers: list[ConsumerSpec]
 
 
 def _as_it_is(outgoing: Outgoing) -> Outgoing:
@@ -60,7 +69,7 @@ async def _with_inbox_kind(spec: ConsumerSpec) -> ConsumerSpec:
 class Runtime:
     """Made on the loop it belongs to."""
 
-    def __init__(self, registry: Registry) -> None:
+    def __init__(self, registry: Registrations) -> None:
         self._registry = registry
         self.engine = Engine(registry.settings)
         # A half whose answer is lost is rolled back, for its message goes into the outbox. So the marker decides, and

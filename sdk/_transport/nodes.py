@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from tallymq._base.backoff import backoff_s
 from tallymq._transport.channel import BROKEN, Unreachable
 from tallymq._transport.routes import FRESH_S, Routes
 from tallymq.exceptions import TallyError
@@ -68,12 +69,12 @@ class PerNode:
 
     async def _keep(self, address: str) -> None:
         loop = asyncio.get_running_loop()
-        pause_s = PAUSE_S_MIN
+        retry = 0
         warn_time: float | None = None
 
         def opened() -> None:
-            nonlocal pause_s
-            pause_s = PAUSE_S_MIN
+            nonlocal retry
+            retry = 0
 
         while True:
             began, next_warning, warn_time = loop.time(), warn_time, None
@@ -89,8 +90,8 @@ class PerNode:
                 log.exception("%s at %s failed", self._what, address)
                 problem = "failed"
             log.info("%s at %s: %s; opened again soon", self._what, address, problem)
-            await asyncio.sleep(jitter(pause_s))
-            pause_s = min(PAUSE_S_MAX, pause_s * 2)
+            await asyncio.sleep(backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX))
+            retry += 1
 
     def _unreachable(self, error: Unreachable, warn_time: float) -> float:
         """Warn if `warn_time` (loop time) has come; return when the next warning is due."""

@@ -7,12 +7,12 @@ import logging
 import random
 from collections.abc import Iterable
 
+from tallymq._base.backoff import backoff_s
 from tallymq._transport.channel import MESSAGING, Channels
 from tallymq._transport.clock import ServiceClock
 from tallymq._transport.dial import without_wildcard
 from tallymq.exceptions import ClosedError, Refused, TallyError, Unavailable, refusal_error
 from tallymq.proto import messaging_pb2
-from tallymq.types import jitter
 
 log = logging.getLogger("tallymq")
 
@@ -125,8 +125,7 @@ class Routes:
 
         Raises UnknownTopic, Unavailable or ClosedError.
         """
-        asked = 0
-        pause_s = PAUSE_S_MIN
+        asked = retry = 0
         loop = asyncio.get_running_loop()
         while topic not in self.topics:
             self._wanted[topic] = None
@@ -147,8 +146,8 @@ class Routes:
                 # A node may wait for a topic that it does not know, each time: whoever else wants it says so again.
                 self._wanted.pop(topic, None)
                 raise problem or Unavailable("The topic's place was not found in time.")
-            await asyncio.sleep(min(jitter(pause_s), max(0.0, deadline - loop.time())))
-            pause_s = min(PAUSE_S_MAX, pause_s * 2)
+            await asyncio.sleep(min(backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX), max(0.0, deadline - loop.time())))
+            retry += 1
         return self.topics[topic]
 
     async def refresh_by(self, deadline: float) -> None:

@@ -7,9 +7,9 @@ it was published in; only a savepoint that is rolled back takes its messages alo
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine, RootTransaction
@@ -17,6 +17,8 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionm
 from sqlalchemy.util import await_only
 
 from tallymq._base.records import Outgoing
+from tallymq._base.settings import Settings
+from tallymq._runtime.runtime import Runtime
 from tallymq._transactions import flows
 from tallymq._transactions.flows import Ask, Flow, Work
 from tallymq.databases.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
@@ -30,11 +32,6 @@ from tallymq.databases.sqlalchemy import (
 )
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import Way
-
-if TYPE_CHECKING:
-    from tallymq._runtime.registry import Registry
-    from tallymq.aio import AsyncTally
-    from tallymq.client import Tally
 
 log = logging.getLogger("tallymq")
 
@@ -75,10 +72,18 @@ class _Pending:
     crash: SimulatedCrash | None = None
 
 
+class Owner(Protocol):
+    """The client that session classes are bound to."""
+
+    settings: Settings
+    by_status: bool
+    _bound: list[type[Any]]
+
+
 class Binding:
     """The listeners of one client on one session class."""
 
-    def __init__(self, owner: Tally | AsyncTally, session_class: type[Session], drive: Drive) -> None:
+    def __init__(self, owner: Owner, session_class: type[Session], drive: Drive) -> None:
         self._owner = owner
         self._session_class = session_class
         self._drive = drive
@@ -298,18 +303,18 @@ def _way_key(owner: object) -> tuple[str, int]:
     return ("tallymq way", id(owner))
 
 
-def way_of(owner: Registry, bound: Sequence[type[Session]], session: Any) -> Way | None:  # noqa: ANN401 - checked here
+def way_of(owner: Owner, session: Any) -> Way | None:  # noqa: ANN401 - checked here
     """Return which way the messages of this session's last transaction went. Raises ConfigurationError as `add`."""
-    way: Way | None = _bound_session(bound, session).info.get(_way_key(owner))
+    way: Way | None = _bound_session(owner, session).info.get(_way_key(owner))
     return way
 
 
-def _bound_session(bound: Sequence[type[Session]], session: Any) -> Session:  # noqa: ANN401 - checked here
+def _bound_session(owner: Owner, session: Any) -> Session:  # noqa: ANN401 - checked here
     if isinstance(session, scoped_session | async_scoped_session):
         session = session()
     if isinstance(session, AsyncSession):
         session = session.sync_session
-    if not isinstance(session, Session) or not isinstance(session, tuple(bound)):
+    if not isinstance(session, Session) or not isinstance(session, tuple(owner._bound)):
         raise ConfigurationError(
             f"Sessions of {type(session).__name__} are not bound to this client.",
             hint="Call bind() with the session class or session maker once, at start.",
@@ -318,8 +323,7 @@ def _bound_session(bound: Sequence[type[Session]], session: Any) -> Session:  # 
 
 
 def add(
-    owner: Tally | AsyncTally,
-    bound: Sequence[type[Session]],
+    owner: Owner,
     session: Any,  # noqa: ANN401 - checked here
     outgoing: Outgoing,
     timeout_s: float,
@@ -328,7 +332,7 @@ def add(
 
     Raises ConfigurationError if its class was not bound, or its engine commits each statement by itself.
     """
-    session = _bound_session(bound, session)
+    session = _bound_session(owner, session)
     if session.get_transaction() is None:
         session.begin()
     if _AUTOCOMMIT in session.info:
@@ -344,7 +348,7 @@ def add(
     pending.messages.append(_Published(outgoing, tuple(within), timeout_s))
 
 
-def bind_blocking(tally: Tally, target: object) -> type[Session]:
+def bind_blocking(owner: Owner, target: object, drive: Drive) -> type[Session]:
     """Listen on a Session class, sessionmaker or scoped_session; return the class."""
     if isinstance(target, scoped_session):
         target = target.session_factory
@@ -352,16 +356,16 @@ def bind_blocking(tally: Tally, target: object) -> type[Session]:
         target = target.class_
     if not (isinstance(target, type) and issubclass(target, Session)):
         raise ConfigurationError("Tally.bind() takes a Session class, a sessionmaker or a scoped_session.")
-    Binding(tally, target, tally._drive).listen()
+    Binding(owner, target, drive).listen()
     return target
 
 
-def bind_async(tally: AsyncTally, target: object) -> type[Session]:
+def bind_async(owner: Owner, target: object, opened: Callable[[], Awaitable[Runtime]]) -> type[Session]:
     """Listen on the blocking class behind an AsyncSession class or async_sessionmaker; return it."""
 
     def drive(flow: Flow[None]) -> None:
         """SQLAlchemy runs its events in a greenlet: there, awaiting does not block the loop."""
-        runtime = await_only(tally._opened(begun=True))
+        runtime = await_only(opened())
         try:
             call = next(flow)
             while True:
@@ -375,7 +379,7 @@ def bind_async(tally: AsyncTally, target: object) -> type[Session]:
             return
 
     session_class = _blocking_class(target)
-    Binding(tally, session_class, drive).listen()
+    Binding(owner, session_class, drive).listen()
     return session_class
 
 

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
-from django.db.utils import IntegrityError, load_backend
+from django.db.utils import IntegrityError
 
 from tallymq.databases.schema import known_dialect
-from tallymq.databases.sources import Source
 from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.django.transactions import Atomic, is_inside
@@ -99,37 +97,3 @@ def stack_for(connection: BaseDatabaseWrapper) -> Stack:
             hint="Remove that option: Django controls SQLite's transactions itself.",
         )
     return DjangoStack(dialect)
-
-
-def source_of_alias(alias: str) -> Source:
-    """Return the source of an alias: for handlers each thread's own connection, for checks one that nobody shares."""
-
-    def give_back(stack: Stack, connection: BaseDatabaseWrapper) -> None:
-        if connection is not connections[alias]:
-            stack.close(connection)
-        else:
-            _release_connections()
-
-    source = Source(lambda: connections[alias], give_back, pooled=True)
-    source.open_own = lambda: _connection_beside(alias)
-    source.unpooled = Source(source.open_own)
-    return source
-
-
-def _release_connections() -> None:
-    """After a handler's transaction, do for every alias of this thread what Django does after a request.
-
-    The exception is a healthy connection with no pool and CONN_MAX_AGE = 0: reconnecting for each message is too slow.
-    """
-    for connection in connections.all(initialized_only=True):
-        settings = connection.settings_dict
-        if connection.errors_occurred or settings["OPTIONS"].get("pool") or settings["CONN_MAX_AGE"] != 0:
-            connection.close_if_unusable_or_obsolete()
-
-
-def _connection_beside(alias: str) -> BaseDatabaseWrapper:
-    """Return a connection that is no thread's and in no pool: transactions that wait for it may hold all of that."""
-    told = connections.settings[alias]
-    options = {name: value for name, value in told["OPTIONS"].items() if name != "pool"}
-    made: BaseDatabaseWrapper = load_backend(told["ENGINE"]).DatabaseWrapper({**told, "OPTIONS": options}, alias)
-    return made

@@ -15,6 +15,7 @@ from django.utils.module_loading import import_string
 from tallymq._base.callables import check_function, is_async
 from tallymq._consume.handlers import Handler, Ordered, wants_database
 from tallymq.client import Tally
+from tallymq.django.sources import source_of_alias
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import Retry, Tls
 
@@ -69,8 +70,6 @@ def _told() -> Mapping[str, Any]:
 
 
 def _made() -> Tally:
-    from tallymq.databases.django import source_of_alias
-
     told = _told()
     if alias() not in settings.DATABASES:
         raise ConfigurationError(f"settings.TALLYMQ names database {alias()!r}, which settings.DATABASES has not.")

@@ -10,13 +10,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from types import TracebackType
-from typing import Literal, Self
+from typing import Literal, Protocol, Self
 
 from tallymq._base.compression import plain_body
 from tallymq._base.records import check_name, message_id
-from tallymq._base.settings import MEMORY
+from tallymq._base.settings import MEMORY, Settings
 from tallymq._consume.received import message_of
-from tallymq._runtime.registry import Registry
 from tallymq._transport.channel import Channels
 from tallymq.exceptions import ConfigurationError, DecodeError, Refused
 from tallymq.memory import faults, words
@@ -195,7 +194,7 @@ class Broker:
 
     def _arm(self, what: str, allowed: tuple[str, ...], times: int) -> None:
         with self._core.turn():
-            self._core.faults.arm(what, allowed, times)
+            self._core.state.faults.arm(what, allowed, times)
 
     @contextmanager
     def unreachable(self) -> Iterator[None]:
@@ -212,12 +211,12 @@ class Broker:
         """Return the visible messages of a topic, by queue and offset, whoever has had them; `attempt` is 0."""
         found: list[Message] = []
         with self._core.turn():
-            for queue in range(self._core.queue_count(topic)):
+            for queue in range(self._core.state.queue_count(topic)):
                 offset = 0
-                while pieces := lookup.browse(self._core.shard.view, topic, queue, offset, PAGE):
+                while pieces := lookup.browse(self._core.state.shard.view, topic, queue, offset, PAGE):
                     offset = pieces[-1].first_offset + pieces[-1].count
                     for piece in pieces:
-                        found += _messages(words.delivery(piece, self._core.shard.read(piece.reference)))
+                        found += _messages(words.delivery(piece, self._core.state.shard.read(piece.reference)))
         return found
 
     def transactions(self) -> list[KnownTransaction]:
@@ -225,7 +224,7 @@ class Broker:
         found: list[KnownTransaction] = []
         after = (0, 0)
         with self._core.turn():
-            while page := lookup.halves(self._core.shard.view, after, False, PAGE):
+            while page := lookup.halves(self._core.state.shard.view, after, False, PAGE):
                 after = (page[-1].index, page[-1].batch)
                 for half in page:
                     # Of one over several messages the first.
@@ -239,14 +238,14 @@ class Broker:
     def dead_letters(self, topic: str, group: str) -> list[DeadLetter]:
         """Return what a consumer group has given up of a topic, by queue and offset."""
         found: list[DeadLetter] = []
-        view = self._core.shard.view
+        view = self._core.state.shard.view
         with self._core.turn():
-            for queue in range(self._core.queue_count(topic)):
+            for queue in range(self._core.state.queue_count(topic)):
                 after = -1
                 while letters := lookup.dead_letters(view, group, topic, queue, after, PAGE):
                     after = letters[-1].offset
                     for letter in letters:
-                        delivery = words.dead_letter(letter, self._core.shard.read(letter.reference))
+                        delivery = words.dead_letter(letter, self._core.state.shard.read(letter.reference))
                         found += [DeadLetter(each, letter.attempts, letter.reason) for each in _messages(delivery)]
         return found
 
@@ -266,6 +265,10 @@ class Broker:
         self.close()
 
 
+class _Client(Protocol):
+    settings: Settings
+
+
 def broker(name: str) -> Broker:
     """Return the broker of this name, made if there is none: the one of memory://NAME. It lives until closed."""
     _check_broker_name(name)
@@ -273,10 +276,10 @@ def broker(name: str) -> Broker:
         return _brokers.get(name) or Broker(name)
 
 
-def broker_of(client: Registry) -> Broker:
+def broker_of(client: _Client) -> Broker:
     """Return the broker of a Tally or AsyncTally, a private one too. Raises ConfigurationError if it has none."""
     found = client.settings.broker
-    if found is None:
+    if not isinstance(found, Broker):
         raise ConfigurationError("This client is of a service, not of a broker in memory.", hint=f"Use {MEMORY}.")
     return found
 

@@ -10,53 +10,15 @@ import contextlib
 import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._transport.channel import Channels, NodeChannel, OpenStream, Reply
 from tallymq.exceptions import SimulatedCrash
-
-if TYPE_CHECKING:
-    from tallymq.memory.core import Core, Party
+from tallymq.memory.core import Core
+from tallymq.memory.streams import Line, Party
 
 QUIET_MS_MAX = 3_600_000
-
-
-class Line:
-    """From the broker to one stream. What waits is bounded by windows, budgets and credit, as on a wire."""
-
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._thread = threading.get_ident()
-        self._waiting: asyncio.Queue[bytes | BaseException | None] = asyncio.Queue()
-
-    def say(self, message: Protobuf) -> None:
-        """Send a message, from any thread."""
-        self._put(message.SerializeToString())
-
-    def fail(self, error: BaseException) -> None:
-        """Break the stream, from any thread."""
-        self._put(error)
-
-    def end(self) -> None:
-        """Say that no more comes."""
-        self._put(None)
-
-    async def next(self) -> bytes | None:
-        """Return the next message, None at the end. Raises what the stream was broken with."""
-        found = await self._waiting.get()
-        if isinstance(found, BaseException):
-            raise found
-        return found
-
-    def _put(self, what: bytes | BaseException | None) -> None:
-        if threading.get_ident() == self._thread:
-            self._waiting.put_nowait(what)
-            return
-        # A loop that was closed meanwhile has nobody who listens.
-        with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._waiting.put_nowait, what)
 
 
 class MemoryStream(OpenStream[Reply]):

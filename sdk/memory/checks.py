@@ -7,18 +7,15 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from tallymq.memory import words
+from tallymq.memory.state import State
+from tallymq.memory.streams import Line
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.txn.messages.check_backoff import back_off_ms, unknown_wait_ms
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.commands import CheckSent, Decide, Decision, RecordChecks
 from tallymq.txn.queries import lookup
-
-if TYPE_CHECKING:
-    from tallymq.memory.channel import Line
-    from tallymq.memory.core import Core
 
 AT_ONCE = 256
 BUDGET = 128
@@ -42,8 +39,9 @@ class _Asked:
 class Session:
     """One producer's stream."""
 
-    def __init__(self, core: Core, line: Line) -> None:
-        self._core = core
+    def __init__(self, state: State, checks: Checks, line: Line) -> None:
+        self._state = state
+        self._checks = checks
         self._line = line
         self._number = 0
         self._open: dict[int, _Asked] = {}
@@ -64,7 +62,7 @@ class Session:
         """How it is told of, as the service tells it."""
         assert self.hello is not None
         client = f" ({self.hello.client})" if self.hello.client else ""
-        return f"instance {self.hello.instance:016x} at {self._core.node}{client}"
+        return f"instance {self.hello.instance:016x} at {self._state.node}{client}"
 
     def is_of(self, group: str, instance: int = 0) -> bool:
         """Tell whether it is of this group, and of this instance if one is given."""
@@ -82,10 +80,10 @@ class Session:
             self.hello = request.hello
             self._line.say(
                 frames_pb2.SessionReply(
-                    welcome=messaging_pb2.SessionWelcome(node=self._core.node, cluster=self._core.node)
+                    welcome=messaging_pb2.SessionWelcome(node=self._state.node, cluster=self._state.node)
                 )
             )
-            self._core.checks.joined(self)
+            self._checks.joined(self)
         elif request.HasField("answer"):
             asked = self._open.pop(request.answer.check, None)
             if asked is not None:
@@ -93,9 +91,9 @@ class Session:
 
     def left(self) -> None:
         """What it was asked is for others, after the grace."""
-        self._core.checks.left(self)
+        self._checks.left(self)
         for asked in self._open.values():
-            self._again(asked, self._core.orphan_after_ms)
+            self._again(asked, self._state.orphan_after_ms)
         self._open.clear()
 
     def ask(self, half: HalfInfo) -> None:
@@ -105,29 +103,29 @@ class Session:
         self._open[self._number] = _Asked(
             half.index, half.batch, half.instance, half.sequence, half.transactions_in_doubt
         )
-        body = self._core.shard.read(half.reference) if self.hello.wants_records else None
+        body = self._state.shard.read(half.reference) if self.hello.wants_records else None
         self._line.say(frames_pb2.SessionReply(check=words.check(self._number, half, body)))
 
     def _answered(self, asked: _Asked, commit: int, roll_back: int) -> None:
         assert self.hello is not None
         if commit | roll_back:
             decision = Decision(asked.index, asked.batch, asked.instance, asked.sequence, commit, roll_back)
-            self._core.apply(Decide(self.hello.producer_group, words.PRINCIPAL, f"check {self.who}", (decision,)))
+            self._state.apply(Decide(self.hello.producer_group, words.PRINCIPAL, f"check {self.who}", (decision,)))
         if asked.bits & ~(commit | roll_back):
             self._again(asked, unknown_wait_ms(NO_JITTER), answered=True)
 
     def _again(self, asked: _Asked, wait_ms: int, *, answered: bool = False) -> None:
-        due_ms = self._core.now_ms + wait_ms
+        due_ms = self._state.now_ms + wait_ms
         again = CheckSent(asked.index, asked.batch, due_ms, counted=False, answered=answered)
-        self._core.apply(RecordChecks((again,)))
+        self._state.apply(RecordChecks((again,)))
 
 
 class Checks:
     """The sessions, and what is due."""
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self._began_ms = core.now_ms
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._began_ms = state.now_ms
         self._sessions: deque[Session] = deque()
         self._left_ms: dict[int, int] = {}
         self._joined_ms: dict[str, int] = {}
@@ -142,9 +140,9 @@ class Checks:
         self._sessions.append(session)
         assert session.hello is not None
         # From now on the waits of its group begin anew.
-        self._joined_ms[session.hello.producer_group] = self._core.now_ms
+        self._joined_ms[session.hello.producer_group] = self._state.now_ms
         after = (0, 0)
-        while page := lookup.halves(self._core.shard.view, after, True, AT_ONCE):
+        while page := lookup.halves(self._state.shard.view, after, True, AT_ONCE):
             after = (page[-1].index, page[-1].batch)
             mine = [half for half in page if half.producer_group == session.hello.producer_group and half.unanswered]
             self._record([self._ask(half) for half in mine])
@@ -153,26 +151,26 @@ class Checks:
         """One less."""
         if session in self._sessions and session.hello is not None:
             self._sessions.remove(session)
-            self._left_ms[session.hello.instance] = self._core.now_ms
+            self._left_ms[session.hello.instance] = self._state.now_ms
             while len(self._left_ms) > INSTANCES_MAX:
                 del self._left_ms[next(iter(self._left_ms))]
 
     def ask_due(self) -> bool:
         """Ask what is due; False if nothing was."""
-        due = lookup.checks_due(self._core.shard.view, self._core.now_ms, AT_ONCE)
+        due = lookup.checks_due(self._state.shard.view, self._state.now_ms, AT_ONCE)
         return self._record([self._ask(half) for half in due])
 
     def _record(self, checks: list[CheckSent]) -> bool:
         if checks:
-            self._core.apply(RecordChecks(tuple(checks)))
+            self._state.apply(RecordChecks(tuple(checks)))
         return bool(checks)
 
     def _ask(self, half: HalfInfo) -> CheckSent:
         """Ask somebody if there is somebody to ask; return when to ask again."""
-        now_ms = self._core.now_ms
+        now_ms = self._state.now_ms
         candidates = [session for session in self._sessions if session.is_of(half.producer_group, half.instance)]
         if not candidates:
-            wait_ms = self._left_ms.get(half.instance, self._began_ms) + self._core.orphan_after_ms - now_ms
+            wait_ms = self._left_ms.get(half.instance, self._began_ms) + self._state.orphan_after_ms - now_ms
             if wait_ms > 0:
                 return CheckSent(half.index, half.batch, now_ms + wait_ms, counted=False)
             candidates = [session for session in self._sessions if session.is_of(half.producer_group)]

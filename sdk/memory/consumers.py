@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.memory import groups, words
+from tallymq.memory.state import State
+from tallymq.memory.streams import Line
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.txn.model.commands import Lease
 from tallymq.txn.model.outcomes import Leased
 from tallymq.txn.queries import lookup
-
-if TYPE_CHECKING:
-    from tallymq.memory.channel import Line
-    from tallymq.memory.core import Core
 
 LEASE_BYTES_MAX = 3 << 20
 RECORDS_DEFAULT = 1_024
@@ -22,8 +18,9 @@ RECORDS_DEFAULT = 1_024
 class Subscription:
     """One consumer's stream: its credit, and where deliveries go."""
 
-    def __init__(self, core: Core, line: Line) -> None:
-        self._core = core
+    def __init__(self, state: State, consumers: Consumers, line: Line) -> None:
+        self._state = state
+        self._consumers = consumers
         self._line = line
         self._records = 0
         self._bytes = 0
@@ -40,27 +37,27 @@ class Subscription:
         request = messaging_pb2.SubscribeRequest.FromString(raw)
         if request.HasField("start"):
             try:
-                groups.join(self._core, request.start)
+                groups.join(self._state, request.start)
             except TallyError as error:
-                self._core.refuse(self, error)
+                self._state.fail_stream(self, error)
                 return
             self.start = request.start
-            self._core.consumers.join(self)
+            self._consumers.join(self)
         elif request.HasField("credit"):
             self._had_credit = True
             self._records += request.credit.records
             self._bytes += request.credit.record_bytes
         if self.start is not None:
-            self._core.consumers.wake(self.start.topic)
+            self._state.woken.add(self.start.topic)
 
     def left(self) -> None:
         """What it holds stays leased until it is acknowledged or the lease ends."""
-        self._core.consumers.leave(self)
+        self._consumers.leave(self)
 
     def lease_from(self, queue: int) -> None:
         """Lease from a queue while there is something and room for it."""
         start = self.start
-        while start is not None and self._records > 0 and self._bytes > 0 and self._core.has_messages(start, queue):
+        while start is not None and self._records > 0 and self._bytes > 0 and self._state.has_messages(start, queue):
             records = min(self._records, start.delivery_records_max or RECORDS_DEFAULT)
             command = Lease(
                 group=start.consumer_group,
@@ -74,11 +71,11 @@ class Subscription:
                 key_records_max=start.key_records_max,
                 refund_expired=start.refund_expired,
             )
-            result = self._core.apply(command)
+            result = self._state.apply(command)
             if not isinstance(result, Leased) or not result.pieces:
                 return
             for piece in result.pieces:
-                delivery = words.delivery(piece, self._core.shard.read(piece.reference), result.ordered_by_key)
+                delivery = words.delivery(piece, self._state.shard.read(piece.reference), result.ordered_by_key)
                 self._records -= delivery.count
                 self._bytes -= len(delivery.records)
                 self._line.say(frames_pb2.SubscribeReply(delivery=delivery))
@@ -87,10 +84,9 @@ class Subscription:
 class Consumers:
     """All subscriptions, by topic; each in its turn."""
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, state: State) -> None:
+        self._state = state
         self._by_topic: dict[str, list[Subscription]] = {}
-        self._woken: set[str] = set()
 
     def join(self, subscription: Subscription) -> None:
         """One more."""
@@ -106,20 +102,16 @@ class Consumers:
     def end_all(self, topic: str) -> None:
         """End the subscriptions of a topic that was deleted."""
         for subscription in self._by_topic.pop(topic, []):
-            self._core.refuse(subscription, refusal_error("UNKNOWN_TOPIC"))
-
-    def wake(self, topic: str) -> None:
-        """Something came, or somebody has room."""
-        self._woken.add(topic)
+            self._state.fail_stream(subscription, refusal_error("UNKNOWN_TOPIC"))
 
     def deliver(self) -> None:
         """Lease what there is to whoever has room."""
-        while self._woken:
-            topic = self._woken.pop()
+        while self._state.woken:
+            topic = self._state.woken.pop()
             those = self._by_topic.get(topic, [])
-            for queue in range(self._core.queue_count(topic)):
+            for queue in range(self._state.queue_count(topic)):
                 # Whoever was first with this queue is last with the next.
-                those.append(those.pop(0)) if those else None
+                those[:] = those[1:] + those[:1]
                 for subscription in list(those):
                     subscription.lease_from(queue)
 
@@ -135,7 +127,7 @@ class Consumers:
 
     def _leased(self, group: str, topic: str) -> int:
         total = 0
-        for queue in range(self._core.queue_count(topic)):
-            standing = lookup.group_queue(self._core.shard.view, group, topic, queue)
+        for queue in range(self._state.queue_count(topic)):
+            standing = lookup.group_queue(self._state.shard.view, group, topic, queue)
             total += 0 if standing is None else standing.leased
         return total

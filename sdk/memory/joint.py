@@ -2,50 +2,46 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from tallymq.memory import words
+from tallymq.memory.state import State
 from tallymq.txn.messages.check_backoff import back_off_ms
 from tallymq.txn.model.commands import CheckSent, Confirm, Inquire, RecordChecks, Resolve
 from tallymq.txn.model.outcomes import Answers
 from tallymq.txn.queries import cross_shard
 
-if TYPE_CHECKING:
-    from tallymq.memory.core import Core
-
 PARTS_MAX = 256
 NO_JITTER = 1.0
 
 
-def next_ms(core: Core) -> int:
+def next_ms(state: State) -> int:
     """Return when a frame is to ask what became of the one that it is decided with; 0 for never."""
-    return min((line.next_ms for line in cross_shard.inquiry_lines(core.shard.view)), default=0)
+    return min((line.next_ms for line in cross_shard.inquiry_lines(state.shard.view)), default=0)
 
 
-def carry(core: Core) -> bool:
+def carry(state: State) -> bool:
     """Carry decisions to the frames that wait for them, and answers to those that ask; False if nothing was due."""
-    page = cross_shard.tellings(core.shard.view, words.SHARD, words.SHARD, PARTS_MAX)
+    page = cross_shard.tellings(state.shard.view, words.SHARD, words.SHARD, PARTS_MAX)
     if page:
-        core.apply(Resolve(tuple(each.resolution for each in page)))
-        core.apply(Confirm(tuple(each.confirmation for each in page)))
-    return _ask(core) or bool(page)
+        state.apply(Resolve(tuple(each.resolution for each in page)))
+        state.apply(Confirm(tuple(each.confirmation for each in page)))
+    return _ask(state) or bool(page)
 
 
-def _ask(core: Core) -> bool:
-    due = cross_shard.inquiries(core.shard.view, words.SHARD, core.now_ms, PARTS_MAX)
+def _ask(state: State) -> bool:
+    due = cross_shard.inquiries(state.shard.view, words.SHARD, state.now_ms, PARTS_MAX)
     if not due:
         return False
-    answers = core.apply(Inquire(tuple(cross_shard.question(half, words.SHARD) for half in due)))
+    answers = state.apply(Inquire(tuple(cross_shard.question(half, words.SHARD) for half in due)))
     assert isinstance(answers, Answers)
     decided, waiting = cross_shard.sort_answers(due, answers.states)
     if decided:
-        core.apply(Resolve(decided))
-    now_ms = core.now_ms
+        state.apply(Resolve(decided))
+    now_ms = state.now_ms
     # It is told once its coordinator is decided; that it asks again is for what gets lost, and nothing is here.
     again = [
         CheckSent(half.index, half.batch, now_ms + back_off_ms(half.prepared_ms, now_ms, NO_JITTER), counted=False)
         for half in waiting
     ]
     if again:
-        core.apply(RecordChecks(tuple(again)))
+        state.apply(RecordChecks(tuple(again)))
     return True

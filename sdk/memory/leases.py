@@ -3,75 +3,72 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from tallymq.exceptions import refusal_error
 from tallymq.memory import faults, words
+from tallymq.memory.state import State
 from tallymq.proto import messaging_pb2
 from tallymq.txn.model.commands import Acknowledge, Command, Extend, LeasedRange, NegativeAcknowledge, Release
 from tallymq.txn.model.outcomes import RangesDone, Refusal
-
-if TYPE_CHECKING:
-    from tallymq.memory.core import Core
 
 AT_ONCE_MS = 1
 """The shortest wait there is; 0 would be the group's own."""
 
 
-def acknowledge(core: Core, raw: bytes) -> messaging_pb2.LeaseReply:
+def acknowledge(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
     """These messages are done; or one of them is not, where a test wants it delivered twice."""
     request = messaging_pb2.AcknowledgeRequest.FromString(raw)
     ranges = _ranges(request.ranges)
-    if not core.faults.take(faults.TWICE):
-        return _answer(core, Acknowledge(request.consumer_group, ranges))
-    rest = _lose_one(core, request.consumer_group, ranges[0])
-    reply = _answer(core, Acknowledge(request.consumer_group, (*rest, *ranges[1:])))
+    if not state.faults.take(faults.TWICE):
+        return _answer(state, Acknowledge(request.consumer_group, ranges))
+    rest = _lose_one(state, request.consumer_group, ranges[0])
+    reply = _answer(state, Acknowledge(request.consumer_group, (*rest, *ranges[1:])))
     if not rest:
         reply.results.insert(0, messaging_pb2.LEASE_RESULT_LOST)
     return reply
 
 
-def negative_acknowledge(core: Core, raw: bytes) -> messaging_pb2.LeaseReply:
+def negative_acknowledge(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
     """These messages must come again, or are dead letters."""
     request = messaging_pb2.NegativeAcknowledgeRequest.FromString(raw)
     return _answer(
-        core,
+        state,
         NegativeAcknowledge(
             request.consumer_group, _ranges(request.ranges), request.delay_ms, request.reason, request.dead_letter
         ),
     )
 
 
-def extend(core: Core, raw: bytes) -> messaging_pb2.LeaseReply:
+def extend(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
     """The consumer needs more time."""
     request = messaging_pb2.ExtendRequest.FromString(raw)
     return _answer(
-        core, Extend(request.consumer_group, _ranges(request.ranges), request.lease_ms, request.begin_attempt)
+        state, Extend(request.consumer_group, _ranges(request.ranges), request.lease_ms, request.begin_attempt)
     )
 
 
-def release(core: Core, raw: bytes) -> messaging_pb2.LeaseReply:
+def release(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
     """These messages were not handled."""
     request = messaging_pb2.ReleaseRequest.FromString(raw)
-    return _answer(core, Release(request.consumer_group, _ranges(request.ranges)))
+    return _answer(state, Release(request.consumer_group, _ranges(request.ranges)))
 
 
 def _ranges(given: Sequence[messaging_pb2.LeasedRange]) -> tuple[LeasedRange, ...]:
     return tuple(words.range_of(each) for each in given)
 
 
-def _lose_one(core: Core, group: str, leased: LeasedRange) -> tuple[LeasedRange, ...]:
+def _lose_one(state: State, group: str, leased: LeasedRange) -> tuple[LeasedRange, ...]:
     """End the lease of a range's first message, as if its acknowledgement came too late; return what is left of it."""
     first = LeasedRange(leased.topic, leased.queue, leased.lease, leased.first_offset, 1)
-    core.apply(NegativeAcknowledge(group, (first,), AT_ONCE_MS, "delivered twice, as the test asked", False))
-    core.skip_ms(AT_ONCE_MS)
+    state.apply(NegativeAcknowledge(group, (first,), AT_ONCE_MS, "delivered twice, as the test asked", False))
+    state.skip_ms(AT_ONCE_MS)
     if leased.count == 1:
         return ()
     return (LeasedRange(leased.topic, leased.queue, leased.lease, leased.first_offset + 1, leased.count - 1),)
 
 
-def _answer(core: Core, command: Command) -> messaging_pb2.LeaseReply:
-    result = core.apply(command)
+def _answer(state: State, command: Command) -> messaging_pb2.LeaseReply:
+    result = state.apply(command)
     if isinstance(result, Refusal):
         raise refusal_error(result.value)
     done = result.results if isinstance(result, RangesDone) else ()

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from tallymq.exceptions import TallyError
 from tallymq.memory import words
+from tallymq.memory.state import State
+from tallymq.memory.streams import Line
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.txn.model.outcomes import Result
-
-if TYPE_CHECKING:
-    from tallymq.memory.channel import Line
-    from tallymq.memory.core import Core
 
 
 class Producing:
@@ -19,21 +15,21 @@ class Producing:
 
     is_open = True
 
-    def __init__(self, core: Core, line: Line) -> None:
-        self._core = core
+    def __init__(self, state: State, line: Line) -> None:
+        self._state = state
         self._line = line
 
     def received(self, raw: bytes) -> None:
         """Do what a frame asks for and answer it, unless a test wants the answer lost."""
         request = frames_pb2.ProduceRequest.FromString(raw)
         try:
-            reply = words.produce_reply(request.correlation, self._do(request), self._core.now_ms)
+            reply = words.produce_reply(request.correlation, self._do(request), self._state.now_ms)
             if request.WhichOneof("request") == "prepare" and reply.HasField("prepare"):
                 reply.prepare.joint = request.prepare.WhichOneof("joint") is not None
         except TallyError as error:
             reply = messaging_pb2.ProduceReply(correlation=request.correlation, refusal=words.refusal_of(error))
-        if self._core.faults.take(_kind(request)):
-            self._core.break_off(self)
+        if self._state.faults.take(_kind(request)):
+            self._state.break_off(self)
             return
         self._line.say(reply)
 
@@ -43,12 +39,12 @@ class Producing:
     def _do(self, request: frames_pb2.ProduceRequest) -> Result:
         kind = request.WhichOneof("request")
         if kind == "publish":
-            published = words.publish_of(request.publish, self._core.is_ordered_by_key)
-            return self._core.apply(published, _bodies(request.publish))
+            published = words.publish_of(request.publish, self._state.is_ordered_by_key)
+            return self._state.apply(published, _bodies(request.publish))
         if kind == "prepare":
-            command = words.prepare_of(request.prepare, self._core.check_after_ms, self._core.is_ordered_by_key)
-            return self._core.apply(command, _bodies(request.prepare))
-        return self._core.apply(words.decide_of(request.decide))
+            command = words.prepare_of(request.prepare, self._state.check_after_ms, self._state.is_ordered_by_key)
+            return self._state.apply(command, _bodies(request.prepare))
+        return self._state.apply(words.decide_of(request.decide))
 
 
 def _bodies(request: frames_pb2.PublishRequest | frames_pb2.PrepareRequest) -> list[bytes]:

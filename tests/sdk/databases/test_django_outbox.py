@@ -129,7 +129,7 @@ async def test_what_is_asked_while_transactions_wait_is_asked_past_djangos_pool(
     project: None,  # noqa: F811 - fixtures
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    from tallymq.databases.django import source_of_alias
+    from tallymq.django.sources import source_of_alias
 
     # SQLite's backend has no pool, and refuses the option.
     monkeypatch.setitem(connections.settings["default"], "OPTIONS", {"pool": True})

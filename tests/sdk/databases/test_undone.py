@@ -41,7 +41,7 @@ settings.configure(DATABASES=databases, INSTALLED_APPS=["tallymq.django"], TALLY
 django.setup()
 
 from tallymq._consume.handlers import ConsumerSpec, Worker
-from tallymq.databases.django import source_of_alias
+from tallymq.django.sources import source_of_alias
 from tests.sdk.adapters import DUPLICATE, Kit, delivered
 
 

@@ -290,7 +290,7 @@ def test_out_of_reach_and_back(place: Broker) -> None:
             for client, topic in ((tally, "t"), (new, "other")):
                 with pytest.raises(Unavailable):
                     client.publish(topic, "lost", timeout_s=0.3)
-            assert place._core.queue_count("other") == 0
+            assert place._core.state.queue_count("other") == 0
         tally.publish("t", "after")
         place.wait_until_idle(WAIT_S)
     assert got == ["before", "after"]

@@ -341,7 +341,7 @@ async def test_who_waits_for_a_topics_place_when_the_client_closes_is_told_so(
     if not listens:
         server.close()
         # Called for the pause between two questions.
-        monkeypatch.setattr(routes, "jitter", lambda pause_s: waits.set() or pause_s)
+        monkeypatch.setattr(routes, "backoff_s", lambda _retry, min_s, _max_s: waits.set() or min_s)
     tally = AsyncTally(f"tally://127.0.0.1:{port}", timeout_s=60)
     publishing = asyncio.create_task(tally.publish("t", b""))
     async with asyncio.timeout(30):

@@ -1,0 +1,44 @@
+"""The connections of a Django database alias, for handlers and for checks."""
+
+from __future__ import annotations
+
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.utils import load_backend
+
+from tallymq.databases.sources import Source
+from tallymq.databases.stack import Stack
+
+
+def source_of_alias(alias: str) -> Source:
+    """Return the source of an alias: for handlers each thread's own connection, for checks one that nobody shares."""
+
+    def give_back(stack: Stack, connection: BaseDatabaseWrapper) -> None:
+        if connection is not connections[alias]:
+            stack.close(connection)
+        else:
+            _release_connections()
+
+    source = Source(lambda: connections[alias], give_back, pooled=True)
+    source.open_own = lambda: _connection_beside(alias)
+    source.unpooled = Source(source.open_own)
+    return source
+
+
+def _release_connections() -> None:
+    """After a handler's transaction, do for every alias of this thread what Django does after a request.
+
+    The exception is a healthy connection with no pool and CONN_MAX_AGE = 0: reconnecting for each message is too slow.
+    """
+    for connection in connections.all(initialized_only=True):
+        settings = connection.settings_dict
+        if connection.errors_occurred or settings["OPTIONS"].get("pool") or settings["CONN_MAX_AGE"] != 0:
+            connection.close_if_unusable_or_obsolete()
+
+
+def _connection_beside(alias: str) -> BaseDatabaseWrapper:
+    """Return a connection that is no thread's and in no pool: transactions that wait for it may hold all of that."""
+    told = connections.settings[alias]
+    options = {name: value for name, value in told["OPTIONS"].items() if name != "pool"}
+    made: BaseDatabaseWrapper = load_backend(told["ENGINE"]).DatabaseWrapper({**told, "OPTIONS": options}, alias)
+    return made

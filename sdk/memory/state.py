@@ -1,0 +1,76 @@
+"""The state that all parts of the in-memory broker share. Callers hold the broker's lock."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from tallymq.memory.faults import Faults
+from tallymq.memory.shard import Shard
+from tallymq.memory.streams import Line, Party
+from tallymq.proto import messaging_pb2
+from tallymq.txn.model.commands import Command
+from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import QueueGrew
+from tallymq.txn.queries import lookup
+
+
+class State:
+    """The shard, the clock, the armed faults and the open streams."""
+
+    node = "memory"
+
+    def __init__(self, bytes_max: int, check_after_ms: int, orphan_after_ms: int) -> None:
+        self.check_after_ms = check_after_ms
+        self.orphan_after_ms = orphan_after_ms
+        self.shard = Shard(bytes_max)
+        self.faults = Faults()
+        self.streams: dict[Party, Line] = {}
+        self.woken: set[str] = set()
+        """Topics that have new messages or new consumer credit."""
+        self.armed_ms = 0
+        """When the clients' timers fire next; 0 if they must be set again."""
+        self._ahead_ms = time.time_ns() // 1_000_000 - time.monotonic_ns() // 1_000_000
+
+    @property
+    def now_ms(self) -> int:
+        """Unix milliseconds: steady, and as far ahead as the test moved it."""
+        return time.monotonic_ns() // 1_000_000 + self._ahead_ms
+
+    def skip_ms(self, ms: int) -> None:
+        """Move the clock ahead within a turn, which does what is due by then."""
+        self._ahead_ms += ms
+        self.armed_ms = 0
+
+    def apply(self, command: Command, bodies: Sequence[bytes] = ()) -> Result:
+        """Let the rules answer. Called within a turn. Raises MemoryFull."""
+        result, notices = self.shard.apply(command, self.now_ms, bodies)
+        for notice in notices:
+            if isinstance(notice, QueueGrew):
+                self.woken.add(notice.topic)
+        return result
+
+    def queue_count(self, topic: str) -> int:
+        """Return how many queues a topic has; 0 if there is none."""
+        info = lookup.topic(self.shard.view, topic)
+        return 0 if info is None else len(info.queue_shards)
+
+    def is_ordered_by_key(self, topic: str) -> bool:
+        """Return whether a topic is there and ordered by key."""
+        info = lookup.topic(self.shard.view, topic)
+        return info is not None and info.ordered_by_key
+
+    def has_messages(self, start: messaging_pb2.SubscribeStart, queue: int) -> bool:
+        """Return whether a consumer's group would find something in a queue."""
+        return lookup.has_something(self.shard.view, start.consumer_group, start.topic, queue, self.now_ms)
+
+    def fail_stream(self, party: Party, error: BaseException) -> None:
+        """End a stream with an error, unless it has ended already."""
+        line = self.streams.pop(party, None)
+        if line is not None:
+            party.left()
+            line.fail(error)
+
+    def break_off(self, party: Party) -> None:
+        """Simulate the loss of a stream's connection."""
+        self.fail_stream(party, ConnectionResetError("the broker in memory lost the connection, as the test asked"))
