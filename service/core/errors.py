@@ -8,7 +8,6 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Collection
 
-from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import BY_NAME, CLIENT, REFUSALS, Refusal
 from tallymq.raftlog import errors as raftlog_errors
 from tallymq.txn.model import outcomes
@@ -90,21 +89,6 @@ _RAFTLOG: tuple[tuple[type[BaseException], str], ...] = (
     (raftlog_errors.BodyDamaged, "BODY_DAMAGED"),
     (TimeoutError, "TIMED_OUT"),
 )
-
-
-def to_message(refused: Refused) -> messaging_pb2.Refusal:
-    """Return the refusal as streams carry it."""
-    row = refused.row
-    return messaging_pb2.Refusal(
-        code=row.code,
-        name=row.name,
-        message=refused.message,
-        hint=row.hint,
-        definite=row.definite,
-        retryable=row.retryable,
-        leader_address=refused.leader_address,
-        time_ms=refused.time_ms,
-    )
 
 
 def errors_page() -> str:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from tallymq.proto import messaging_pb2
 from tallymq.service.core.errors import Refused
+from tallymq.txn.model.commands import LeasedRange
 
 NAME_BYTES_MAX = 255
 PRINCIPAL_BYTES_MAX = 256
@@ -98,7 +98,7 @@ def check_id(value: bytes, field: str) -> None:
         raise Refused("ILLEGAL_ID", f"{field} has {len(value)} bytes")
 
 
-def check_ranges(ranges: Sequence[messaging_pb2.LeasedRange]) -> None:
+def check_ranges(ranges: Sequence[LeasedRange]) -> None:
     """Refuse an illegal list of leased ranges."""
     check_items(len(ranges), 1, RANGES_MAX, "ranges")
     for leased in ranges:

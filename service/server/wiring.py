@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from random import Random
 
 from tallymq.raftlog.settings import METADATA_SHARD
+from tallymq.service.auth.access import Authorizer
 from tallymq.service.auth.authority import Authority
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.balancing import Balancing
@@ -18,6 +19,7 @@ from tallymq.service.controllers.reconcile import Reconcile
 from tallymq.service.controllers.registry import Registry
 from tallymq.service.controllers.retention import Retention
 from tallymq.service.controllers.timers import Timers
+from tallymq.service.core.broker import Broker
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.delivery import Delivery
@@ -68,6 +70,7 @@ class Parts:
     registry: Registry
     placing: Placing
     balancing: Balancing
+    broker: Broker
     messaging: Messaging
     admin: Admin
 
@@ -175,14 +178,13 @@ def put_together(
         sessions,
         Producers(asyncio.get_running_loop().time),
         metrics,
-        draining,
         random,
         grace_ms=settings.orphan_after_ms,
         budget=settings.checks_per_session,
     )
     delivery = Delivery(cluster, metrics)
     leases = Leases(cluster)
-    consumers = Consumers(cluster, delivery, leases, metrics, draining)
+    consumers = Consumers(cluster, delivery, leases, draining)
     frames = Frames(
         cluster,
         Identities(random),
@@ -190,19 +192,17 @@ def put_together(
         validate_records=settings.validate_records,
         check_after_ms=settings.check_after_ms,
     )
-    messaging = Messaging(
+    broker = Broker(
         cluster=cluster,
+        authorizer=Authorizer(),
         frames=frames,
-        leases=leases,
-        consumers=consumers,
         checks=checks,
+        consumers=consumers,
+        leases=leases,
         metrics=metrics,
         draining=draining,
-        produce_frames_max=settings.produce_frames_max,
-        produce_bytes_max=settings.produce_bytes_max,
-        sessions_max=settings.sessions_max,
-        subscriptions_max=settings.subscriptions_max,
     )
+    messaging = Messaging(broker, settings)
     absences = Absences(cluster)
     group_lags = GroupLags(cluster)
     admin = build_admin(cluster, settings, authority, consumers, checks, metrics, draining, absences, group_lags)
@@ -226,6 +226,7 @@ def put_together(
         Registry(cluster, cluster.nodes, has_members=bool(settings.members)),
         Placing(cluster, absences),
         Balancing(cluster, settings.balance_interval_ms, settings.election_ms_min, random),
+        broker,
         messaging,
         admin,
     )

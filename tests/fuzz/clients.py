@@ -13,8 +13,9 @@ from google.protobuf.message_factory import GetMessageClass
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.produce.batches import check_frame, hashes_of_keys, to_rules
+from tallymq.service.core.produce.batches import check_frame, describe_batch, hashes_of_keys
 from tallymq.service.fronts.grpc import fields
+from tallymq.service.fronts.native.decoding import batches_of
 
 
 def read_batches(data: bytes) -> None:
@@ -25,18 +26,19 @@ def read_batches(data: bytes) -> None:
         return
     for validate in (True, False):
         try:
-            encoded = check_frame(request.batches, validate)
+            batches = batches_of(request.batches)
+            check_frame(batches, validate)
         except Refused:
             continue
-        for batch, records in zip(request.batches, encoded, strict=True):
-            header = batch.header
+        for batch in batches:
+            records = batch.records
             with suppress(Refused):
-                assert len(hashes_of_keys(header.topic, records)) == len(header.record_lengths)
-            rules = to_rules(header, records, header.queue, 4)
-            assert rules.count == len(header.record_lengths)
+                assert len(hashes_of_keys(batch.topic, records)) == len(batch.record_lengths)
+            rules = describe_batch(batch, batch.queue, 4)
+            assert rules.count == len(batch.record_lengths)
             if validate:
                 typed = messaging_pb2.RecordBatch.FromString(records)
-                assert [record.ByteSize() for record in typed.records] <= list(header.record_lengths)
+                assert [record.ByteSize() for record in typed.records] <= list(batch.record_lengths)
 
 
 def batch_seeds() -> list[bytes]:

@@ -10,11 +10,11 @@ from random import Random
 import msgspec
 from structlog.testing import capture_logs
 
-from tallymq.proto import frames_pb2, messaging_pb2, relay_pb2
+from tallymq.proto import frames_pb2, relay_pb2
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.transactions.checks import Checks
+from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.producers import Asked, Producers
 from tallymq.service.core.transactions.resolution_codec import DECIDED, Errand, errand_message
 from tallymq.service.core.transactions.resolution_rpc import Errands
@@ -36,6 +36,7 @@ from tallymq.txn.model.commands import (
 )
 from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant, Put
 from tests.fuzz.samples import sample
+from tests.support.checks import CHECK
 from tests.support.instant_host import InstantHost
 from tests.support.view import Shard
 
@@ -88,13 +89,12 @@ class _Node:
             Sessions(),
             producers,
             metrics,
-            Draining(),
             random,
             grace_ms=0,
             budget=64,
         )
         self._away = host.shards[AWAY]
-        self.checks.sessions.add(Session(messaging_pb2.SessionHello(producer_group=GROUP), "", "node-1", 64))
+        self.checks.sessions.add(Session(SessionOptions(GROUP, 0), "", "node-1", 64))
 
     async def begin(self) -> None:
         """Let all be under way that another node may have an answer to."""
@@ -103,7 +103,7 @@ class _Node:
         self.hears(relay_pb2.Relay(news=relay_pb2.News(opened=[opened])).SerializeToString())
         party = self.checks.producers.anybody((GROUP, ""))
         assert party is not None
-        assert party.ask(ASKED, frames_pb2.Check(in_doubt_bits=b"\x03"))
+        assert party.ask(ASKED, CHECK)
         self._errand = asyncio.create_task(self.errands.run(AWAY, RESOLVE))
         self._query = asyncio.create_task(self._ask())
         await asyncio.sleep(0)

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from tallymq.proto import frames_pb2
 from tallymq.raftlog.node.shard import ShardHandle
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.consume.unsent import Unsent
 from tallymq.txn.model.commands import Barrier
 from tests.hotpath.loop import VirtualLoop
@@ -72,10 +72,10 @@ def test_where_processors_are_short_of_time_callers_share_rounds() -> None:
     assert rounds_of_callers(is_busy=True) <= CALLERS // 3
 
 
-async def somebody_waits(leader: HotNode, queue: int) -> tuple[list[frames_pb2.Delivery], ShardHandle]:
+async def somebody_waits(leader: HotNode, queue: int) -> tuple[list[Delivered], ShardHandle]:
     """Let a consumer wait on the topic; return what it gets, and the queue's shard."""
     assert leader.parts is not None
-    deliveries: list[frames_pb2.Delivery] = []
+    deliveries: list[Delivered] = []
     member = Member(
         group="bank-b", topic=TOPIC, consumer=7, lease_ms=30_000, start_at_latest=True, delivery_records_max=100,
         key_records_max=0, unsent=Unsent(), on_delivery=deliveries.extend,

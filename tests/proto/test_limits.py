@@ -12,9 +12,11 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import BY_NAME
 from tallymq.service.config import settings
 from tallymq.service.core import errors, validation
+from tallymq.service.core.consume import subscription
 from tallymq.service.core.produce import batches, cross_shard
 from tallymq.service.core.transactions.sessions import CHECKS_MAX, CLIENT_BYTES_MAX
-from tallymq.service.fronts.native import admin, admin_groups, admin_joining, admin_transactions, subscription
+from tallymq.service.fronts.native import admin, admin_groups, admin_joining, admin_transactions
+from tallymq.service.fronts.native.encoding import to_message
 from tallymq.txn.consumption import lease
 from tallymq.txn.messages import frame
 from tests.proto.schema import comments_of, public_schema
@@ -301,7 +303,7 @@ def test_the_tables_of_limits_name_fields_of_requests() -> None:
 
 def test_a_refusals_texts_keep_their_limits() -> None:
     for row in BY_NAME.values():
-        said = errors.to_message(errors.Refused(row.name, "é" * 5_000, "h" * 200))
+        said = to_message(errors.Refused(row.name, "é" * 5_000, "h" * 200))
         for name in ("code", "name", "message", "hint", "leader_address"):
             each = FIELDS[f"Refusal.{name}"].each()
             assert each.low <= len(getattr(said, name).encode()) <= each.high, (row.name, name)

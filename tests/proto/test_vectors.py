@@ -10,6 +10,7 @@ from tallymq._base import records as sdk
 from tallymq.proto import messaging_pb2
 from tallymq.service.core import validation
 from tallymq.service.core.produce import batches as service_batches
+from tallymq.service.core.produce.model import EncodedBatch
 from tests.proto import vectors
 
 VECTORS: dict[str, list[dict[str, Any]]] = json.loads(vectors.PATH.read_text(encoding="utf-8"))
@@ -113,9 +114,9 @@ def test_a_batch_is_these_bytes(vector: dict[str, Any]) -> None:
     records = [ParseDict(record, messaging_pb2.Record()) for record in vector["records"]]
     assert messaging_pb2.RecordBatch(records=records).SerializeToString() == content
     assert f"{crc32c(content):08x}" == vector["crc32c"]
-    header = messaging_pb2.BatchHeader(topic="t", record_lengths=vector["record_lengths"])
-    service_batches.check_batch(header, content, validate_records=True)
-    stored = service_batches.to_rules(header, content, 0, 1)
+    encoded = EncodedBatch("t", content, vector["record_lengths"])
+    service_batches.check_batch(encoded, validate_records=True)
+    stored = service_batches.describe_batch(encoded, 0, 1)
     assert (stored.count, stored.length) == (len(records), len(content))
     assert f"{stored.crc32c:08x}" == vector["crc32c"]
 

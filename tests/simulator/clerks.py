@@ -6,10 +6,11 @@ What lies on these topics is in nobody's history: it is there for a deletion to 
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto import admin_pb2
 from tallymq.raftlog.errors import NotLeader
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.access import Principal
+from tallymq.service.core.consume.model import ConsumerOptions, Delivered
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.commands import LeasedRange, NegativeAcknowledge, Publish
 from tests.simulator.calls import Answer, Answered, Call, Script, Sleep
@@ -20,7 +21,6 @@ from tests.workloads.history import Outcome, TopicCall
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from tallymq.proto import frames_pb2
     from tallymq.service.fronts.native.admin import Admin
     from tests.simulator.node import Node
     from tests.simulator.service import Service
@@ -80,15 +80,15 @@ class Clerk(Producer):
             gone = admin_pb2.DeleteGroupRequest(name=GROUP)
             yield from self._ask(METADATA_SHARD, lambda service: service.groups.delete_group(gone, Principal()))
         else:
-            wanted = messaging_pb2.FetchRequest(consumer_group=GROUP, topic=self._name, consumer=self.instance)
+            wanted = ConsumerOptions(GROUP, self._name, self.instance)
             answer = yield from self._ask(
-                self._place().shard, lambda service: service.consumers.fetch(wanted, Principal())
+                self._place().shard, lambda service: service.broker.fetch(Principal(), wanted)
             )
             is_given = answer.outcome is Outcome.OK and not isinstance(answer.value, Refused)
             if is_given and self.world.shape.gives_up:
-                yield from self._give_up(answer.value.deliveries)
+                yield from self._give_up(answer.value)
 
-    def _give_up(self, deliveries: "Sequence[frames_pb2.Delivery]") -> Generator[Sleep | Call, Answer | None, None]:
+    def _give_up(self, deliveries: "Sequence[Delivered]") -> Generator[Sleep | Call, Answer | None, None]:
         """Make dead letters of what was fetched, and delete them now and then."""
         shards = self._shards[self._name]
         for given in deliveries:

@@ -77,6 +77,7 @@ class Service:
         parts = self._parts = put_together(self._cluster, SETTINGS, Metrics(), self._chance)
         self.admin, self.consumers = parts.admin, parts.consumers
         self.groups = AdminGroups(self._cluster, self.consumers)
+        self.broker = parts.broker
         self._reconcile = parts.reconcile
 
     def metadata_changed(self) -> None:

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
 
 import structlog
 
-from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.auth.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.groups import ensure_true_copy
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.model import ConsumerOptions, Delivered, Sink
 from tallymq.service.core.consume.positions import join_led_shards, join_shard
+from tallymq.service.core.consume.subscription import OnDelivery, Subscription
 from tallymq.service.core.consume.undelivered import Undelivered
 from tallymq.service.core.consume.unsent import Unsent
 from tallymq.service.core.errors import Refused
@@ -29,9 +32,6 @@ from tallymq.service.core.validation import (
     check_present,
     check_range,
 )
-from tallymq.service.fronts.grpc.calls import Context
-from tallymq.service.fronts.native.subscription import Subscription
-from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.consumption.lease import KEY_RECORDS_MAX
 from tallymq.txn.model.answers import TopicInfo
 
@@ -48,18 +48,9 @@ log = structlog.get_logger("tallymq.service.core.consume.consumers")
 class Consumers:
     """Everyone who consumes from this node."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        delivery: Delivery,
-        leases: Leases,
-        metrics: Metrics,
-        draining: Draining,
-    ) -> None:
+    def __init__(self, cluster: Cluster, delivery: Delivery, leases: Leases, draining: Draining) -> None:
         self._cluster = cluster
         self._delivery = delivery
-        self._leases = leases
-        self._metrics = metrics
         self._draining = draining
         self._subscriptions: set[Subscription] = set()
         self._fetches: dict[asyncio.Event, TopicInfo] = {}
@@ -71,32 +62,17 @@ class Consumers:
         """Return how many subscriptions are open on this node, of one group or of all."""
         return sum(1 for subscription in self._subscriptions if not group or subscription.member.group == group)
 
-    async def subscribe(self, context: Context, _principal: Principal) -> None:
-        """Serve one subscription until its client leaves, its topic is deleted or the node drains."""
-        subscription = Subscription(self._cluster, self._leases, self._metrics, self._draining, context)
-        start = await subscription.read_start()
-        _check_consumer(start)
-        check_range(start.delivery_records_max, 1, RECORDS_MAX, "delivery_records_max", zero=True)
-        await self._usable_topic(start.topic)
-        await self._serve(subscription, start)
-
-    async def _serve(self, subscription: Subscription, start: messaging_pb2.SubscribeStart) -> None:
-        await self._ensure_group(start.consumer_group)
-        # Looked up again: who is not yet subscribed is not told that the topic went while the group was made.
-        topic = await self._usable_topic(start.topic)
-        member = Member(
-            group=start.consumer_group,
-            topic=start.topic,
-            consumer=start.consumer,
-            lease_ms=start.lease_ms,
-            start_at_latest=start.start_at == messaging_pb2.START_AT_LATEST,
-            delivery_records_max=start.delivery_records_max or RECORDS_DEFAULT,
-            key_records_max=start.key_records_max,
-            refund_expired=start.refund_expired,
-            unsent=self._unsent,
-            on_delivery=subscription.put,
-        )
-        subscription.begin(member, topic.topic_id)
+    @asynccontextmanager
+    async def subscribe(self, options: ConsumerOptions, sink: Sink) -> AsyncIterator[Subscription]:
+        """Lease messages into `sink` until the block ends, then release those that were not sent. Raises Refused."""
+        _check_options(options)
+        check_range(options.records_max, 1, RECORDS_MAX, "delivery_records_max", zero=True)
+        await self._usable_topic(options.topic)
+        await self._ensure_group(options.group)
+        # Look again: the topic may have been deleted meanwhile, and only registered subscriptions are told.
+        topic = await self._usable_topic(options.topic)
+        subscription = Subscription(partial(self._member, options), topic.topic_id, sink)
+        member = subscription.member
         self._subscriptions.add(subscription)
         if self._looking is None:
             self._look_for_stalled()
@@ -105,40 +81,50 @@ class Consumers:
             with Tasks(lambda error: log.error("joining a group failed", exc_info=error)) as tasks:
                 # A lease fixes the position too, but only once the consumer has given credit.
                 tasks.start(join_led_shards(self._cluster, member.group, topic, latest=member.start_at_latest))
-                await subscription.serve()
+                yield subscription
         finally:
+            subscription.stop()
             self._subscriptions.discard(subscription)
             self._delivery.leave(member)
-            await self._undelivered.release(member, topic, subscription.unwritten)
+            await self._undelivered.release(member, topic, sink.unwritten)
 
-    async def join_group(
-        self, request: messaging_pb2.JoinGroupRequest, _principal: Principal
-    ) -> messaging_pb2.JoinGroupReply:
-        """Give a group a position on the topic's queues of one shard."""
-        check_name(request.consumer_group, "consumer_group")
-        check_name(request.topic, "topic")
-        _check_start_at(request.start_at)
-        topic = await self._usable_topic(request.topic)
-        if request.shard not in topic.queue_shards:
-            raise Refused("UNKNOWN_QUEUE", f"{topic.name} has no queue on shard {request.shard}")
-        shard = self._cluster.shards[request.shard]
+    async def join_group(self, group: str, topic_name: str, shard_number: int, start_at_latest: bool) -> None:
+        """Give a group a position on the topic's queues of one shard. Raises Refused."""
+        check_name(group, "consumer_group")
+        check_name(topic_name, "topic")
+        topic = await self._usable_topic(topic_name)
+        if shard_number not in topic.queue_shards:
+            raise Refused("UNKNOWN_QUEUE", f"{topic.name} has no queue on shard {shard_number}")
+        shard = self._cluster.shards[shard_number]
         await self._cluster.catch_up(shard)
-        latest = request.start_at == messaging_pb2.START_AT_LATEST
-        await join_shard(self._cluster, shard, request.consumer_group, topic, latest=latest)
-        return messaging_pb2.JoinGroupReply()
+        await join_shard(self._cluster, shard, group, topic, latest=start_at_latest)
 
-    async def fetch(self, request: messaging_pb2.FetchRequest, _principal: Principal) -> frames_pb2.FetchReply:
-        """Return messages; wait for the first as long as asked."""
-        _check_consumer(request)
-        check_range(request.records_max, 1, RECORDS_MAX, "records_max", zero=True)
-        check_range(request.record_bytes_max, 1, FETCH_BYTES_MAX, "record_bytes_max", zero=True)
-        check_range(request.wait_ms, 0, WAIT_MS_MAX, "wait_ms")
-        topic = await self._usable_topic(request.topic)
-        await self._ensure_group(request.consumer_group)
-        if request.start_at == messaging_pb2.START_AT_LATEST:
+    async def fetch(self, options: ConsumerOptions, record_bytes_max: int, wait_ms: int) -> list[Delivered]:
+        """Lease messages, waiting up to `wait_ms` for the first. Raises Refused."""
+        _check_options(options)
+        check_range(options.records_max, 1, RECORDS_MAX, "records_max", zero=True)
+        check_range(record_bytes_max, 1, FETCH_BYTES_MAX, "record_bytes_max", zero=True)
+        check_range(wait_ms, 0, WAIT_MS_MAX, "wait_ms")
+        topic = await self._usable_topic(options.topic)
+        await self._ensure_group(options.group)
+        if options.start_at_latest:
             # The fetch may end before it has tried to lease from every queue.
-            await join_led_shards(self._cluster, request.consumer_group, topic, latest=True)
-        return await self._fetch(request, await self._usable_topic(request.topic))
+            await join_led_shards(self._cluster, options.group, topic, latest=True)
+        return await self._fetch(options, await self._usable_topic(options.topic), record_bytes_max, wait_ms)
+
+    def _member(self, options: ConsumerOptions, on_delivery: OnDelivery) -> Member:
+        return Member(
+            group=options.group,
+            topic=options.topic,
+            consumer=options.consumer,
+            lease_ms=options.lease_ms,
+            start_at_latest=options.start_at_latest,
+            delivery_records_max=options.records_max or RECORDS_DEFAULT,
+            key_records_max=options.key_records_max,
+            refund_expired=options.refund_expired,
+            unsent=self._unsent,
+            on_delivery=on_delivery,
+        )
 
     def _look_for_stalled(self) -> None:
         if self._unsent.is_much:
@@ -161,35 +147,26 @@ class Consumers:
         topic = self._cluster.find_topic(name)
         return topic is None or topic.topic_id != topic_id
 
-    async def _fetch(self, request: messaging_pb2.FetchRequest, topic: TopicInfo) -> frames_pb2.FetchReply:
-        found: list[frames_pb2.Delivery] = []
+    async def _fetch(
+        self, options: ConsumerOptions, topic: TopicInfo, record_bytes_max: int, wait_ms: int
+    ) -> list[Delivered]:
+        found: list[Delivered] = []
         settled = asyncio.Event()
 
-        def take(deliveries: list[frames_pb2.Delivery]) -> None:
+        def take(deliveries: list[Delivered]) -> None:
             found.extend(deliveries)
             settled.set()
 
-        member = Member(
-            group=request.consumer_group,
-            topic=request.topic,
-            consumer=request.consumer,
-            lease_ms=request.lease_ms,
-            start_at_latest=request.start_at == messaging_pb2.START_AT_LATEST,
-            delivery_records_max=request.records_max or RECORDS_DEFAULT,
-            key_records_max=request.key_records_max,
-            refund_expired=request.refund_expired,
-            unsent=self._unsent,
-            on_delivery=take,
-        )
-        member.credit_records = request.records_max or RECORDS_DEFAULT
-        member.credit_bytes = request.record_bytes_max or FETCH_BYTES_MAX
+        member = self._member(options, take)
+        member.credit_records = options.records_max or RECORDS_DEFAULT
+        member.credit_bytes = record_bytes_max or FETCH_BYTES_MAX
         self._delivery.join(member, topic)
         self._fetches[settled] = topic
         is_answered = False
         try:
             # The lanes' tasks begin first, so that a fetch that does not wait still gets what is there.
             await asyncio.sleep(0)
-            await self._wait(member, topic, found, settled, request.wait_ms)
+            await self._wait(member, topic, found, settled, wait_ms)
             is_answered = True
         finally:
             del self._fetches[settled]
@@ -199,13 +176,13 @@ class Consumers:
                 await self._undelivered.release(member, topic, lambda: found)
         if not found and self._is_gone(topic.name, topic.topic_id):
             raise Refused("UNKNOWN_TOPIC", topic.name)
-        return frames_pb2.FetchReply(deliveries=found)
+        return found
 
     async def _wait(
         self,
         member: Member,
         topic: TopicInfo,
-        found: list[frames_pb2.Delivery],
+        found: list[Delivered],
         settled: asyncio.Event,
         wait_ms: int,
     ) -> None:
@@ -249,15 +226,9 @@ class Consumers:
             log.info("group is not yet in the metadata shard", group=name, refusal=refused.name)
 
 
-def _check_consumer(request: messaging_pb2.SubscribeStart | messaging_pb2.FetchRequest) -> None:
-    check_name(request.consumer_group, "consumer_group")
-    check_name(request.topic, "topic")
-    check_present(request.consumer, "consumer")
-    check_range(request.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms", zero=True)
-    check_range(request.key_records_max, 1, KEY_RECORDS_MAX, "key_records_max", zero=True)
-    _check_start_at(request.start_at)
-
-
-def _check_start_at(start_at: int) -> None:
-    if start_at not in messaging_pb2.StartAt.values():
-        raise Refused("OUT_OF_RANGE", f"start_at is {start_at}")
+def _check_options(options: ConsumerOptions) -> None:
+    check_name(options.group, "consumer_group")
+    check_name(options.topic, "topic")
+    check_present(options.consumer, "consumer")
+    check_range(options.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms", zero=True)
+    check_range(options.key_records_max, 1, KEY_RECORDS_MAX, "key_records_max", zero=True)

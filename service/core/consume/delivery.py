@@ -9,21 +9,21 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
+import structlog
 from msgspec.structs import replace
 
-from tallymq.proto import frames_pb2
 from tallymq.proto.slices import Sliced, are_consecutive, positions_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_on_shard
 from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.time_slices import Turns
 from tallymq.service.core.upgrade import enable_refunds
-from tallymq.service.fronts.grpc.calls import log
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.bits import first
@@ -43,11 +43,22 @@ one turn of the loop. Each that finds some leases it in the next turn."""
 READ_S_MAX = 0.005
 """Others get a turn of the loop after so long: each message that was published or decided singly is read by itself."""
 
+log = structlog.get_logger("tallymq.service")
+
 
 class Lane:
     """One group on one queue."""
 
-    def __init__(self, cluster: Cluster, metrics: Metrics, topic: TopicInfo, queue: int, group: str) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        metrics: Metrics,
+        topic: TopicInfo,
+        queue: int,
+        group: str,
+        on_empty: Callable[[Lane], None],
+    ) -> None:
+        self._on_empty = on_empty
         self.shard = cluster.shard_of_queue(topic, queue)
         self.group = group
         self.topic = topic.name
@@ -96,11 +107,15 @@ class Lane:
         self._task = asyncio.get_running_loop().create_task(self._work(self._reserve()))
         self._task.add_done_callback(self._rest)
 
-    def close(self) -> None:
-        """Forget the timer; a command under way ends by itself."""
+    def remove(self, member: Member) -> None:
+        """Stop leasing for a member, and close after the last one. A command in flight finishes by itself."""
+        self.members.remove(member)
+        if self.members:
+            return
         if self._retry is not None:
             self._retry.cancel()
             self._retry = None
+        self._on_empty(self)
 
     def _can_work(self) -> bool:
         is_free = self._may_have and self._retry is None and self.shard.is_leader
@@ -132,7 +147,7 @@ class Lane:
         while given is not None:
             member, reserved = given
             self._wanted = False
-            deliveries: list[frames_pb2.Delivery] = []
+            deliveries: list[Delivered] = []
             try:
                 deliveries = await self._lease(member, reserved)
             except Refused:
@@ -147,7 +162,7 @@ class Lane:
                 return
             given = self._reserve() if taken >= reserved[0] or self._can_work() else None
 
-    async def _lease(self, member: Member, reserved: tuple[int, int]) -> list[frames_pb2.Delivery]:
+    async def _lease(self, member: Member, reserved: tuple[int, int]) -> list[Delivered]:
         if member.refund_expired and not self._can_refund:
             self._can_refund = await enable_refunds(self._cluster, self.shard)
         command = self._command(member, reserved)
@@ -234,7 +249,9 @@ class Delivery:
             lane = lanes.get(member.group)
             if lane is None or lane.topic_id != topic.topic_id:
                 # A topic that was made again may have its queues elsewhere; who consumed the old one leaves by itself.
-                lane = lanes[member.group] = Lane(self._cluster, self._metrics, topic, queue, member.group)
+                lane = lanes[member.group] = Lane(
+                    self._cluster, self._metrics, topic, queue, member.group, self._remove
+                )
             lane.members.append(member)
             member.lanes.append(lane)
         member.wake()
@@ -242,10 +259,7 @@ class Delivery:
     def leave(self, member: Member) -> None:
         """Forget a member. What it holds stays leased until it is acknowledged or the lease ends."""
         for lane in member.lanes:
-            lane.members.remove(member)
-            if not lane.members:
-                lane.close()
-                self._remove(lane)
+            lane.remove(member)
         member.lanes.clear()
         member.close()
 
@@ -290,15 +304,13 @@ class Delivery:
                 del self._lanes[lane.topic, lane.queue]
 
 
-async def deliveries_of(
-    shard: Shard, pieces: Sequence[LeasedPiece], ordered_by_key: bool = False
-) -> list[frames_pb2.Delivery]:
+async def deliveries_of(shard: Shard, pieces: Sequence[LeasedPiece], ordered_by_key: bool = False) -> list[Delivered]:
     """Return pieces with their bytes; a piece whose bytes are damaged is logged and left out, never served.
 
     `ordered_by_key`: what comes after it of its keys is left out, too; it comes again when its lease has ended.
     """
     left_out = set[int]()
-    deliveries: list[frames_pb2.Delivery] = []
+    deliveries: list[Delivered] = []
     reference, batch = None, Sliced(b"")
     turns = Turns(READ_S_MAX)
     for piece in pieces:
@@ -312,7 +324,7 @@ async def deliveries_of(
                 batch = Sliced(shard.read(piece.reference))
                 reference = piece.reference
             deliveries.append(delivery_of(piece, batch, ordered_by_key))
-        except Exception as error:  # noqa: BLE001 - one unreadable batch must not hold up the others
+        except Exception as error:  # One unreadable batch must not hold up the others
             log.error("stored batch cannot be served", shard=shard.number, index=piece.reference.index, exc_info=error)
             if ordered_by_key:
                 left_out |= _key_hashes(shard, piece)
@@ -323,10 +335,10 @@ def _key_hashes(shard: Shard, piece: LeasedPiece) -> set[int]:
     return lookup.key_hashes(shard.view, piece.topic, piece.queue, piece.first_offset, piece.count)
 
 
-def delivery_of(piece: LeasedPiece, batch: Sliced, ordered_by_key: bool = False) -> frames_pb2.Delivery:
+def delivery_of(piece: LeasedPiece, batch: Sliced, ordered_by_key: bool = False) -> Delivered:
     """Return one piece with exactly its records, of those of its batch."""
     records, crc32c = batch.visible(piece.reference.crc32c, piece.reference.count, piece.selected)
-    return frames_pb2.Delivery(
+    return Delivered(
         topic=piece.topic,
         queue=piece.queue,
         first_offset=piece.first_offset,

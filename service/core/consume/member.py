@@ -4,22 +4,30 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import structlog
 
-from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.consume.unsent import LITTLE_BYTES, Unsent
 from tallymq.service.core.consume.window import Allowance
-
-if TYPE_CHECKING:
-    from tallymq.service.core.consume.delivery import Lane
+from tallymq.txn.model.commands import LeasedRange
 
 LEASE_BYTES_MAX = 3 << 20
 LEASE_RECORDS_MAX = 1_024
 """Of one Lease command. Messages that were published singly are found and read one by one, on all nodes of a shard."""
 
 log = structlog.get_logger("tallymq.service.core.consume.consumers")
+
+
+class Source(Protocol):
+    """A queue dispatcher, as its members see it."""
+
+    def wake(self) -> None:
+        """Look for messages to lease."""
+
+    def remove(self, member: Member) -> None:
+        """Stop leasing for a member."""
 
 
 class Member:
@@ -37,7 +45,7 @@ class Member:
         key_records_max: int,
         refund_expired: bool = False,
         unsent: Unsent,
-        on_delivery: Callable[[list[frames_pb2.Delivery]], None],
+        on_delivery: Callable[[list[Delivered]], None],
     ) -> None:
         self.group = group
         self.topic = topic
@@ -53,7 +61,7 @@ class Member:
         self.is_paused = False
         self.unsent_bytes = 0
         self._was_held_up = False
-        self.lanes: list[Lane] = []
+        self.lanes: list[Source] = []
         self._on_delivery = on_delivery
         self._unsent = unsent
         self._allowance = Allowance()
@@ -85,7 +93,7 @@ class Member:
         if not had_room:
             self.wake()
 
-    def reserve(self, lane: Lane) -> tuple[int, int]:
+    def reserve(self, lane: Source) -> tuple[int, int]:
         """Take credit for one Lease command: records, bytes. Next time the other lanes come before this one."""
         self.lanes.remove(lane)
         self.lanes.append(lane)
@@ -98,7 +106,7 @@ class Member:
         self._hold(size)
         return records, size
 
-    def settle(self, reserved: tuple[int, int], deliveries: list[frames_pb2.Delivery], clock_ms: int) -> None:
+    def settle(self, reserved: tuple[int, int], deliveries: list[Delivered], clock_ms: int) -> None:
         """Hand over what a Lease command brought and give unused credit back; `clock_ms`: the shard's."""
         had_room = self.has_room
         self.under_way -= 1
@@ -138,12 +146,12 @@ class Member:
         self.unsent_bytes += size
         self._unsent.add(size)
 
-    def answered(self, ranges: Sequence[messaging_pb2.LeasedRange], reply: messaging_pb2.LeaseReply) -> None:
+    def answered(self, ranges: Sequence[LeasedRange], held: Sequence[bool]) -> None:
         """Take note of what became of answers to what this member was given."""
         had_room, was_limited = self.has_room, self._allowance.is_limited
-        for leased, result in zip(ranges, reply.results, strict=True):
+        for leased, was_held in zip(ranges, held, strict=True):
             lease = (leased.topic, leased.queue, leased.lease)
-            if result == messaging_pb2.LEASE_RESULT_LOST:
+            if not was_held:
                 self._allowance.answered_late(lease, leased.count, _now_s(), self._lease_s)
             else:
                 self._allowance.answered_in_time(lease, leased.count, _now_s())

@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from tallymq.proto import frames_pb2
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
@@ -23,7 +23,7 @@ DRAIN_WAIT_S = 2.0
 
 log = structlog.get_logger("tallymq.service.core.consume.consumers")
 
-Unwritten = Callable[[], Sequence[frames_pb2.Delivery]]
+Unwritten = Callable[[], Sequence[Delivered]]
 
 
 class Undelivered:

@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.key_hashes import KeyMissingError, key_hashes
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.produce.model import EncodedBatch
 from tallymq.service.core.validation import QUEUE_COUNT_MAX, RECORDS_MAX, check_name
 from tallymq.txn.model.types import Batch
 
@@ -34,41 +35,40 @@ PRIORITY_MAX = 9
 _KNOWN_COMPRESSIONS = frozenset(messaging_pb2.Compression.values())
 
 
-def check_frame(batches: Sequence[frames_pb2.Batch], validate_records: bool) -> list[bytes]:
-    """Refuse a frame with an illegal batch; return the encoded records of each.
+def check_batch_count(count: int) -> None:
+    """Reject a frame with no batches or too many."""
+    if not 1 <= count <= BATCHES_MAX:
+        raise Refused("WRONG_BATCH_COUNT", f"{count} batches")
 
-    Which shard the batches belong to is not looked at here. The library copies records at each look at the field:
-    whoever needs them takes what this returns.
-    """
-    if not 1 <= len(batches) <= BATCHES_MAX:
-        raise Refused("WRONG_BATCH_COUNT", f"{len(batches)} batches")
-    encoded = [batch.records for batch in batches]
-    if sum(map(len, encoded)) > RECORD_BYTES_MAX:
+
+def check_frame(batches: Sequence[EncodedBatch], validate_records: bool) -> None:
+    """Reject a frame with an invalid batch. Whether all batches belong to one shard is checked elsewhere."""
+    check_batch_count(len(batches))
+    if sum([len(batch.records) for batch in batches]) > RECORD_BYTES_MAX:
         raise Refused("BATCH_TOO_LARGE")
-    together = sum([len(batch.header.record_lengths) for batch in batches])
-    if together > RECORDS_MAX:
-        # What a frame has is applied in one turn of each node's loop.
-        raise Refused("WRONG_RECORD_COUNT", f"{together} records in {len(batches)} batches")
+    total = sum([len(batch.record_lengths) for batch in batches])
+    if total > RECORDS_MAX:
+        # Every replica applies a frame without yielding to its event loop.
+        raise Refused("WRONG_RECORD_COUNT", f"{total} records in {len(batches)} batches")
     headers = 0
-    for batch, records in zip(batches, encoded, strict=True):
-        headers += check_batch(batch.header, records, validate_records)
+    for batch in batches:
+        headers += check_batch(batch, validate_records)
         _check_header_count(headers)
-    chosen = [(batch.header.topic, batch.header.queue) for batch in batches if batch.header.queue_count]
+    chosen = [(batch.topic, batch.queue) for batch in batches if batch.queue_count]
     if len(set(chosen)) != len(chosen):
         raise Refused("QUEUE_TWICE")
-    return encoded
 
 
-def check_batch(header: messaging_pb2.BatchHeader, records: bytes, validate_records: bool) -> int:
-    """Refuse one illegal batch; return how many headers were looked at."""
-    check_name(header.topic, "topic")
-    if header.queue_count > QUEUE_COUNT_MAX:
-        raise Refused("OUT_OF_RANGE", f"queue_count is {header.queue_count}, at most {QUEUE_COUNT_MAX} are allowed")
-    if header.queue_count and header.queue >= header.queue_count:
-        raise Refused("OUT_OF_RANGE", f"queue {header.queue} of {header.queue_count}")
-    _check_delivery_times(header)
-    _check_lengths(header, records)
-    return _check_records(records, len(header.record_lengths)) if validate_records else 0
+def check_batch(batch: EncodedBatch, validate_records: bool) -> int:
+    """Reject an invalid batch. Return the number of record headers that were checked."""
+    check_name(batch.topic, "topic")
+    if batch.queue_count > QUEUE_COUNT_MAX:
+        raise Refused("OUT_OF_RANGE", f"queue_count is {batch.queue_count}, at most {QUEUE_COUNT_MAX} are allowed")
+    if batch.queue_count and batch.queue >= batch.queue_count:
+        raise Refused("OUT_OF_RANGE", f"queue {batch.queue} of {batch.queue_count}")
+    _check_delivery_times(batch)
+    _check_lengths(batch)
+    return _check_records(batch.records, len(batch.record_lengths)) if validate_records else 0
 
 
 def hashes_of_keys(topic: str, records: bytes) -> tuple[int, ...]:
@@ -81,46 +81,45 @@ def hashes_of_keys(topic: str, records: bytes) -> tuple[int, ...]:
         raise Refused("MALFORMED_BATCH", "a record is not an encoded Record") from None
 
 
-def to_rules(
-    header: messaging_pb2.BatchHeader, records: bytes, queue: int, queue_count: int, hashes: tuple[int, ...] = ()
-) -> Batch:
-    """Return what the rules and the log need of a checked batch; `start` is set by the log."""
+def describe_batch(batch: EncodedBatch, queue: int, queue_count: int, hashes: tuple[int, ...] = ()) -> Batch:
+    """Return the state machine's description of a valid batch. The log sets `start`."""
+    records = batch.records
     return Batch(
-        topic=header.topic,
+        topic=batch.topic,
         queue=queue,
         queue_count=queue_count,
-        count=len(header.record_lengths),
+        count=len(batch.record_lengths),
         start=0,
         length=len(records),
         crc32c=int(google_crc32c.value(records)),
-        delivery_times_ms=tuple(header.delivery_times_ms),
+        delivery_times_ms=tuple(batch.delivery_times_ms),
         key_hashes=hashes,
     )
 
 
-def _check_delivery_times(header: messaging_pb2.BatchHeader) -> None:
-    times = header.delivery_times_ms
-    if times and (len(times) != len(header.record_lengths) or min(times) < 0):
-        raise Refused("WRONG_DELIVERY_TIMES", f"{len(times)} times for {len(header.record_lengths)} records")
+def _check_delivery_times(batch: EncodedBatch) -> None:
+    times = batch.delivery_times_ms
+    if times and (len(times) != len(batch.record_lengths) or min(times) < 0):
+        raise Refused("WRONG_DELIVERY_TIMES", f"{len(times)} times for {len(batch.record_lengths)} records")
 
 
-def _check_lengths(header: messaging_pb2.BatchHeader, records: bytes) -> None:
+def _check_lengths(batch: EncodedBatch) -> None:
     """Refuse a batch that is not exactly so many records of the stated lengths."""
-    stated = list(header.record_lengths)
+    records, stated = batch.records, list(batch.record_lengths)
     if not 1 <= len(stated) <= RECORDS_MAX:
         raise Refused("WRONG_RECORD_COUNT", f"{len(stated)} record lengths")
     if len(records) > LARGE_BATCH_BYTES and encoded_size(stated) != len(records):
         # Said before it is parsed: it may be millions of records.
-        raise Refused("WRONG_RECORD_LENGTHS", header.topic)
+        raise Refused("WRONG_RECORD_LENGTHS", batch.topic)
     try:
         raw = frames_pb2.RawRecordBatch.FromString(records)
     except DecodeError:
-        raise Refused("MALFORMED_BATCH", header.topic) from None
+        raise Refused("MALFORMED_BATCH", batch.topic) from None
     if len(raw.records) != len(stated):
         raise Refused("WRONG_RECORD_COUNT", f"{len(raw.records)} records, {len(stated)} record lengths")
     lengths = list(map(len, raw.records))
     if lengths != stated:
-        raise Refused("WRONG_RECORD_LENGTHS", header.topic)
+        raise Refused("WRONG_RECORD_LENGTHS", batch.topic)
     if encoded_size(lengths) != len(records):
         raise Refused("MALFORMED_BATCH", "something other than records, or a length in more bytes than it needs")
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tallymq.proto import frames_pb2
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.transactions.resolution_codec import coordinator_of, participant_of
+from tallymq.service.core.produce.model import HalfFrame
 from tallymq.service.core.validation import TIME_MS_MAX, check_items, check_present, check_range
 from tallymq.txn.model.commands import Prepare, PrepareCoordinator, PrepareParticipant, rules_version
 from tallymq.txn.model.types import Participant
@@ -31,30 +30,25 @@ def _check_effort(shard: Shard, participants: Sequence[Participant]) -> None:
     check_items(moved, 0, TRANSACTION_EFFORT_MAX, "participants.halves on the coordinator's shard, by their records,")
 
 
-def joint_command(cluster: Cluster, shard: Shard, request: frames_pb2.PrepareRequest, plain: Prepare) -> Prepare:
-    """Return the command of a frame whose `joint` is set; raises Refused.
-
-    `plain` is what the frame would be if it were not set.
-    """
+def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain: Prepare) -> Prepare:
+    """Return `plain` as the command of a participant or of a coordinator. Raises Refused."""
     fields = (plain.identity, plain.producer_group, plain.principal, plain.batches, plain.check_after_ms)
     command: PrepareCoordinator | PrepareParticipant
-    if request.WhichOneof("joint") == "coordinator":
-        named = request.coordinator
-        check_present(named.instance, "coordinator.instance")
-        check_present(named.deadline_ms, "coordinator.deadline_ms")
-        check_range(named.deadline_ms, 1, TIME_MS_MAX, "coordinator.deadline_ms")
-        cluster.shard_of_handle(named.shard)
-        command = PrepareParticipant(*fields, coordinator_of(named))
+    if (coordinator := frame.coordinator) is not None:
+        check_present(coordinator.instance, "coordinator.instance")
+        check_present(coordinator.deadline_ms, "coordinator.deadline_ms")
+        check_range(coordinator.deadline_ms, 1, TIME_MS_MAX, "coordinator.deadline_ms")
+        cluster.shard_of_handle(coordinator.shard)
+        command = PrepareParticipant(*fields, coordinator)
     else:
-        halves = request.participants.halves
-        check_items(len(halves), 0, PARTICIPANTS_MAX, "participants.halves")
-        if halves:
-            # As the participants were told: a deadline of ours would be later than their fence stands.
-            check_present(request.identity.instance, "identity.instance")
-            check_present(request.identity.deadline_ms, "identity.deadline_ms")
-        for number in {half.shard for half in halves}:
+        participants = frame.participants or ()
+        check_items(len(participants), 0, PARTICIPANTS_MAX, "participants.halves")
+        if participants:
+            # The identity must be the one that the participants store: a default deadline would outlast their fence.
+            check_present(frame.identity.instance, "identity.instance")
+            check_present(frame.identity.deadline_ms, "identity.deadline_ms")
+        for number in {participant.shard for participant in participants}:
             cluster.shard_of_handle(number)
-        participants = tuple(map(participant_of, halves))
         _check_effort(shard, participants)
         command = PrepareCoordinator(*fields, participants)
     if not cluster.members_know(shard, rules_version([command])):

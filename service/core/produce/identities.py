@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from random import Random
 
-from tallymq.proto import messaging_pb2
 from tallymq.txn.model.types import Identity
 
 DEADLINE_MS_DEFAULT = 60_000
@@ -20,10 +19,10 @@ class Identities:
         self._instance = 0
         self._sequence = SEQUENCE_MAX
 
-    def of(self, given: messaging_pb2.FrameIdentity) -> Identity:
+    def of(self, given: Identity) -> Identity:
         """Return the identity of a frame; its deadline is 0 if the client gave none."""
         if given.instance:
-            return Identity(given.instance, given.sequence, given.deadline_ms)
+            return given
         if self._sequence == SEQUENCE_MAX:
             self._instance = self._random.getrandbits(64) or 1
             self._sequence = 0

@@ -1,50 +1,50 @@
-"""Frames for topics that this node has not heard of. They wait a moment, as the topics may just have been made.
+"""Holds back frames for topics that this node does not know yet, because they may just have been created.
 
-Anybody can invent names, and a frame lies in memory while it waits. So what is no frame is refused before, one wait is
-for all that a frame names, and where much waits already no more does: it is told at once that this node may be behind.
+Any client can invent topic names, and a waiting frame takes memory. So a frame is validated before it waits, it waits
+once for all its topics, and above a byte limit it does not wait at all and fails with METADATA_BEHIND.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 
-from tallymq.proto import frames_pb2
-from tallymq.service.core.cluster import TOPIC_WAIT_S
+from tallymq.service.core.cluster import TOPIC_WAIT_S, Cluster
 from tallymq.service.core.produce.batches import check_frame
-from tallymq.service.core.produce.frames import Frames
+from tallymq.service.core.produce.model import Frame
+from tallymq.service.core.validation import NAME_BYTES_MAX
 
 WAITING_BYTES_MAX = 64 << 20
-"""Of all frames that wait. Their calls hold as much again: what was received."""
+"""Total size of the waiting frames. Their calls also hold the requests, as received and as parsed."""
 
 
-class Unheard:
-    """Those of one node."""
+class MetadataWait:
+    """The waiting frames of one node."""
 
-    def __init__(self) -> None:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._waiting_bytes = 0
 
-    async def wait(self, frames: Frames, request: frames_pb2.PublishRequest | frames_pb2.PrepareRequest) -> None:
-        """Return when the frame may be tried: its topics are known, or it has waited enough. Raises Refused."""
-        unknown = frames.unknown_topics(request.batches)
+    def unknown(self, topics: set[str]) -> list[str]:
+        """Return the topics that may exist although this node does not know them."""
+        return [name for name in topics if 0 < len(name) <= NAME_BYTES_MAX and self._cluster.may_be_behind(name)]
+
+    async def wait(self, frame: Frame, topics: set[str]) -> None:
+        """Return once the frame's topics are known or the wait has timed out. Raises Refused."""
+        unknown = self.unknown(topics)
         if not unknown:
             return
-        check_frame(request.batches, validate_records=False)
-        size = request.ByteSize()
+        check_frame(frame.batches, validate_records=False)
+        size = frame.request_bytes or sum(len(batch.records) for batch in frame.batches)
         if self._waiting_bytes + size > WAITING_BYTES_MAX:
             return
         self._waiting_bytes += size
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + TOPIC_WAIT_S
         try:
-            await _wait_once(frames, unknown)
+            for name in unknown:
+                # A wait that starts just before the deadline still takes up to TOPIC_WAIT_S.
+                if loop.time() >= deadline:
+                    return
+                await self._cluster.wait_for_topic(name)
         finally:
             self._waiting_bytes -= size
-
-
-async def _wait_once(frames: Frames, unknown: Sequence[str]) -> None:
-    """Return once all topics are known, or the time is over; who begins to wait just before may wait as long again."""
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + TOPIC_WAIT_S
-    for name in unknown:
-        if loop.time() >= deadline:
-            return
-        await frames.wait_for_topic(name)

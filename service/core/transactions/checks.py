@@ -8,21 +8,20 @@ rarely, until somebody decides.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
 from random import Random
 
 import structlog
 
-from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.service.auth.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.producers import Asked, Line, Party, Producers, who
 from tallymq.service.core.transactions.relay import Relay
-from tallymq.service.core.transactions.sessions import Sessions, read_hello, serve
+from tallymq.service.core.transactions.sessions import Session, Sessions, check_options
 from tallymq.service.core.transactions.shard_checks import ShardChecks
-from tallymq.service.fronts.grpc.calls import Context
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.commands import Decide, Decision
 from tallymq.txn.model.outcomes import Decided
@@ -39,7 +38,6 @@ class Checks:
         sessions: Sessions,
         producers: Producers,
         metrics: Metrics,
-        draining: Draining,
         random: Random,
         *,
         grace_ms: int,
@@ -57,7 +55,6 @@ class Checks:
         )
         self._cluster = cluster
         self._metrics = metrics
-        self._draining = draining
         self._budget = budget
         self._shards = {
             number: ShardChecks(cluster, shard, producers, metrics, random, grace_ms)
@@ -90,22 +87,19 @@ class Checks:
         """Look after a shard that this node leads from now on."""
         self._shards[shard].began_to_lead()
 
-    async def session(self, context: Context, principal: Principal) -> None:
-        """Serve one producer's session stream."""
-        session = await read_hello(context, principal.name, self._cluster.node, self._budget)
+    @contextmanager
+    def session(self, principal: str, options: SessionOptions) -> Iterator[Session]:
+        """Register a producer's session, here and with the other nodes, until the block ends. Raises Refused."""
+        check_options(options)
+        session = Session(options, principal, self._cluster.node, self._budget)
         self.sessions.add(session)
         session.on_room = lambda: self.producers.room_made(session)
         session.answered_here = lambda asked, commit, roll_back: self._answered(session, asked, commit, roll_back)
         session.ended_here = self._ended
-        session.say(
-            frames_pb2.SessionReply(
-                welcome=messaging_pb2.SessionWelcome(node=self._cluster.node, cluster=self._cluster.name)
-            )
-        )
         self.producers.add(session)
         self.relay.changed(session)
         try:
-            await serve(session, context, self._draining)
+            yield session
         finally:
             self.sessions.remove(session)
             self.producers.remove(session)

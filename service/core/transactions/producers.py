@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Protocol
 
-from tallymq.proto import frames_pb2
 from tallymq.service.core.errors import clipped
+from tallymq.service.core.transactions.model import Check
 
 INSTANCES_REMEMBERED_MAX = 100_000
 WAITS_MAX = 10
@@ -75,7 +75,7 @@ class Party(Protocol):
     def has_room(self) -> bool:
         """Whether it may be asked more: it answers, and takes what it is sent."""
 
-    def ask(self, asked: Asked, check: frames_pb2.Check) -> bool:
+    def ask(self, asked: Asked, check: Check) -> bool:
         """Send a check, whose number is filled in; False, and nothing happens, if it cannot be sent now."""
 
 

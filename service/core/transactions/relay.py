@@ -15,8 +15,10 @@ from random import Random
 
 import structlog
 
-from tallymq.proto import frames_pb2, relay_pb2
+from tallymq.proto import relay_pb2
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.transactions.check_messages import check_message, parse_check
+from tallymq.service.core.transactions.model import Check
 from tallymq.service.core.transactions.producers import Asked, Line, Patience, Producers
 from tallymq.service.core.transactions.sessions import ANSWER_WAIT_S, Session, Sessions
 from tallymq.service.core.validation import bits_of, bits_to_bytes
@@ -63,7 +65,7 @@ class RemoteSession:
         """Whether this node may ask it more."""
         return self.open < self._checks_max
 
-    def ask(self, asked: Asked, check: frames_pb2.Check) -> bool:
+    def ask(self, asked: Asked, check: Check) -> bool:
         """Have its node send a check; False if that node cannot be told now."""
         return self._relay.question(self, asked, check)
 
@@ -214,11 +216,12 @@ class Relay:
 
     # Checks that go out
 
-    def question(self, session: RemoteSession, asked: Asked, check: frames_pb2.Check) -> bool:
+    def question(self, session: RemoteSession, asked: Asked, check: Check) -> bool:
         """Ask a session of another node; False if that cannot be told now."""
         # Random, so that an answer to the process before this one, however late, is not taken for one to this.
         number = self._random.getrandbits(64)
-        question = relay_pb2.Question(question=number, session=session.number, check=check.SerializeToString())
+        encoded = check_message(check).SerializeToString()
+        question = relay_pb2.Question(question=number, session=session.number, check=encoded)
         if not self._say(session.node, relay_pb2.Relay(question=question)):
             return False
         self._questions[number] = _Question(session, asked, Patience(session.answers), self._wait(number))
@@ -287,8 +290,7 @@ class Relay:
 
     def was_asked(self, node: str, question: relay_pb2.Question) -> None:
         """Send a check for another node; raises DecodeError or Refused for what makes no sense."""
-        check = frames_pb2.Check.FromString(question.check)
-        bits = bits_of(check.in_doubt_bits, "in_doubt_bits")
+        check = parse_check(question.check)
         session = self._sessions.get(question.session)
         if session is None:
             self._reply(node, question.question, relay_pb2.OUTCOME_GONE)
@@ -303,7 +305,7 @@ class Relay:
             if is_closed:
                 self._reply(node, number, relay_pb2.OUTCOME_GONE)
 
-        session.asks(check, bits, on_answer, on_end)
+        session.asks(check, check.in_doubt, on_answer, on_end)
 
     def _reply(self, node: str, question: int, outcome: relay_pb2.Outcome, commit: int = 0, roll_back: int = 0) -> None:
         peer = self._peers.get(node)

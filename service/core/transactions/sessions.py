@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from tallymq.proto import frames_pb2, messaging_pb2
+from msgspec.structs import replace
+
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.transactions.model import Check, SessionOptions
 from tallymq.service.core.transactions.producers import Asked, Line, Patience
-from tallymq.service.core.validation import bits_of, check_name, check_present, check_range, check_text
-from tallymq.service.fronts.grpc.calls import END, Context, Writer, read_first
-from tallymq.service.fronts.grpc.fields import decode
+from tallymq.service.core.validation import check_name, check_present, check_range, check_text
 
 ANSWER_WAIT_S = 30.0
 """After this long nobody waits for an answer, though it counts when it comes."""
@@ -46,14 +44,14 @@ class Session:
 
     is_here = True
 
-    def __init__(self, hello: messaging_pb2.SessionHello, principal: str, node: str, budget: int) -> None:
-        self.line: Line = (hello.producer_group, principal)
-        self.instance = hello.instance
-        self.wants_records = hello.wants_records
-        self.client = hello.client
+    def __init__(self, options: SessionOptions, principal: str, node: str, budget: int) -> None:
+        self.line: Line = (options.producer_group, principal)
+        self.instance = options.instance
+        self.wants_records = options.wants_records
+        self.client = options.client
         self.node = node
         self.number = 0
-        self.checks_max = min(hello.checks_max or budget, budget)
+        self.checks_max = min(options.checks_max or budget, budget)
         self.on_room: Callable[[], None] = lambda: None
         self.answered_here: Callable[[Asked, int, int], asyncio.Future[None] | None] = lambda asked, *bits: None
         self.ended_here: Callable[[Asked, bool], None] = lambda asked, is_closed: None
@@ -61,9 +59,9 @@ class Session:
         self._open: dict[int, _Open] = {}
         self._late: dict[int, _Open] = {}
         self._answers = 0
-        self._waiting: deque[tuple[frames_pb2.Check, _Open]] = deque()
+        self._waiting: deque[tuple[Check, _Open]] = deque()
         self._deciding = 0
-        self._outbox: deque[frames_pb2.SessionReply] = deque()
+        self._outbox: deque[Check] = deque()
         self._changed = asyncio.Event()
 
     @property
@@ -75,7 +73,7 @@ class Session:
     def _has_turn(self) -> bool:
         return max(len(self._open) + self._deciding, len(self._outbox)) < self.checks_max
 
-    def ask(self, asked: Asked, check: frames_pb2.Check) -> bool:
+    def ask(self, asked: Asked, check: Check) -> bool:
         """Send a check of a shard that this node leads."""
         self.asks(
             check,
@@ -85,7 +83,7 @@ class Session:
         )
         return True
 
-    def asks(self, check: frames_pb2.Check, bits: int, on_answer: OnAnswer, on_end: Callable[[bool], None]) -> None:
+    def asks(self, check: Check, bits: int, on_answer: OnAnswer, on_end: Callable[[bool], None]) -> None:
         """Send a check when its turn has come; it counts against the budget until it is answered, or patience ends.
 
         `on_end` is called with False each time half a minute has passed, and with True when the session is closed
@@ -101,11 +99,11 @@ class Session:
         while self._waiting and self._has_turn:
             check, each = self._waiting.popleft()
             self._last += 1
-            check.check = self._last
             each.patience.answers = self._answers
             self._open[self._last] = each
             self._wait(self._last, each)
-            self.say(frames_pb2.SessionReply(check=check))
+            self._outbox.append(replace(check, number=self._last))
+            self._changed.set()
 
     def _wait(self, number: int, check: _Open) -> None:
         check.timer = asyncio.get_running_loop().call_later(ANSWER_WAIT_S, self._waited, number)
@@ -115,22 +113,23 @@ class Session:
         if self.has_room:
             self.on_room()
 
-    def answered(self, answer: messaging_pb2.CheckAnswer) -> None:
-        """Take an answer, however late, if its check is remembered; raises Refused UNKNOWN_CHECK, CONTRADICTION."""
-        commit = bits_of(answer.commit_bits, "commit_bits")
-        roll_back = bits_of(answer.roll_back_bits, "roll_back_bits")
-        if not 0 < answer.check <= self._last:
-            raise Refused("UNKNOWN_CHECK", f"check {answer.check}")
+    def answered(self, number: int, commit: int, roll_back: int) -> None:
+        """Take the answer to a check: the bit sets of the records to commit and to roll back; the rest stay in doubt.
+
+        A late answer counts as long as its check is remembered. Raises Refused UNKNOWN_CHECK or CONTRADICTION.
+        """
+        if not 0 < number <= self._last:
+            raise Refused("UNKNOWN_CHECK", f"check {number}")
         self._answers += 1
-        found = self._open.get(answer.check) or self._late.get(answer.check)
+        found = self._open.get(number) or self._late.get(number)
         if found is None:
             return
         if commit & roll_back:
-            raise Refused("CONTRADICTION", f"check {answer.check}")
+            raise Refused("CONTRADICTION", f"check {number}")
         if (commit | roll_back) & ~found.bits:
-            raise Refused("UNKNOWN_CHECK", f"check {answer.check} did not ask about all of these")
-        self._open.pop(answer.check, None)
-        self._late.pop(answer.check, None)
+            raise Refused("UNKNOWN_CHECK", f"check {number} did not ask about all of these")
+        self._open.pop(number, None)
+        self._late.pop(number, None)
         _cancel(found)
         storing = found.on_answer(commit, roll_back)
         if storing is None:
@@ -143,22 +142,11 @@ class Session:
         self._deciding -= 1
         self._room_made()
 
-    def say(self, reply: frames_pb2.SessionReply) -> None:
-        """Queue a message; what is queued is bounded by the budget."""
-        self._outbox.append(reply)
-        self._changed.set()
-
-    async def write(self, context: Context) -> None:
-        """Send what is queued, for ever; raises Refused where the client takes nothing."""
-        writer = Writer(context)
+    async def send_checks(self, send: Callable[[Check], Awaitable[None]]) -> None:
+        """Pass checks to `send`, one at a time, until cancelled. Raises Refused if the producer stops reading."""
         while True:
             while self._outbox:
-                try:
-                    async with asyncio.timeout(STALLED_S):
-                        await writer.write(self._outbox[0].SerializeToString())
-                except TimeoutError:
-                    # What waits for it has records with it: it must not become ever more.
-                    raise Refused("OVERLOADED", f"this producer has read nothing for {STALLED_S:g} s") from None
+                await unless_stalled(send(self._outbox[0]))
                 # Only now: it may have become full while the client took nothing.
                 was_full = not self._has_turn
                 self._outbox.popleft()
@@ -223,37 +211,19 @@ class Sessions:
         del self._open[session.number]
 
 
-async def read_hello(context: Context, principal: str, node: str, budget: int) -> Session:
-    """Return the session that the first message opens; raises Refused."""
-    request = await read_first(context, messaging_pb2.SessionRequest)
-    if request.WhichOneof("request") != "hello":
-        raise Refused("STREAM_OUT_OF_ORDER", "hello must come first")
-    check_name(request.hello.producer_group, "producer_group")
-    check_present(request.hello.instance, "instance")
-    check_text(request.hello.client, 0, CLIENT_BYTES_MAX, "client")
-    check_range(request.hello.checks_max, 0, CHECKS_MAX, "checks_max")
-    return Session(request.hello, principal, node, budget)
+def check_options(options: SessionOptions) -> None:
+    """Reject invalid session options."""
+    check_name(options.producer_group, "producer_group")
+    check_present(options.instance, "instance")
+    check_text(options.client, 0, CLIENT_BYTES_MAX, "client")
+    check_range(options.checks_max, 0, CHECKS_MAX, "checks_max")
 
 
-async def serve(session: Session, context: Context, draining: Draining) -> None:
-    """Carry one session until the client ends it; raises Refused when the service ends it."""
-    with Tasks() as tasks:
-        reader, writer = tasks.start(_read(session, context)), tasks.start(session.write(context))
-        try:
-            if await tasks.until_first(draining, reader, writer):
-                raise Refused("SHUTTING_DOWN")
-        finally:
-            writer.cancel()
-            await asyncio.wait({writer})
-
-
-async def _read(session: Session, context: Context) -> None:
-    while True:
-        raw = await context.read()
-        if raw is END:
-            return
-        request = decode(messaging_pb2.SessionRequest, raw)
-        kind = request.WhichOneof("request")
-        if kind != "answer":
-            raise Refused("STREAM_OUT_OF_ORDER", "only answers may follow hello")
-        session.answered(request.answer)
+async def unless_stalled(write: Awaitable[None]) -> None:
+    """Await a write to a producer. Raises Refused OVERLOADED if the producer has stopped reading."""
+    try:
+        async with asyncio.timeout(STALLED_S):
+            await write
+    except TimeoutError:
+        # Queued checks carry records, so they must not pile up.
+        raise Refused("OVERLOADED", f"this producer has read nothing for {STALLED_S:g} s") from None

@@ -16,12 +16,12 @@ from random import Random
 
 import structlog
 
-from tallymq.proto import frames_pb2
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.transactions.check_messages import check_of
+from tallymq.service.core.transactions.model import Check
 from tallymq.service.core.transactions.producers import Asked, Line, Party, Producers, who
 from tallymq.service.observability.logs import LogThrottle
 from tallymq.service.observability.metrics import Metrics
@@ -345,7 +345,7 @@ class ShardChecks:
             return self._orphan_ms - int(gone_s * 1_000)
         return self._orphan_ms - (self._shard.clock_ms - self._leading_since_ms)
 
-    def _send(self, party: Party, half: HalfInfo, check: frames_pb2.Check) -> bool:
+    def _send(self, party: Party, half: HalfInfo, check: Check) -> bool:
         bits = half.transactions_in_doubt
         asked = Asked(self._shard.number, half.index, half.batch, half.instance, half.sequence, bits)
         if not party.ask(asked, check):

@@ -34,6 +34,7 @@ from tallymq.service.fronts.native.admin_joining import AdminJoining
 from tallymq.service.fronts.native.admin_nodes import AdminNodes
 from tallymq.service.fronts.native.admin_operations import AdminOperations
 from tallymq.service.fronts.native.admin_transactions import AdminTransactions
+from tallymq.service.fronts.native.encoding import delivery_message
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers.replica_queries import are_made, shards_of, standing
 from tallymq.txn.model.answers import TopicInfo
@@ -179,7 +180,9 @@ class Admin:
         await self._wait_for_message(shard.number, topic.name, request.queue, offset, request.wait_ms)
         pieces = await _pieces(shard, topic.name, request.queue, offset, request.records_max or LIMIT_DEFAULT)
         end = pieces[-1].first_offset + pieces[-1].count if pieces else offset
-        return frames_pb2.BrowseReply(deliveries=await deliveries_of(shard, pieces), next_offset=end)
+        return frames_pb2.BrowseReply(
+            deliveries=map(delivery_message, await deliveries_of(shard, pieces)), next_offset=end
+        )
 
     async def get_cluster_status(
         self, _request: admin_pb2.GetClusterStatusRequest, _principal: Principal

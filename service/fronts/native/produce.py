@@ -1,64 +1,56 @@
-"""One produce stream: frames in, replies in any order, a bounded number under way, then no more is read."""
+"""The Produce stream: pipelined frames come in, and replies go out in any order."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Any
+
+from google.protobuf.message import Message
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.raftlog.node.proposal_future import Answer
-from tallymq.service.core.errors import Refused, from_exception, to_message
-from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.produce.frames import Frames, Pending
-from tallymq.service.core.produce.metadata_wait import Unheard
+from tallymq.service.auth.access import Principal
+from tallymq.service.core.broker import Broker
+from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.fronts.grpc.calls import END, Context, log
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode, singles_of_produce
-from tallymq.service.observability.metrics import Metrics
-from tallymq.txn.model.outcomes import Result
+from tallymq.service.fronts.native.decoding import decisions_of, frame_of, half_frame_of
+from tallymq.service.fronts.native.encoding import decide_reply, prepare_reply, publish_reply, to_message
+
+_Encode = Callable[[Any], Message]
 
 
 class ProduceStream:
-    """Reads while fewer than `frames_max` frames and `bytes_max` bytes are under way; one task writes replies.
+    """Reads while fewer than `frames_max` frames and `bytes_max` bytes are in flight. One task writes the replies.
 
-    A frame is under way until its reply is written: a client that reads no replies is not read from either.
+    A frame is in flight until its reply is written, so a client that reads no replies gets backpressure.
     """
 
-    def __init__(
-        self,
-        frames: Frames,
-        unheard: Unheard,
-        metrics: Metrics,
-        draining: Draining,
-        principal: str,
-        *,
-        frames_max: int,
-        bytes_max: int,
-    ) -> None:
-        self._frames = frames
-        self._unheard = unheard
-        self._metrics = metrics
-        self._draining = draining
+    def __init__(self, broker: Broker, principal: Principal, *, frames_max: int, bytes_max: int) -> None:
+        self._broker = broker
         self._principal = principal
         self._frames_max = frames_max
         self._bytes_max = bytes_max
-        self._frames_under_way = 0
-        self._bytes_under_way = 0
+        self._frames_in_flight = 0
+        self._bytes_in_flight = 0
         self._replies: deque[tuple[bytes, int]] = deque()
         self._changed = asyncio.Event()
-        self._room = asyncio.Event()
-        self._room.set()
-        self._no_more = False
-        self._slow = Tasks()
+        self._may_read = asyncio.Event()
+        self._may_read.set()
+        self._is_closing = False
+        self._waiting = Tasks()
 
     async def run(self, context: Context) -> None:
-        """Serve until the client ends the stream or the node drains; what is under way is answered first."""
-        with Tasks() as tasks, self._slow:
+        """Serve until the client ends the stream or the node drains. Frames in flight are answered first."""
+        with Tasks() as tasks, self._waiting:
             reader, writer = tasks.start(self._read(context)), tasks.start(self._write(context))
-            drained = await tasks.until_first(self._draining, reader, writer)
+            drained = await tasks.until_first(self._broker.draining, reader, writer)
             reader.cancel()
-            self._no_more = True
+            self._is_closing = True
             self._changed.set()
             await writer
         if drained:
@@ -66,11 +58,11 @@ class ProduceStream:
 
     async def _read(self, context: Context) -> None:
         while True:
-            await self._room.wait()
+            await self._may_read.wait()
             raw = await context.read()
             if raw is END:
                 return
-            await self._frames.pace.wait(len(raw))
+            await self._broker.pace.wait(len(raw))
             self._take(raw)
 
     async def _write(self, context: Context) -> None:
@@ -78,76 +70,91 @@ class ProduceStream:
             while self._replies:
                 reply, size = self._replies.popleft()
                 await context.write(reply)
-                self._under_way(-1, -size)
-            if self._no_more and self._frames_under_way == 0:
+                self._count_in_flight(-1, -size)
+            if self._is_closing and self._frames_in_flight == 0:
                 return
             self._changed.clear()
             if not self._replies:
                 await self._changed.wait()
 
     def _take(self, raw: bytes) -> None:
-        self._under_way(1, len(raw))
+        size = len(raw)
+        self._count_in_flight(1, size)
         correlation = 0
         try:
             request = decode(frames_pb2.ProduceRequest, raw, singles_of_produce, RECEIVE_BYTES_MAX)
             correlation = request.correlation
-            kind = request.WhichOneof("request")
-            if kind is None:
-                raise Refused("MISSING_FIELD", "request")
-            if kind != "decide" and self._frames.unknown_topics(getattr(request, kind).batches):
-                self._slow.start(self._propose_later(request, kind, len(raw)))
-                return
-            self._propose(request, kind, len(raw))
-        except Exception as error:  # noqa: BLE001 - whatever went wrong, the caller gets a row of the table
-            self._refuse(correlation, from_exception(error), len(raw))
+            self._submit(request, size)
+        except Exception as error:  # noqa: BLE001 - every failure is reported to the client as an error code
+            self._refuse(correlation, error, size)
 
-    async def _propose_later(self, request: frames_pb2.ProduceRequest, kind: str, size: int) -> None:
-        try:
-            await self._unheard.wait(self._frames, getattr(request, kind))
-            self._propose(request, kind, size)
-        except Exception as error:  # noqa: BLE001 - whatever went wrong, the caller gets a row of the table
-            self._refuse(request.correlation, from_exception(error), size)
-
-    def _propose(self, request: frames_pb2.ProduceRequest, kind: str, size: int) -> None:
-        pending: Pending
+    def _submit(self, request: frames_pb2.ProduceRequest, size: int) -> None:
+        broker, principal, kind = self._broker, self._principal, request.WhichOneof("request")
+        pending: Pending[Any] | None
+        encode: _Encode
+        call: Callable[[], Awaitable[object]]
         if kind == "publish":
-            pending = self._frames.publish(request.publish, self._principal)
+            frame = frame_of(request.publish, size)
+            pending, encode = broker.submit_publish(principal, frame), publish_reply
+            call = partial(broker.publish, principal, frame)
         elif kind == "prepare":
-            pending = self._frames.prepare(request.prepare, self._principal)
+            half = half_frame_of(request.prepare, size)
+            pending, encode = broker.submit_prepare(principal, half), partial(prepare_reply, half.is_cross_shard)
+            call = partial(broker.prepare, principal, half)
+        elif kind == "decide":
+            pending = broker.submit_decisions(principal, request.decide.producer_group, decisions_of(request.decide))
+            encode = decide_reply
         else:
-            pending = self._frames.decide(request.decide, self._principal)
-        finish = partial(self._finish, pending, request.correlation, kind, size)
-        if isinstance(pending.future, Answer):
-            # So that the reply is written before this node turns to anything else.
-            pending.future.at_once = finish
+            raise Refused("MISSING_FIELD", "request")
+        if pending is None:
+            self._waiting.start(self._call_later(call, encode, request.correlation, kind, size))
         else:
-            # Decisions that take several entries: a task sees to them.
-            pending.future.add_done_callback(finish)
+            pending.when_done(partial(self._finish, pending.result, encode, request.correlation, kind, size))
 
-    def _finish(self, pending: Pending, correlation: int, kind: str, size: int, future: asyncio.Future[Result]) -> None:
+    async def _call_later(
+        self, call: Callable[[], Awaitable[object]], encode: _Encode, correlation: int, kind: str, size: int
+    ) -> None:
+        """Serve a frame that has to wait for topic metadata."""
+        try:
+            outcome = await call()
+        except Exception as error:  # noqa: BLE001 - every failure is reported to the client as an error code
+            self._refuse(correlation, error, size)
+        else:
+            self._finish(lambda: outcome, encode, correlation, kind, size)
+
+    def _finish(
+        self,
+        result: Callable[[], object],
+        encode: _Encode,
+        correlation: int,
+        kind: str,
+        size: int,
+        _done: object = None,
+    ) -> None:
         try:
             reply = messaging_pb2.ProduceReply(correlation=correlation)
-            getattr(reply, kind).CopyFrom(pending.finish(future.result()))
-        except Exception as error:  # noqa: BLE001 - whatever went wrong, the caller gets a row of the table
-            self._refuse(correlation, self._frames.refusal_of(pending.shard, error), size)
+            getattr(reply, kind).CopyFrom(encode(result()))
+        except Exception as error:  # noqa: BLE001 - every failure is reported to the client as an error code
+            self._refuse(correlation, error, size)
             return
-        self._metrics.count_call("Produce." + kind, "OK")
+        self._broker.metrics.count_call("Produce." + kind, "OK")
         self._reply(reply, size)
 
-    def _refuse(self, correlation: int, refused: Refused, size: int) -> None:
+    def _refuse(self, correlation: int, error: Exception, size: int) -> None:
+        refused = from_exception(error)
         if refused.name == "INTERNAL_ERROR":
             log.error("frame failed", rpc="Produce", detail=refused.detail)
-        self._metrics.count_call("Produce", refused.name)
+        self._broker.metrics.count_call("Produce", refused.name)
         self._reply(messaging_pb2.ProduceReply(correlation=correlation, refusal=to_message(refused)), size)
 
     def _reply(self, reply: messaging_pb2.ProduceReply, size: int) -> None:
         self._replies.append((reply.SerializeToString(), size))
         self._changed.set()
 
-    def _under_way(self, frames: int, size: int) -> None:
-        self._frames_under_way += frames
-        self._bytes_under_way += size
-        if self._frames_under_way >= self._frames_max or self._bytes_under_way >= self._bytes_max:
-            self._room.clear()
+    def _count_in_flight(self, frames: int, size: int) -> None:
+        self._frames_in_flight += frames
+        self._bytes_in_flight += size
+        if self._frames_in_flight >= self._frames_max or self._bytes_in_flight >= self._bytes_max:
+            self._may_read.clear()
         else:
-            self._room.set()
+            self._may_read.set()

@@ -6,7 +6,6 @@ import asyncio
 import subprocess
 import sys
 from pathlib import Path
-from typing import cast
 
 import grpc
 import pytest
@@ -15,13 +14,15 @@ from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.produce import batches
 from tallymq.service.core.produce.batches import FRAME_HEADERS_MAX, HEADERS_MAX, check_frame
+from tallymq.service.core.produce.model import EncodedBatch
 from tallymq.service.core.time_slices import TURN_BYTES_MAX, Pace
 from tallymq.service.core.transactions import sessions
 from tallymq.service.fronts.grpc import calls, fields
-from tallymq.service.fronts.grpc.calls import Context
+from tallymq.service.fronts.native.decoding import batches_of
 from tests.service.bad_requests import field
 from tests.service.core.consume.test_bounds import Deaf
 from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
+from tests.support.checks import CHECK, session_of
 from tests.support.waiting import until
 
 M = messaging_pb2
@@ -102,9 +103,9 @@ def test_a_frame_has_so_many_headers_and_no_more() -> None:
     record = M.Record(headers=[M.Header(name="n", value=b"") for _ in range(HEADERS_MAX)])
     most = FRAME_HEADERS_MAX // HEADERS_MAX
 
-    def frame(*counts: int) -> list[frames_pb2.Batch]:
+    def frame(*counts: int) -> list[EncodedBatch]:
         made = [batch("transfers", [record] * count) for count in counts]
-        return [frames_pb2.Batch.FromString(each.SerializeToString()) for each in made]
+        return batches_of([frames_pb2.Batch.FromString(each.SerializeToString()) for each in made])
 
     check_frame(frame(most // 2, most // 2), validate_records=True)
     with pytest.raises(Refused, match="TOO_MANY_HEADERS"):
@@ -114,7 +115,7 @@ def test_a_frame_has_so_many_headers_and_no_more() -> None:
 def test_a_large_batch_of_other_lengths_is_refused_before_it_is_parsed() -> None:
     made = frames_pb2.Batch(header=M.BatchHeader(topic="transfers", record_lengths=[1]), records=field(1, b"") * 50_000)
     with pytest.raises(Refused, match="WRONG_RECORD_LENGTHS"):
-        check_frame([made], validate_records=True)
+        check_frame(batches_of([made]), validate_records=True)
 
 
 @pytest.mark.parametrize(("part", "reason"), [(b"\x22\x00", "TOO_MANY_HEADERS"), (b"\x1a\x00", "ILLEGAL_SEARCH_KEYS")])
@@ -126,7 +127,7 @@ def test_a_record_of_millions_of_parts_is_refused_before_they_are_looked_at(
     record = part * 1_000_000
     header = M.BatchHeader(topic="transfers", record_lengths=[len(record)])
     with pytest.raises(Refused, match=reason):
-        check_frame([frames_pb2.Batch(header=header, records=field(1, record))], validate_records=True)
+        check_frame(batches_of([frames_pb2.Batch(header=header, records=field(1, record))]), validate_records=True)
     assert looked_at == []
 
 
@@ -166,7 +167,7 @@ async def test_a_large_frame_is_not_passed_by_small_ones_that_came_later() -> No
 async def test_a_producer_that_reads_nothing_is_sent_away(monkeypatch: pytest.MonkeyPatch) -> None:
     """Checks would wait for it, more and more, with their records."""
     monkeypatch.setattr(sessions, "STALLED_S", 0.01)
-    session = sessions.Session(M.SessionHello(producer_group="bank-a", instance=7), "", "node-1", 2)
-    session.ask(sessions.Asked(0, 1, 0, 7, 1, 1), frames_pb2.Check())
+    session = session_of()
+    session.ask(sessions.Asked(0, 1, 0, 7, 1, 1), CHECK)
     with pytest.raises(Refused, match="OVERLOADED"):
-        await session.write(cast("Context", Deaf([])))
+        await session.send_checks(Deaf([]).write)

@@ -10,7 +10,9 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.fronts.grpc import calls
+from tallymq.service.fronts.native.subscription import SubscribeStream
 from tallymq.txn.model.commands import Command, CreateTopic, PutGroup
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.queries import lookup
@@ -83,7 +85,7 @@ async def test_a_topic_made_again_is_consumed_though_a_consumer_of_the_old_one_i
     monkeypatch.setattr(calls, "WRITE_S", None)
     await make(instant, 1)
     hung: Any = Hung()
-    serving = asyncio.create_task(instant.node.parts.consumers.subscribe(hung, ""))
+    serving = asyncio.create_task(SubscribeStream(instant.node.parts.broker, hung, Principal()).run())
     await publish(instant, "old")
     await until(lambda: hung.is_written_to)
     await delete(instant)

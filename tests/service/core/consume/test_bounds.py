@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 
-from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.proto import messaging_pb2
+from tallymq.service.auth.access import Principal
 from tallymq.service.core.consume.member import LEASE_BYTES_MAX, Member
 from tallymq.service.core.consume.unsent import Unsent
-from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.transactions.sessions import Asked, Session
+from tallymq.service.core.transactions.sessions import Asked
 from tallymq.service.fronts.grpc.calls import END
 from tallymq.service.fronts.native.produce import ProduceStream
-from tallymq.service.fronts.native.subscription import REQUESTS_MAX, Subscription
-from tallymq.service.observability.metrics import Metrics
+from tallymq.service.fronts.native.subscription import REQUESTS_MAX, SubscribeStream
 from tests.service.running import Running, batch, bodies
+from tests.support.checks import CHECK, session_of
 from tests.support.waiting import until
 
 M = messaging_pb2
@@ -57,10 +57,7 @@ async def test_a_producer_that_takes_no_replies_is_not_read_from_for_ever(instan
         for number in range(50)
     ]
     client: Any = Deaf([frame.SerializeToString() for frame in frames])
-    messaging = instant.node.parts.messaging
-    stream = ProduceStream(
-        messaging.frames, messaging.unheard, Metrics(), Draining(), "", frames_max=4, bytes_max=1 << 20
-    )
+    stream = ProduceStream(instant.node.parts.broker, Principal(), frames_max=4, bytes_max=1 << 20)
     serving = asyncio.create_task(stream.run(client))
     await turns()
     assert client.read_count <= 5
@@ -73,28 +70,26 @@ async def test_a_consumer_that_takes_no_answers_is_not_read_from_for_ever(instan
     too_much = M.SubscribeRequest(correlation=1, credit=M.Credit(records=1 << 30)).SerializeToString()
     empty = M.SubscribeRequest(correlation=1).SerializeToString()
     done = M.SubscribeRequest(correlation=1, acknowledge=M.AcknowledgeRequest()).SerializeToString()
-    parts = instant.node.parts
+    await instant.create_topic(queue_count=1)
+    start = M.SubscribeRequest(start=M.SubscribeStart(consumer_group="g", topic="transfers", consumer=1))
     for request in (too_much, empty, done):
-        client: Any = Deaf([request] * 3 * REQUESTS_MAX)
-        subscription = Subscription(parts.cluster, parts.messaging.leases, Metrics(), Draining(), client)
-        fields = {"credit_records": 0, "credit_bytes": 0, "is_paused": False, "until_settled": lambda _: turns()}
-        member: Any = type("Nobody", (), fields)()
-        subscription.begin(member, 1)
-        serving = asyncio.create_task(subscription.serve())
+        client: Any = Deaf([start.SerializeToString(), *[request] * 3 * REQUESTS_MAX])
+        serving = asyncio.create_task(SubscribeStream(instant.node.parts.broker, client, Principal()).run())
+        await until(lambda: instant.node.parts.consumers.count() == 1)
         await turns()
-        assert client.read_count <= REQUESTS_MAX + 2
+        assert client.read_count <= REQUESTS_MAX + 3
         client.listens.set()
         await serving
-        assert (client.read_count, client.written) == (3 * REQUESTS_MAX, 3 * REQUESTS_MAX)
+        assert (client.read_count, client.written) == (1 + 3 * REQUESTS_MAX, 3 * REQUESTS_MAX)
 
 
 async def test_a_session_that_takes_nothing_is_not_asked_more() -> None:
-    session = Session(M.SessionHello(producer_group="bank-a", instance=7), "", "node-1", 2)
+    session = session_of()
     client: Any = Deaf([])
-    writing = asyncio.create_task(session.write(client))
+    writing = asyncio.create_task(session.send_checks(client.write))
     for number in (1, 2):
         assert session.has_room
-        session.ask(Asked(0, number, 0, 7, 1, 1), frames_pb2.Check())
+        session.ask(Asked(0, number, 0, 7, 1, 1), CHECK)
     # As if nobody had answered in time: the checks no longer count, but they still wait to be sent.
     session.close()
     assert not session.has_room
@@ -129,7 +124,7 @@ async def test_consumers_that_read_nothing_hold_little_together_and_are_sent_awa
         client: Any = Hung(
             [M.SubscribeRequest(start=start).SerializeToString(), M.SubscribeRequest(credit=credit).SerializeToString()]
         )
-        return client, asyncio.create_task(consumers.subscribe(client, ""))
+        return client, asyncio.create_task(SubscribeStream(instant.node.parts.broker, client, Principal()).run())
 
     hung = [subscribe(number) for number in range(20)]
     await until(lambda: unsent.is_much and consumers.count() == len(hung))
@@ -138,7 +133,7 @@ async def test_consumers_that_read_nothing_hold_little_together_and_are_sent_awa
     reader, reading = subscribe(len(hung))
     reader.listens.set()
     await until(lambda: reader.written == count)
-    monkeypatch.setattr("tallymq.service.fronts.native.subscription.STALLED_S", 0.0)
+    monkeypatch.setattr("tallymq.service.core.consume.subscription.STALLED_S", 0.0)
     consumers._look_for_stalled()
     ended = await asyncio.gather(*(serving for _, serving in hung), return_exceptions=True)
     assert [str(error.name) for error in ended] == ["OVERLOADED"] * len(hung)

@@ -7,11 +7,12 @@ from collections import Counter
 
 import pytest
 
-from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.proto import messaging_pb2
 from tallymq.raftlog.errors import Overloaded
 from tallymq.service.core.consume import delivery
 from tallymq.service.core.consume.delivery import RETRY_S, RETRY_S_MAX, Delivery, Lane
 from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.consume.unsent import Unsent
 from tests.service.core.consume.test_consuming import Subscriber
 from tests.service.running import SECONDS, Running, batch, bodies
@@ -31,7 +32,7 @@ def joined(node: Running, group: str, given: list[str]) -> Delivery:
     parts = node.node.parts
     assert parts is not None
 
-    def take(deliveries: list[frames_pb2.Delivery]) -> None:
+    def take(deliveries: list[Delivered]) -> None:
         given.extend([group] * sum(one.count for one in deliveries))
 
     member = Member(
@@ -115,6 +116,7 @@ async def test_who_is_refused_asks_less_and_less_often_until_something_is_leased
         lane._retry_now()
         await until(lambda: lane._task is None)
     assert pauses == [min(RETRY_S * 2**tries, RETRY_S_MAX) for tries in range(1, 8)]
-    lane.close()
+    lane._retry.cancel()
+    lane._retry = None
     lane.news()
     await until(lambda: lane._task is None and lane._pause_s == RETRY_S)

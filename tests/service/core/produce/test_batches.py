@@ -12,6 +12,7 @@ from tallymq.proto.slices import Sliced, are_consecutive, cut, positions_of, vis
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.produce.batches import check_batch, encoded_size
 from tallymq.service.fronts.grpc.fields import decode, refuse_repeated
+from tallymq.service.fronts.native.decoding import batches_of
 from tallymq.txn.model.bits import full
 from tests.service.running import batch
 
@@ -55,7 +56,7 @@ def test_a_batch_whose_messages_go_one_by_one_is_looked_through_once() -> None:
 @given(SIZES)
 def test_a_batch_as_clients_make_it_passes_and_its_size_is_foreseen(sizes: list[int]) -> None:
     made = frames_pb2.Batch.FromString(batch("t", records(sizes)).SerializeToString())
-    check_batch(made.header, made.records, validate_records=True)
+    check_batch(*batches_of([made]), validate_records=True)
     assert encoded_size(list(made.header.record_lengths)) == len(made.records)
 
 
@@ -80,19 +81,19 @@ def test_a_tag_that_is_no_text_is_refused_also_where_another_one_comes_after_it(
     header = M.BatchHeader(topic="t", record_lengths=[len(record)])
     made = frames_pb2.Batch(header=header, records=b"\x0a" + bytes([len(record)]) + record)
     with pytest.raises(Refused, match="MALFORMED_BATCH"):
-        check_batch(made.header, made.records, validate_records=True)
+        check_batch(*batches_of([made]), validate_records=True)
 
 
 def test_garbage_within_a_record_is_let_through_only_when_records_are_not_validated() -> None:
     garbage = b"\x0a\x02\x2a\x7f"
     header = M.BatchHeader(topic="t", record_lengths=[2])
     made = frames_pb2.Batch(header=header, records=garbage)
-    check_batch(made.header, made.records, validate_records=False)
+    check_batch(*batches_of([made]), validate_records=False)
     with pytest.raises(Refused, match="MALFORMED_BATCH"):
-        check_batch(made.header, made.records, validate_records=True)
+        check_batch(*batches_of([made]), validate_records=True)
     made.header.record_lengths[0] = 3
     with pytest.raises(Refused, match="WRONG_RECORD_LENGTHS"):
-        check_batch(made.header, made.records, validate_records=False)
+        check_batch(*batches_of([made]), validate_records=False)
 
 
 def test_unknown_fields_of_newer_clients_are_no_repetition() -> None:

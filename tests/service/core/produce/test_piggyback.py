@@ -38,7 +38,7 @@ async def a_lane_at_rest(node: Running, order: int = admin_pb2.TOPIC_ORDER_NONE)
 
 def expected(node: Running) -> Expected:
     assert node.node.parts is not None
-    return node.node.parts.messaging.frames._expected
+    return node.node.parts.broker._frames._piggyback
 
 
 async def test_who_waits_is_leased_what_is_about_to_be_stored(instant: Running) -> None:

@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
-from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.proto import frames_pb2
 from tallymq.service.core.transactions.producers import Asked, Producers
 from tallymq.service.core.transactions.sessions import Session
 from tests.service.core.consume.test_bounds import Deaf, turns
 from tests.service.core.transactions.test_checks import Producer, prepare
 from tests.service.running import Running
+from tests.support.checks import CHECK, session_of
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
@@ -41,13 +42,13 @@ async def test_a_producer_that_reads_again_after_a_long_pause_can_be_asked_more(
 ) -> None:
     """Nobody waits for its answers any more by then, so only what it reads makes room."""
     monkeypatch.setattr("tallymq.service.core.transactions.sessions.ANSWER_WAIT_S", 0.0)
-    session = Session(messaging_pb2.SessionHello(producer_group="bank-a", instance=7), "", "node-1", 2)
+    session = session_of()
     told: list[bool] = []
     session.on_room = lambda: told.append(session.has_room)
     client: Any = Deaf([])
-    writing = asyncio.create_task(session.write(client))
+    writing = asyncio.create_task(session.send_checks(client.write))
     for number in (1, 2):
-        session.ask(Asked(0, number, 0, 7, 1, 1), frames_pb2.Check())
+        session.ask(Asked(0, number, 0, 7, 1, 1), CHECK)
         # The first one is being written when the second comes.
         await turns()
     assert not session.has_room
@@ -65,8 +66,7 @@ async def test_sessions_that_go_all_at_once_are_not_searched_for_among_the_other
     compared: list[object] = []
     monkeypatch.setattr(Session, "__eq__", lambda one, other: compared.append(other) or one is other)
     producers, line = Producers(lambda: 0.0), ("bank-a", "")
-    hellos = [messaging_pb2.SessionHello(producer_group="bank-a", instance=number) for number in range(1, 101)]
-    sessions = [Session(hello, "", "node-1", 2) for hello in hellos]
+    sessions = [session_of(number) for number in range(1, 101)]
     for session in sessions:
         producers.add(session)
     asked = [producers.anybody(line) for _ in range(50)]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tallymq.proto import frames_pb2, messaging_pb2, relay_pb2
+from tallymq.proto import frames_pb2, relay_pb2
 from tallymq.service.core.transactions.producers import WAITS_MAX, Asked, Producers
 from tallymq.service.core.transactions.relay import Relay
 from tallymq.service.core.transactions.sessions import Session
@@ -22,6 +22,7 @@ from tests.service.core.transactions.test_checks import (
     wait_for_state,
 )
 from tests.service.running import Running
+from tests.support.checks import CHECK, session_of
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
@@ -156,7 +157,7 @@ class Asking:
     """A session that may have two checks open, and how it is asked."""
 
     def __init__(self) -> None:
-        self.session = Session(messaging_pb2.SessionHello(producer_group="bank-a", instance=7), "", "node-1", 2)
+        self.session = session_of()
         self.answered: list[int] = []
         self.count = 0
 
@@ -172,10 +173,10 @@ class Asking:
     def ask(self) -> None:
         self.count += 1
         number = self.count
-        self.session.asks(frames_pb2.Check(), 1, lambda *_: self.answered.append(number), lambda _: None)
+        self.session.asks(CHECK, 1, lambda *_: self.answered.append(number), lambda _: None)
 
     def answer(self, number: int) -> None:
-        self.session.answered(messaging_pb2.CheckAnswer(check=number))
+        self.session.answered(number, 0, 0)
 
     def half_a_minute_passes(self) -> None:
         waited(self.session, self.session._open)
@@ -229,7 +230,7 @@ async def test_what_is_remembered_of_questions_to_other_nodes_is_bounded(
     relay = instant.node.parts.checks.relay
     (session,) = relay._peers["node-2"].sessions.values()
     for index in range(5):
-        assert session.ask(Asked(0, index, 0, 7, 1, 1), frames_pb2.Check())
+        assert session.ask(Asked(0, index, 0, 7, 1, 1), CHECK)
     waited(relay, relay._questions)
     assert [question.asked.index for question in relay._late.values()] == [2, 3, 4]
     assert session.open == 0

@@ -1,0 +1,184 @@
+"""The protocol-neutral interface that every front is given."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+
+from tallymq.service.auth.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.consumers import Consumers
+from tallymq.service.core.consume.leases import Leases, Ranges
+from tallymq.service.core.consume.model import ConsumerOptions, Delivered, Sink
+from tallymq.service.core.consume.subscription import Subscription
+from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.produce.frames import Frames
+from tallymq.service.core.produce.metadata_wait import MetadataWait
+from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame, Handle
+from tallymq.service.core.produce.pending import Pending
+from tallymq.service.core.routing import Route, find_route
+from tallymq.service.core.time_slices import Pace
+from tallymq.service.core.transactions.checks import Checks
+from tallymq.service.core.transactions.model import SessionOptions
+from tallymq.service.core.transactions.sessions import Session
+from tallymq.service.observability.metrics import Metrics
+from tallymq.txn.model.commands import Decision
+from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
+
+
+class Broker:
+    """Produce, transactions, consume, routing and administration of one node.
+
+    Every call takes the caller's `Principal`, is authorized before it acts, and raises `Refused` if it fails. A front
+    wraps each request in `draining.call()`, and reports any other exception through `errors.from_exception`.
+    """
+
+    def __init__(
+        self,
+        *,
+        cluster: Cluster,
+        authorizer: Authorizer,
+        frames: Frames,
+        checks: Checks,
+        consumers: Consumers,
+        leases: Leases,
+        metrics: Metrics,
+        draining: Draining,
+    ) -> None:
+        self.node = cluster.node
+        self.cluster_name = cluster.name
+        self.metrics = metrics
+        self.draining = draining
+        self.pace = Pace()
+        """Limits the frame bytes handled per loop iteration. Await it before decoding a frame for `submit_*`."""
+        self._cluster = cluster
+        self._authorize = authorizer.authorize
+        self._frames = frames
+        self._metadata_wait = MetadataWait(cluster)
+        self._checks = checks
+        self._consumers = consumers
+        self._leases = leases
+
+    async def route(self, principal: Principal, topics: Sequence[str] = ()) -> Route:
+        """Return the nodes, the shard leaders and the placement of `topics`."""
+        self._authorize(principal, Action.DESCRIBE, CLUSTER)
+        for topic in set(topics):
+            self._authorize(principal, Action.DESCRIBE, Resource("topic", topic))
+        return await find_route(self._cluster, topics)
+
+    # Produce
+
+    async def publish(self, principal: Principal, frame: Frame) -> Accepted[StoredBatch]:
+        """Store messages that become visible at once."""
+        await self._admit(principal, frame)
+        return await self._frames.publish(principal.name, frame).wait()
+
+    async def prepare(self, principal: Principal, frame: HalfFrame) -> Accepted[HalfBatchStored]:
+        """Store half messages."""
+        await self._admit(principal, frame)
+        return await self._frames.prepare(principal.name, frame).wait()
+
+    async def decide(self, principal: Principal, group: str, handles: Sequence[Handle], *, commit: bool) -> None:
+        """Commit or roll back half messages of one shard."""
+        self._authorize(principal, Action.DECIDE, Resource("producer_group", group))
+        await self._frames.decide_handles(principal.name, group, handles, commit=commit).wait()
+
+    # Produce without a task per frame, for pipelined streams
+
+    def submit_publish(self, principal: Principal, frame: Frame) -> Pending[Accepted[StoredBatch]] | None:
+        """Propose messages now. Returns None if the frame must wait for topic metadata: call `publish` then."""
+        if self._metadata_wait.unknown(self._authorize_frame(principal, frame)):
+            return None
+        return self._frames.publish(principal.name, frame)
+
+    def submit_prepare(self, principal: Principal, frame: HalfFrame) -> Pending[Accepted[HalfBatchStored]] | None:
+        """Propose half messages now. Returns None if the frame must wait for topic metadata: call `prepare` then."""
+        if self._metadata_wait.unknown(self._authorize_frame(principal, frame)):
+            return None
+        return self._frames.prepare(principal.name, frame)
+
+    def submit_decisions(
+        self, principal: Principal, group: str, decisions: Sequence[tuple[int, Decision]]
+    ) -> Pending[tuple[DecisionOutcome, ...]]:
+        """Propose decisions on half batches of one shard. Each is given with the shard's number."""
+        self._authorize(principal, Action.DECIDE, Resource("producer_group", group))
+        return self._frames.decide(principal.name, group, decisions)
+
+    # Transaction checks
+
+    def check_session(self, principal: Principal, options: SessionOptions) -> AbstractContextManager[Session]:
+        """Receive checks within a `with` block: run `Session.send_checks` and pass answers to `Session.answered`."""
+        self._authorize(principal, Action.DECIDE, Resource("producer_group", options.producer_group))
+        return self._checks.session(principal.name, options)
+
+    # Consume
+
+    def subscribe(
+        self, principal: Principal, options: ConsumerOptions, sink: Sink
+    ) -> AbstractAsyncContextManager[Subscription]:
+        """Lease messages into `sink` within an `async with` block, as far as `Subscription.add_credit` allows."""
+        self._authorize_consumer(principal, options.group, (options.topic,))
+        return self._consumers.subscribe(options, sink)
+
+    async def fetch(
+        self, principal: Principal, options: ConsumerOptions, *, record_bytes_max: int = 0, wait_ms: int = 0
+    ) -> list[Delivered]:
+        """Lease messages from the shards that this node leads, waiting up to `wait_ms` for the first."""
+        self._authorize_consumer(principal, options.group, (options.topic,))
+        return await self._consumers.fetch(options, record_bytes_max, wait_ms)
+
+    async def join_group(
+        self, principal: Principal, group: str, topic: str, shard: int, *, start_at_latest: bool = False
+    ) -> None:
+        """Give a group a position on the topic's queues of one shard, without leasing anything."""
+        self._authorize_consumer(principal, group, (topic,))
+        await self._consumers.join_group(group, topic, shard, start_at_latest)
+
+    # Settle leases of one shard. Each call returns, per range, whether its lease was still held.
+
+    async def acknowledge(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
+        """Mark messages as handled."""
+        self._authorize_consumer(principal, group, {leased.topic for leased in ranges})
+        return await self._leases.acknowledge(group, ranges)
+
+    async def negative_acknowledge(
+        self,
+        principal: Principal,
+        group: str,
+        ranges: Ranges,
+        *,
+        delay_ms: int = 0,
+        reason: str = "",
+        dead_letter: bool = False,
+    ) -> list[bool]:
+        """Schedule messages for redelivery, or make them dead letters."""
+        self._authorize_consumer(principal, group, {leased.topic for leased in ranges})
+        return await self._leases.negative_acknowledge(group, ranges, delay_ms, reason, dead_letter)
+
+    async def extend(
+        self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int, begin_attempt: bool = False
+    ) -> list[bool]:
+        """Let leases run for `lease_ms` from now."""
+        self._authorize_consumer(principal, group, {leased.topic for leased in ranges})
+        return await self._leases.extend(group, ranges, lease_ms, begin_attempt)
+
+    async def release(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
+        """Give back messages that were not handled."""
+        self._authorize_consumer(principal, group, {leased.topic for leased in ranges})
+        return await self._leases.release(group, ranges)
+
+    async def _admit(self, principal: Principal, frame: Frame) -> None:
+        await self._metadata_wait.wait(frame, self._authorize_frame(principal, frame))
+        await self.pace.wait(sum([len(batch.records) for batch in frame.batches]))
+
+    def _authorize_frame(self, principal: Principal, frame: Frame) -> set[str]:
+        """Authorize each topic of a frame once, and return the topics."""
+        topics = {batch.topic for batch in frame.batches}
+        for topic in topics:
+            self._authorize(principal, Action.PUBLISH, Resource("topic", topic))
+        return topics
+
+    def _authorize_consumer(self, principal: Principal, group: str, topics: Iterable[str]) -> None:
+        self._authorize(principal, Action.CONSUME, Resource("consumer_group", group))
+        for topic in topics:
+            self._authorize(principal, Action.CONSUME, Resource("topic", topic))

@@ -1,0 +1,50 @@
+"""A proposal in flight, as a front sees it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from msgspec import Struct
+
+from tallymq.raftlog.node.proposal_future import Answer, outcome_of
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
+from tallymq.txn.model.outcomes import Result
+
+_Outcome = TypeVar("_Outcome")
+
+
+class Pending(Struct, Generic[_Outcome], frozen=True):
+    """Await `wait`, or avoid a task per frame with `when_done` and `result`."""
+
+    _cluster: Cluster
+    _shard: Shard
+    _future: asyncio.Future[Result]
+    _finish: Callable[[Result], _Outcome]
+
+    async def wait(self) -> _Outcome:
+        """Return the outcome. Raises Refused."""
+        try:
+            result = await outcome_of(self._future)
+        except Exception as error:
+            raise self._cluster.refusal_of(self._shard, error) from error
+        return self._finish(result)
+
+    def when_done(self, callback: Callable[[object], None]) -> None:
+        """Call back once `result` is ready. The callback should ignore its argument and must not raise."""
+        if isinstance(self._future, Answer):
+            # Called synchronously, so that the reply is written before the node turns to other work.
+            self._future.at_once = callback
+        else:
+            # Decisions that span several entries are driven by a task.
+            self._future.add_done_callback(callback)
+
+    def result(self) -> _Outcome:
+        """Return the outcome of a finished proposal. Raises Refused."""
+        try:
+            result = self._future.result()
+        except Exception as error:
+            raise self._cluster.refusal_of(self._shard, error) from error
+        return self._finish(result)

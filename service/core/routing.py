@@ -1,0 +1,70 @@
+"""Tells clients which nodes exist, which of them lead the shards, and which shards hold a topic's queues."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from tallymq.service.core.cluster import Cluster, NodeAddress
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.validation import check_items, check_name
+from tallymq.txn.model.answers import TopicInfo
+
+ROUTE_TOPICS_MAX = 256
+
+
+class ShardLeader(NamedTuple):
+    """A shard's leader as this node knows it; empty if it knows none."""
+
+    shard: int
+    leader: str
+    term: int
+
+
+class Route(NamedTuple):
+    """What a client needs to send each request to the right node."""
+
+    cluster: str
+    nodes: Sequence[NodeAddress]
+    shards: Sequence[ShardLeader]
+    topics: Sequence[TopicInfo]
+    """The requested topics, without those that do not exist or are being deleted."""
+    time_ms: int
+    """Shard time, from which clients derive the deadlines of their frames."""
+
+
+async def find_route(cluster: Cluster, topics: Sequence[str]) -> Route:
+    """Return the route to `topics`. Raises Refused."""
+    if cluster.host.is_removed:
+        # A removed node no longer learns of members or leaders, so its clients must move to another one.
+        raise Refused("NOT_LEADER", f"{cluster.node} was removed from its cluster")
+    check_items(len(topics), 0, ROUTE_TOPICS_MAX, "topics")
+    for name in topics:
+        check_name(name, "topics")
+    names = list(dict.fromkeys(topics))
+    if unknown := [name for name in names if cluster.find_topic(name) is None]:
+        await _confirm_unknown(cluster, unknown)
+    return Route(
+        cluster.name,
+        cluster.nodes,
+        [ShardLeader(shard.number, shard.leader, shard.term) for shard in cluster.shards.values()],
+        [topic for topic in map(cluster.find_topic, names) if topic is not None and not topic.deleting],
+        (cluster.led() or [cluster.metadata])[0].clock_ms,
+    )
+
+
+async def _confirm_unknown(cluster: Cluster, unknown: Sequence[str]) -> None:
+    """Return once this node can tell whether the topics exist, or raise Refused.
+
+    A restarted node lacks the state that it had not flushed until it learns the commit index.
+    """
+    metadata = cluster.metadata
+    if metadata.is_leader:
+        await cluster.catch_up(metadata)
+    elif not metadata.leader:
+        raise cluster.not_leader(metadata)
+    else:
+        await cluster.wait_for_topic(unknown[0])
+        if not metadata.is_following and any(cluster.may_be_behind(name) for name in unknown):
+            # This node's replica is still catching up.
+            raise Refused("METADATA_BEHIND", unknown[0])

@@ -1,0 +1,125 @@
+"""Converts requests of the Messaging service to the core's values.
+
+The core validates them. Only lists above their limit are rejected here, because converting them would be expensive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeVar
+
+from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.service.core.consume.leases import Ranges
+from tallymq.service.core.consume.model import ConsumerOptions
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.produce.batches import BATCHES_MAX, check_batch_count
+from tallymq.service.core.produce.cross_shard import PARTICIPANTS_MAX
+from tallymq.service.core.produce.model import EncodedBatch, Frame, HalfFrame, Handle
+from tallymq.service.core.transactions.resolution_codec import coordinator_of, participant_of
+from tallymq.service.core.validation import DECISIONS_MAX, RANGES_MAX, bits_of, check_items
+from tallymq.txn.model.commands import Decision, LeasedRange
+from tallymq.txn.model.types import Identity
+
+_Item = TypeVar("_Item")
+
+
+def bounded(items: Sequence[_Item], low: int, high: int, field: str) -> Sequence[_Item]:
+    """Return `items` unless there are more than `high`. `low` only appears in the error."""
+    if len(items) > high:
+        check_items(len(items), low, high, field)
+    return items
+
+
+def batches_of(batches: Sequence[frames_pb2.Batch]) -> list[EncodedBatch]:
+    """Return the batches of a frame. Protobuf copies the records on each access, so they are read only here."""
+    if len(batches) > BATCHES_MAX:
+        check_batch_count(len(batches))
+    converted = []
+    for batch in batches:
+        header = batch.header
+        converted.append(
+            EncodedBatch(
+                header.topic,
+                batch.records,
+                header.record_lengths,
+                header.queue,
+                header.queue_count,
+                header.delivery_times_ms,
+            )
+        )
+    return converted
+
+
+def frame_of(request: frames_pb2.PublishRequest, request_bytes: int) -> Frame:
+    """Return the frame of a publish request."""
+    given = request.identity
+    identity = Identity(given.instance, given.sequence, given.deadline_ms)
+    return Frame(batches_of(request.batches), request.producer_group, identity, request_bytes)
+
+
+def half_frame_of(request: frames_pb2.PrepareRequest, request_bytes: int) -> HalfFrame:
+    """Return the frame of a prepare request."""
+    given, role = request.identity, request.WhichOneof("joint")
+    participants = None
+    if role == "participants":
+        halves = bounded(request.participants.halves, 0, PARTICIPANTS_MAX, "participants.halves")
+        participants = tuple(map(participant_of, halves))
+    return HalfFrame(
+        batches_of(request.batches),
+        request.producer_group,
+        Identity(given.instance, given.sequence, given.deadline_ms),
+        request_bytes,
+        request.check_after_ms,
+        coordinator_of(request.coordinator) if role == "coordinator" else None,
+        participants,
+    )
+
+
+def decisions_of(request: messaging_pb2.DecideRequest) -> list[tuple[int, Decision]]:
+    """Return each decision with its shard number."""
+    decisions = []
+    for each in bounded(request.decisions, 1, DECISIONS_MAX, "decisions"):
+        commit, roll_back = bits_of(each.commit_bits, "commit_bits"), bits_of(each.roll_back_bits, "roll_back_bits")
+        decisions.append(
+            (each.shard, Decision(each.index, each.batch, each.instance, each.sequence, commit, roll_back))
+        )
+    return decisions
+
+
+def handles_of(handles: Sequence[messaging_pb2.Handle]) -> list[Handle]:
+    """Return the handles of a commit or rollback request."""
+    return [
+        Handle(each.shard, each.index, each.batch, each.record, each.instance, each.sequence)
+        for each in bounded(handles, 1, DECISIONS_MAX, "handles")
+    ]
+
+
+def ranges_of(ranges: Sequence[messaging_pb2.LeasedRange]) -> Ranges:
+    """Return the ranges of a request about leases."""
+    return tuple(
+        [
+            LeasedRange(each.topic, each.queue, each.lease, each.first_offset, each.count)
+            for each in bounded(ranges, 1, RANGES_MAX, "ranges")
+        ]
+    )
+
+
+def options_of(request: messaging_pb2.SubscribeStart | messaging_pb2.FetchRequest, records_max: int) -> ConsumerOptions:
+    """Return the options of a subscription or a fetch."""
+    return ConsumerOptions(
+        group=request.consumer_group,
+        topic=request.topic,
+        consumer=request.consumer,
+        lease_ms=request.lease_ms,
+        start_at_latest=starts_at_latest(request.start_at),
+        records_max=records_max,
+        key_records_max=request.key_records_max,
+        refund_expired=request.refund_expired,
+    )
+
+
+def starts_at_latest(start_at: int) -> bool:
+    """Return whether a StartAt value means the end of a queue. Raises Refused for an unknown value."""
+    if start_at not in messaging_pb2.StartAt.values():
+        raise Refused("OUT_OF_RANGE", f"start_at is {start_at}")
+    return start_at == messaging_pb2.START_AT_LATEST

@@ -1,0 +1,131 @@
+"""Converts the core's outcomes to replies of the Messaging service."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.service.core.consume.model import Delivered
+from tallymq.service.core.errors import Refused, from_outcome
+from tallymq.service.core.produce.model import Accepted
+from tallymq.service.core.routing import Route
+from tallymq.service.core.validation import bits_to_bytes
+from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
+from tallymq.txn.model.types import Identity
+
+
+def to_message(refused: Refused) -> messaging_pb2.Refusal:
+    """Return an error as streams carry it."""
+    row = refused.row
+    return messaging_pb2.Refusal(
+        code=row.code,
+        name=row.name,
+        message=refused.message,
+        hint=row.hint,
+        definite=row.definite,
+        retryable=row.retryable,
+        leader_address=refused.leader_address,
+        time_ms=refused.time_ms,
+    )
+
+
+def publish_reply(accepted: Accepted[StoredBatch]) -> messaging_pb2.PublishReply:
+    """Return the reply to a stored frame."""
+    return messaging_pb2.PublishReply(
+        identity=_identity_message(accepted.identity),
+        batches=[
+            messaging_pb2.StoredBatch(
+                queue=batch.queue, first_offset=batch.first_offset, visible_count=batch.visible_count
+            )
+            for batch in accepted.batches
+        ],
+        repeated_frame=accepted.repeated,
+    )
+
+
+def prepare_reply(is_cross_shard: bool, accepted: Accepted[HalfBatchStored]) -> messaging_pb2.PrepareReply:
+    """Return the reply to a prepared frame."""
+    return messaging_pb2.PrepareReply(
+        identity=_identity_message(accepted.identity),
+        batches=[
+            messaging_pb2.HalfBatch(
+                shard=accepted.shard,
+                index=batch.index,
+                batch=batch.batch,
+                queue=batch.queue,
+                first_position=batch.first_position,
+                count=batch.count,
+            )
+            for batch in accepted.batches
+        ],
+        repeated_frame=accepted.repeated,
+        joint=is_cross_shard,
+    )
+
+
+def decide_reply(outcomes: Sequence[DecisionOutcome]) -> messaging_pb2.DecideReply:
+    """Return the reply to decisions."""
+    return messaging_pb2.DecideReply(
+        results=[
+            messaging_pb2.DecisionResult(
+                already_committed_bits=bits_to_bytes(outcome.already_committed),
+                already_rolled_back_bits=bits_to_bytes(outcome.already_rolled_back),
+                refusal=None if outcome.refusal is None else to_message(from_outcome(outcome.refusal)),
+            )
+            for outcome in outcomes
+        ]
+    )
+
+
+def delivery_message(delivered: Delivered) -> frames_pb2.Delivery:
+    """Return a delivery. Its records stay encoded."""
+    return frames_pb2.Delivery(
+        topic=delivered.topic,
+        queue=delivered.queue,
+        first_offset=delivered.first_offset,
+        count=delivered.count,
+        attempt=delivered.attempt,
+        lease=delivered.lease,
+        lease_until_ms=delivered.lease_until_ms,
+        instance=delivered.instance,
+        sequence=delivered.sequence,
+        positions=delivered.positions,
+        first_position=delivered.first_position,
+        visible_time_ms=delivered.visible_time_ms,
+        crc32c=delivered.crc32c,
+        records=delivered.records,
+        ordered_by_key=delivered.ordered_by_key,
+        suspect=delivered.suspect,
+        refundable=delivered.refundable,
+    )
+
+
+def lease_reply(held: Sequence[bool]) -> messaging_pb2.LeaseReply:
+    """Return the reply to a request about leases."""
+    return messaging_pb2.LeaseReply(
+        results=[messaging_pb2.LEASE_RESULT_OK if each else messaging_pb2.LEASE_RESULT_LOST for each in held]
+    )
+
+
+def route_reply(route: Route) -> messaging_pb2.RouteReply:
+    """Return the reply to a route request."""
+    return messaging_pb2.RouteReply(
+        cluster=route.cluster,
+        nodes=[messaging_pb2.RouteNode(node=node.node, client_address=node.client_address) for node in route.nodes],
+        shards=[
+            messaging_pb2.RouteShard(shard=each.shard, leader=each.leader, term=each.term) for each in route.shards
+        ],
+        topics=[
+            messaging_pb2.RouteTopic(
+                topic=topic.name, queue_shards=topic.queue_shards, ordered_by_key=topic.ordered_by_key
+            )
+            for topic in route.topics
+        ],
+        time_ms=route.time_ms,
+    )
+
+
+def _identity_message(identity: Identity) -> messaging_pb2.FrameIdentity:
+    return messaging_pb2.FrameIdentity(
+        instance=identity.instance, sequence=identity.sequence, deadline_ms=identity.deadline_ms
+    )

@@ -1,0 +1,41 @@
+"""The four requests about leases, which arrive as unary calls or on a Subscribe stream."""
+
+from __future__ import annotations
+
+from tallymq.proto import messaging_pb2
+from tallymq.service.auth.access import Principal
+from tallymq.service.core.broker import Broker
+from tallymq.service.core.consume.subscription import Subscription
+from tallymq.service.fronts.native.decoding import ranges_of
+from tallymq.service.fronts.native.encoding import lease_reply
+
+LeaseRequest = (
+    messaging_pb2.AcknowledgeRequest
+    | messaging_pb2.NegativeAcknowledgeRequest
+    | messaging_pb2.ExtendRequest
+    | messaging_pb2.ReleaseRequest
+)
+
+
+async def answer_lease_request(
+    broker: Broker, request: LeaseRequest, principal: Principal, subscription: Subscription | None = None
+) -> messaging_pb2.LeaseReply:
+    """Pass a request to the broker and return the reply. Raises Refused."""
+    group, ranges = request.consumer_group, ranges_of(request.ranges)
+    if isinstance(request, messaging_pb2.ExtendRequest):
+        return lease_reply(
+            await broker.extend(
+                principal, group, ranges, lease_ms=request.lease_ms, begin_attempt=request.begin_attempt
+            )
+        )
+    if isinstance(request, messaging_pb2.AcknowledgeRequest):
+        held = await broker.acknowledge(principal, group, ranges)
+    elif isinstance(request, messaging_pb2.ReleaseRequest):
+        held = await broker.release(principal, group, ranges)
+    else:
+        held = await broker.negative_acknowledge(
+            principal, group, ranges, delay_ms=request.delay_ms, reason=request.reason, dead_letter=request.dead_letter
+        )
+    if subscription is not None:
+        subscription.answered(ranges, held)
+    return lease_reply(held)

@@ -1,0 +1,52 @@
+"""The Session stream: transaction checks go out to a producer and its answers come in."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.service.auth.access import Principal
+from tallymq.service.core.broker import Broker
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.transactions.check_messages import check_message
+from tallymq.service.core.transactions.model import SessionOptions
+from tallymq.service.core.transactions.sessions import Session, unless_stalled
+from tallymq.service.core.validation import bits_of
+from tallymq.service.fronts.grpc.calls import END, Context, Writer, read_first
+from tallymq.service.fronts.grpc.fields import decode
+
+
+async def serve_session(broker: Broker, context: Context, principal: Principal) -> None:
+    """Return when the client ends the stream. Raises Refused when the server ends it."""
+    request = await read_first(context, messaging_pb2.SessionRequest)
+    if request.WhichOneof("request") != "hello":
+        raise Refused("STREAM_OUT_OF_ORDER", "hello must come first")
+    hello = request.hello
+    options = SessionOptions(hello.producer_group, hello.instance, hello.wants_records, hello.client, hello.checks_max)
+    with broker.check_session(principal, options) as session, Tasks() as tasks:
+        reader, writer = tasks.start(_read(session, context)), tasks.start(_write(broker, session, Writer(context)))
+        try:
+            if await tasks.until_first(broker.draining, reader, writer):
+                raise Refused("SHUTTING_DOWN")
+        finally:
+            writer.cancel()
+            await asyncio.wait({writer})
+
+
+async def _write(broker: Broker, session: Session, writer: Writer) -> None:
+    welcome = messaging_pb2.SessionWelcome(node=broker.node, cluster=broker.cluster_name)
+    await unless_stalled(writer.write(frames_pb2.SessionReply(welcome=welcome).SerializeToString()))
+    await session.send_checks(
+        lambda check: writer.write(frames_pb2.SessionReply(check=check_message(check)).SerializeToString())
+    )
+
+
+async def _read(session: Session, context: Context) -> None:
+    while (raw := await context.read()) is not END:
+        request = decode(messaging_pb2.SessionRequest, raw)
+        if request.WhichOneof("request") != "answer":
+            raise Refused("STREAM_OUT_OF_ORDER", "only answers may follow hello")
+        answer = request.answer
+        commit, roll_back = bits_of(answer.commit_bits, "commit_bits"), bits_of(answer.roll_back_bits, "roll_back_bits")
+        session.answered(answer.check, commit, roll_back)
