@@ -8,7 +8,6 @@ from pathlib import Path
 import structlog
 from cryptography import x509
 
-from tallymq.proto import admin_pb2
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
 
@@ -17,14 +16,10 @@ TO_PEERS, TO_CLIENTS = "peers", "clients"
 log = structlog.get_logger("tallymq.service.auth.certificates")
 
 
-def certificates(settings: ServerSettings) -> tuple[admin_pb2.CertificateStatus, ...]:
-    """Return to whom this node shows a certificate and when it, or one it comes with, ends."""
+def expiry_times_ms(settings: ServerSettings) -> dict[str, int]:
+    """Return when the certificate chains that this node presents to peers and to clients expire."""
     files = ((TO_PEERS, settings.peer_certificate), (TO_CLIENTS, settings.server_certificate))
-    return tuple(
-        admin_pb2.CertificateStatus(shown_to=shown_to, end_time_ms=end_ms)
-        for shown_to, path in files
-        if path is not None and (end_ms := ends_ms(path))
-    )
+    return {side: end_ms for side, path in files if path is not None and (end_ms := ends_ms(path))}
 
 
 def check_server_certificate(settings: ServerSettings) -> None:

@@ -1,4 +1,4 @@
-"""By what a new machine knows this cluster before it tells it the secret of its token, and what it needs from it."""
+"""How a joining node authenticates this cluster before it sends its token's secret, and what it needs from it."""
 
 from __future__ import annotations
 
@@ -11,25 +11,25 @@ from tallymq.service.config.settings import ServerSettings
 
 
 @dataclass(frozen=True)
-class Entrance:
-    """See `tokens.Token`. `authority`: SHA-256 of the certificate that signed this node's, b"" where there is none.
-
-    `certifies`: whether a machine that is let in needs a certificate that a node of the cluster signs. `can_sign`:
-    whether this node has the key of the authority, or needs none.
-    """
+class JoinIdentity:
+    """The TLS setup of the cluster, as far as joining depends on it. `authority` and `is_tls` go into join tokens."""
 
     authority: bytes = b""
+    """SHA-256 of the CA certificate that signed this node's peer certificate; empty if there is none."""
     is_tls: bool = False
-    certifies: bool = False
+    """Whether clients are served over TLS."""
+    needs_certificate: bool = False
+    """Whether a new node needs a peer certificate signed by a member."""
     can_sign: bool = True
+    """Whether this node has the CA key, or none is needed."""
 
 
-def entrance(settings: ServerSettings) -> Entrance:
-    """Return what the tokens of this node say; the host has read the files of the settings before."""
+def join_identity(settings: ServerSettings) -> JoinIdentity:
+    """Return the join identity of this node. The host has already validated the certificate files."""
     is_tls = settings.server_certificate is not None
     if settings.peer_ca is None or settings.peer_certificate is None:
-        return Entrance(is_tls=is_tls)
+        return JoinIdentity(is_tls=is_tls)
     own = x509.load_pem_x509_certificates(settings.peer_certificate.read_bytes())[0]
     issuers = x509.load_pem_x509_certificates(settings.peer_ca.read_bytes())
     found = next((fingerprint_of(issuer) for issuer in issuers if is_issued_by(own, issuer)), b"")
-    return Entrance(found, is_tls, certifies=True, can_sign=settings.peer_ca_key is not None)
+    return JoinIdentity(found, is_tls, needs_certificate=True, can_sign=settings.peer_ca_key is not None)

@@ -41,7 +41,7 @@ ASKED_AT_ONCE = 64
 log = structlog.get_logger("tallymq.service.controllers.placement")
 
 
-def places_of(nodes: Sequence[NodeInfo], *, comes: str = "", goes: str = "", zone: str = "") -> list[NodePlace]:
+def places_of(nodes: Sequence[NodeInfo], *, adding: str = "", removing: str = "", zone: str = "") -> list[NodePlace]:
     """Return the nodes among which copies are spread: as the registry says, or once one has come and another gone.
 
     `zone`: where the one that comes will be, if that is said; it is where it was only if it has not been removed. One
@@ -53,10 +53,10 @@ def places_of(nodes: Sequence[NodeInfo], *, comes: str = "", goes: str = "", zon
         # Of one that is new nobody knows yet where it is reached.
         if node.stage is NodeStage.JOINED or (node.stage is NodeStage.WAITING and node.peer_host)
     }
-    zones.pop(goes, None)
-    if comes:
+    zones.pop(removing, None)
+    if adding:
         known = {node.name: node.zone for node in nodes if node.stage is not NodeStage.REMOVED}
-        zones[comes] = zone or known.get(comes, "")
+        zones[adding] = zone or known.get(adding, "")
     return [NodePlace(*place) for place in zones.items()]
 
 

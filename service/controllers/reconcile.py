@@ -26,7 +26,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.time_slices import TURN_S, Turns
 from tallymq.service.core.upgrade import enable_refunds
-from tallymq.service.peers.replica_queries import group_pages, group_pages_of, has_left, topic_pages
+from tallymq.service.peers.replica_queries import group_pages, group_pages_of, has_group_remnants, topic_pages
 from tallymq.txn.model.answers import GroupCopy, GroupInfo, TopicInfo
 from tallymq.txn.model.commands import Command, EnsureQueue, PutGroup
 from tallymq.txn.queries import lookup
@@ -188,7 +188,9 @@ def _differs(shard: Shard, copy: GroupCopy) -> bool:
     Not while it has something of one that was deleted; nor where it has heard of a deletion that the copy has not.
     """
     own = lookup.group_copy(shard.view, copy.name)
-    return own is None or (own.info != copy.info and own.deletion <= copy.deletion and not has_left(shard, copy))
+    return own is None or (
+        own.info != copy.info and own.deletion <= copy.deletion and not has_group_remnants(shard, copy)
+    )
 
 
 def _copy(shard: Shard, copy: GroupCopy, info: GroupInfo) -> PutGroup:

@@ -91,7 +91,7 @@ class Registry:
             told = Reached(*host.reached(info.name))
             if info.stage not in MEMBERS or told in (Reached(), _reached(info)):
                 continue
-            others = {name for each in infos.values() if each != info for name in _names(each)}
+            others = {name for each in infos.values() if each != info for name in names_of(each)}
             found = believed(told, others, loopback=self._is_on_loopback())
             if found is None or Reached(*map(str, found)) == _reached(info):
                 continue
@@ -109,7 +109,7 @@ class Registry:
         metadata = self._cluster.metadata
         if not self._has_members or not metadata.is_leader or lookup.operations(metadata.view, 0, 1):
             return
-        most = said_nodes_max(self._cluster, len(self._founders))
+        most = declared_nodes_max(self._cluster, len(self._founders))
         entered = [_command(founder, most) for founder in self._founders]
         missing = [each for each in entered if each is not None and self._is_missing(each.name)]
         missing += self._moved_to_other_zones()
@@ -149,7 +149,7 @@ class Registry:
         return sorted(self._cluster.ignorant(self._cluster.metadata, version) - gone)
 
 
-def said_nodes_max(cluster: Cluster, nodes: int) -> int:
+def declared_nodes_max(cluster: Cluster, nodes: int) -> int:
     """Return what a command says of how many nodes there may be, so that there can be `nodes`.
 
     Nothing for up to five, nor where there may be no more: the version before knows such a command, too.
@@ -175,7 +175,7 @@ def _reached(info: NodeInfo) -> Reached:
     return Reached(info.client_address, str(Address(info.peer_host, info.peer_port)))
 
 
-def _names(info: NodeInfo) -> set[str]:
+def names_of(info: NodeInfo) -> set[str]:
     """Return what no other node may call itself: small letters."""
     client = parse_address(info.client_address)
     return {info.name.lower(), info.peer_host.lower(), client.host.lower() if client else ""}

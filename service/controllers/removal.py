@@ -20,12 +20,12 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.peers.replica_queries import (
+    deletion_progress,
     group_pages,
-    has_left,
+    has_group_remnants,
     holds,
     is_settled,
     shards_of,
-    standing,
     topic_pages,
 )
 from tallymq.txn.model.answers import GroupCopy, TopicInfo
@@ -79,7 +79,7 @@ class Removing:
             deleted = [copy for copy in copies if copy.deletion]
             for shard in self._cluster.led() if deleted else ():
                 for copy in deleted:
-                    if has_left(shard, copy):
+                    if has_group_remnants(shard, copy):
                         await self._try(self._let_go(shard, copy))
                 await asyncio.sleep(0)
             await asyncio.sleep(0)
@@ -128,7 +128,7 @@ class Removing:
 
     async def _carry_on(self, topic: TopicInfo) -> None:
         """Take a deletion back, confirm it or end it, as the topic's shards show; or wait."""
-        answers, refused = await self._cluster.query_each(standing, shards_of(self._cluster, topic), topic)
+        answers, refused = await self._cluster.query_each(deletion_progress, shards_of(self._cluster, topic), topic)
         if refused:
             raise refused[min(refused)]
         shards = answers.values()

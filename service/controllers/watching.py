@@ -18,7 +18,7 @@ ASK_S_MAX = 1.0
 """For a leader's answer: after so long a silence others stand for election."""
 
 
-async def hear_out(cluster: Cluster, shard: Shard) -> bool:
+async def catch_up_with_leader(cluster: Cluster, shard: Shard) -> bool:
     """Wait until a follower's copy has applied what its leader had; return whether it is known to have.
 
     A follower hears later how far it may apply, and gets the entries later if it is spared: the question ends that.

@@ -64,9 +64,10 @@ class Askable:
 class Elsewhere:
     """Of one node."""
 
-    def __init__(self, cluster: Cluster, questions: Sequence[Callable[..., Any]], random: Random) -> None:
+    def __init__(self, cluster: Cluster, questions: Sequence[tuple[str, Callable[..., Any]]], random: Random) -> None:
         self._cluster = cluster
-        self._questions = {function.__name__: Askable(function) for function in questions}
+        self._questions = {name: Askable(function) for name, function in questions}
+        self._wire_names = {function: name for name, function in questions}
         assert len(self._questions) == len(questions), "two questions of one name"
         self._untold: dict[str, set[int]] = {}
         self._retries: dict[str, asyncio.TimerHandle] = {}
@@ -142,7 +143,7 @@ class Elsewhere:
         leader = shard.leader or shard.told.leader
         if not leader or leader == self._cluster.node:
             raise Refused("NOT_LEADER", f"nobody is known to lead shard {shard.number}")
-        name = question.__name__
+        name = self._wire_names[question]
 
         def say(number: int) -> bool:
             if (shard.leader or shard.told.leader) != leader:

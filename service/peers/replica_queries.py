@@ -114,7 +114,7 @@ def is_made(shard: Shard, topic: TopicInfo, queue: int) -> bool:
     return info is not None and not info.dropping
 
 
-def has_left(shard: Shard, copy: GroupCopy) -> bool:
+def has_group_remnants(shard: Shard, copy: GroupCopy) -> bool:
     """Return whether a shard still has something of a group that the metadata shard says is deleted."""
     own = lookup.group_copy(shard.view, copy.name)
     return own is not None and (own.leaving or (own.info is not None and own.deletion < copy.deletion))
@@ -137,12 +137,12 @@ async def count_dead_letters(shards: Iterable[Shard]) -> Counter[str]:
 # `tests/proto/questions.py` guards them.
 
 
-def are_made(shard: Shard, topic: TopicInfo) -> bool:
+def has_all_queues(shard: Shard, topic: TopicInfo) -> bool:
     """Return whether a shard owns all that it is to own of this topic's queues."""
     return all(is_made(shard, topic, queue) for queue in _own(shard, topic))
 
 
-def standing(shard: Shard, topic: TopicInfo) -> Standing:
+def deletion_progress(shard: Shard, topic: TopicInfo) -> Standing:
     """Return how far a shard is with the deletion of a topic.
 
     All at one moment: a queue that is settled takes nothing more, so what is in doubt on it then is all there will be.
@@ -222,17 +222,18 @@ def applied_index(shard: Shard) -> int:
     return shard.applied_index
 
 
-QUESTIONS: Sequence[Callable[..., Any]] = (
-    are_made,
-    standing,
-    topic_queues,
-    group_copy,
-    group_page,
-    group_queues,
-    dead_letters,
-    group_floors,
-    group_lags,
-    members,
-    has_left,
-    applied_index,
+QUESTIONS: Sequence[tuple[str, Callable[..., Any]]] = (
+    ("are_made", has_all_queues),
+    ("standing", deletion_progress),
+    ("topic_queues", topic_queues),
+    ("group_copy", group_copy),
+    ("group_page", group_page),
+    ("group_queues", group_queues),
+    ("dead_letters", dead_letters),
+    ("group_floors", group_floors),
+    ("group_lags", group_lags),
+    ("members", members),
+    ("has_left", has_group_remnants),
+    ("applied_index", applied_index),
 )
+"""Each query with its wire name, which must never change."""

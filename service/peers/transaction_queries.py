@@ -68,9 +68,15 @@ def decisions(shard: Shard, index: int, batch: int, first: int) -> list[tuple[De
     return [(replace(made, bits=0), pack(made.bits)) for made in found]
 
 
-def knows(shard: Shard, message_id: bytes) -> bool:
+def has_message(shard: Shard, message_id: bytes) -> bool:
     """Return whether a message, or a transaction, of this id is there."""
     return lookup.message(shard.view, message_id, with_decisions=False) is not None
 
 
-QUESTIONS: Sequence[Callable[..., Any]] = (totals, halves, decisions, knows)
+QUESTIONS: Sequence[tuple[str, Callable[..., Any]]] = (
+    ("totals", totals),
+    ("halves", halves),
+    ("decisions", decisions),
+    ("knows", has_message),
+)
+"""Each query with its wire name, which must never change."""

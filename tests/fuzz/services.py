@@ -49,7 +49,8 @@ PARTICIPANT = Participant(HERE, 2, 0)
 ASKED = Asked(HERE, 3, 0, INSTANCE, 3, 0b11)
 RESOLVE = Resolve((Resolution(PARTICIPANT.index, 0, COORDINATOR, GROUP, "", commit=True),))
 INQUIRE = Inquire((Question(PARTICIPANT, COORDINATOR, GROUP, ""),))
-QUESTIONS = [Askable(each) for each in wiring.QUESTIONS]
+QUESTIONS = [Askable(each) for _, each in wiring.QUESTIONS]
+WIRE_NAMES = {each: name for name, each in wiring.QUESTIONS}
 """What nodes ask each other; to find out anew each time of what kinds the arguments are took half of the time."""
 
 
@@ -82,7 +83,8 @@ class _Node:
         random, metrics = Random(1), _metrics()
         self.errands = Errands(cluster, random, metrics)
         self.elsewhere = Elsewhere(cluster, (), random)
-        self.elsewhere._questions = {each.function.__name__: each for each in QUESTIONS}
+        self.elsewhere._questions = {WIRE_NAMES[each.function]: each for each in QUESTIONS}
+        self.elsewhere._wire_names = WIRE_NAMES
         producers = Producers(lambda: 0.0)
         self.checks = Checks(
             cluster,
@@ -180,7 +182,9 @@ def service_seeds() -> list[bytes]:
     ]
     errands: list[tuple[int, Errand]] = [(HERE, RESOLVE), (HOME, INQUIRE)]
     said += [relay_pb2.Relay(errand=errand_message(9, shard, each)) for shard, each in errands]
-    asked = [(each.function.__name__, _sample_of(each.arguments)) for each in QUESTIONS] + [("halves", b'["ALL",0,0]')]
+    asked = [(WIRE_NAMES[each.function], _sample_of(each.arguments)) for each in QUESTIONS] + [
+        ("halves", b'["ALL",0,0]')
+    ]
     said += [
         relay_pb2.Relay(query=relay_pb2.Query(query=9, shard=HERE, question=name, arguments=arguments))
         for name, arguments in asked
@@ -200,7 +204,7 @@ def read_question(data: bytes) -> None:
         question.decode_arguments(data[1:])
     except Refused:
         return
-    query = relay_pb2.Query(query=9, shard=HERE, question=question.function.__name__, arguments=data[1:])
+    query = relay_pb2.Query(query=9, shard=HERE, question=WIRE_NAMES[question.function], arguments=data[1:])
     read_service(relay_pb2.Relay(query=query).SerializeToString())
 
 

@@ -60,15 +60,15 @@ def kind_of(info: Type, found: Fingerprint) -> str:
             return type(info).__name__.removesuffix("Type").lower()
 
 
-def of(questions: Iterable[Callable[..., Any]]) -> Fingerprint:
+def of(questions: Iterable[tuple[str, Callable[..., Any]]]) -> Fingerprint:
     """Describe questions."""
     found: Fingerprint = {}
-    for question in questions:
+    for wire_name, question in questions:
         hints = get_type_hints(question)
         _, *arguments = inspect.signature(question).parameters
-        found[f"question {question.__name__}"] = kind_of(type_info(hints["return"]), found)
+        found[f"question {wire_name}"] = kind_of(type_info(hints["return"]), found)
         for number, name in enumerate(arguments):
-            found[f"arguments {question.__name__} {number}"] = f"{kind_of(type_info(hints[name]), found)} {name}"
+            found[f"arguments {wire_name} {number}"] = f"{kind_of(type_info(hints[name]), found)} {name}"
     return found
 
 

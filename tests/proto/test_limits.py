@@ -12,10 +12,10 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import BY_NAME
 from tallymq.service.config import settings
 from tallymq.service.core import errors, validation
+from tallymq.service.core.admin import groups, joining, topics, transactions
 from tallymq.service.core.consume import subscription
 from tallymq.service.core.produce import batches, cross_shard
 from tallymq.service.core.transactions.sessions import CHECKS_MAX, CLIENT_BYTES_MAX
-from tallymq.service.fronts.native import admin, admin_groups, admin_joining, admin_transactions
 from tallymq.service.fronts.native.encoding import to_message
 from tallymq.txn.consumption import lease
 from tallymq.txn.messages import frame
@@ -197,20 +197,20 @@ LENGTH_MAX = {
     "Record.keys": batches.SEARCH_KEY_BYTES_MAX, "Header.name": batches.HEADER_NAME_BYTES_MAX,
     "Header.value": batches.HEADERS_BYTES_MAX, "SessionHello.client": CLIENT_BYTES_MAX,
     "NegativeAcknowledgeRequest.reason": validation.REASON_BYTES_MAX,
-    "JoinRequest.token": admin_joining.TOKEN_BYTES_MAX,
-    "JoinRequest.certificate_request": admin_joining.REQUEST_BYTES_MAX,
-    "JoinRequest.client_address": admin_joining.ADDRESS_BYTES_MAX,
-    "JoinRequest.peer_address": admin_joining.ADDRESS_BYTES_MAX,
-    "JoinRequest.version": admin_joining.VERSION_BYTES_MAX,
-    "DecideTransactionRequest.operator": admin_transactions.OPERATOR_BYTES_MAX,
-    "DecideTransactionRequest.reason": admin_transactions.REASON_BYTES_MAX,
+    "JoinRequest.token": joining.TOKEN_BYTES_MAX,
+    "JoinRequest.certificate_request": joining.REQUEST_BYTES_MAX,
+    "JoinRequest.client_address": joining.ADDRESS_BYTES_MAX,
+    "JoinRequest.peer_address": joining.ADDRESS_BYTES_MAX,
+    "JoinRequest.version": joining.VERSION_BYTES_MAX,
+    "DecideTransactionRequest.operator": transactions.OPERATOR_BYTES_MAX,
+    "DecideTransactionRequest.reason": transactions.REASON_BYTES_MAX,
     "AddNodeRequest.node": validation.NODE_BYTES_MAX, "AddNodeRequest.zone": validation.ZONE_BYTES_MAX,
     "RemoveNodeRequest.node": validation.NODE_BYTES_MAX, "TransferShardRequest.node": validation.NODE_BYTES_MAX,
     "ReplaceNodeRequest.node": validation.NODE_BYTES_MAX, "ReplaceNodeRequest.by": validation.NODE_BYTES_MAX,
     "ReplaceNodeRequest.zone": validation.ZONE_BYTES_MAX,
 }  # fmt: skip
 BY_UNIT = {"name": validation.NAME_BYTES_MAX, "bits": validation.BITS_BYTES_MAX, "id": validation.ID_BYTES,
-           "place": admin_transactions._PLACE.size}  # fmt: skip
+           "place": transactions._CURSOR.size}  # fmt: skip
 TOKEN_LIFETIME = (validation.TOKEN_LIFETIME_MS_MIN, validation.TOKEN_LIFETIME_MS_MAX)
 LEASE = (validation.LEASE_MS_MIN, validation.LEASE_MS_MAX)
 # The ends of a range that are not those of the type.
@@ -244,11 +244,11 @@ RANGES = {
     "LeasedRange.count": (1, validation.RECORDS_MAX),
     "NegativeAcknowledgeRequest.delay_ms": (0, validation.DELAY_MS_MAX),
     "ExtendRequest.lease_ms": LEASE,
-    "TopicSettings.retention_ms": (0, admin.RETENTION_MS_MAX),
+    "TopicSettings.retention_ms": (0, topics.RETENTION_MS_MAX),
     "TopicSettings.retention_bytes": (0, 1 << 62),
     "CreateTopicRequest.queue_count": (0, validation.QUEUE_COUNT_MAX),
     "ListTopicsRequest.limit": (0, validation.LIMIT_MAX),
-    "GroupSettings.attempts_max": (0, admin_groups.ATTEMPTS_MAX),
+    "GroupSettings.attempts_max": (0, groups.ATTEMPTS_MAX),
     "GroupSettings.lease_ms": LEASE,
     "GroupSettings.backoff_ms_min": (0, validation.DELAY_MS_MAX),
     "GroupSettings.backoff_ms_max": (0, validation.DELAY_MS_MAX),
@@ -264,10 +264,10 @@ RANGES = {
     "ListOperationsRequest.limit": (0, validation.LIMIT_MAX),
     "GetOperationRequest.operation": (1, (1 << 63) - 1),
     "CancelOperationRequest.operation": (1, (1 << 63) - 1),
-    "JoinRequest.format_version": (1, admin_joining.FORMAT_VERSION_MAX),
-    "JoinRequest.format_version_max": (0, admin_joining.FORMAT_VERSION_MAX),
+    "JoinRequest.format_version": (1, joining.FORMAT_VERSION_MAX),
+    "JoinRequest.format_version_max": (0, joining.FORMAT_VERSION_MAX),
     "ListTransactionsRequest.limit": (0, validation.LIMIT_MAX),
-    "ListTransactionsRequest.older_ms": (0, admin_transactions.AGE_MS_MAX),
+    "ListTransactionsRequest.older_ms": (0, transactions.AGE_MS_MAX),
 }
 BY_NUMBER = {"queue number": (0, validation.QUEUE_COUNT_MAX - 1), "shard number": (0, SHARDS_MAX - 1)}
 

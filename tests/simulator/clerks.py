@@ -78,7 +78,7 @@ class Clerk(Producer):
         """Take messages for a group that is deleted now and then, and never say that they are done."""
         if self.chance.random() < 0.2:
             gone = admin_pb2.DeleteGroupRequest(name=GROUP)
-            yield from self._ask(METADATA_SHARD, lambda service: service.groups.delete_group(gone, Principal()))
+            yield from self._ask(METADATA_SHARD, lambda service: service.admin.delete_group(gone, Principal()))
         else:
             wanted = ConsumerOptions(GROUP, self._name, self.instance)
             answer = yield from self._ask(
@@ -102,7 +102,7 @@ class Clerk(Producer):
 
     def _delete_dead_letters(self, shard: int, queue: int) -> Generator[Sleep | Call, Answer | None, None]:
         gone = admin_pb2.DeleteDeadLettersRequest(group=GROUP, topic=self._name, queue=queue)
-        answer = yield from self._ask(shard, lambda service: service.groups.delete_dead_letters(gone, Principal()))
+        answer = yield from self._ask(shard, lambda service: service.admin.delete_dead_letters(gone, Principal()))
         if answer.outcome is Outcome.OK and not isinstance(answer.value, Refused):
             self.deleted += answer.value.deleted
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.storage.keys import stage_key
-from tallymq.service.peers.replica_queries import has_left
+from tallymq.service.peers.replica_queries import has_group_remnants
 from tallymq.txn.consumption.removal import OF_QUEUE
 from tallymq.txn.messages import body
 from tallymq.txn.model import keys
@@ -30,7 +30,9 @@ def leftovers(shards: Sequence[Handle]) -> Iterator[str]:
     groups = lookup.group_copies(shards[METADATA_SHARD].view, "", PLENTY)
     for shard in shards:
         yield from (
-            f"shard {shard.number} has something of group {copy.name}" for copy in groups if has_left(shard, copy)
+            f"shard {shard.number} has something of group {copy.name}"
+            for copy in groups
+            if has_group_remnants(shard, copy)
         )
         for text in (*_of_queues(shard.number, shard.view, topics), *_of_groups(shard.view), *_of_bodies(shard.view)):
             yield f"{text} on shard {shard.number}"

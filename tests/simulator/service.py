@@ -14,7 +14,6 @@ from tallymq.raftlog.settings import Member
 from tallymq.service.config.loading import load
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import from_exception
-from tallymq.service.fronts.native.admin_groups import AdminGroups
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.wiring import put_together
 from tallymq.txn.model.types import RULES_VERSION
@@ -76,7 +75,6 @@ class Service:
     def _put_together(self) -> None:
         parts = self._parts = put_together(self._cluster, SETTINGS, Metrics(), self._chance)
         self.admin, self.consumers = parts.admin, parts.consumers
-        self.groups = AdminGroups(self._cluster, self.consumers)
         self.broker = parts.broker
         self._reconcile = parts.reconcile
 

@@ -9,7 +9,7 @@ import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import founding
-from tallymq.service.fronts.native.admin_operations import NOBODY_SIGNS
+from tallymq.service.core.admin.operations import NO_SIGNER_WARNING
 from tests.service.core.admin.test_operations import NAMES, add, of_three, refused
 from tests.service.running import SECONDS, error_info, running
 from tests.support.certificates import Authority
@@ -74,13 +74,13 @@ async def test_whoever_removes_the_last_that_can_sign_is_told_what_that_means(tm
         async def warned(node_name: str) -> list[int]:
             request = A.RemoveNodeRequest(node=node_name, dry_run=True)
             reply = await node.admin.RemoveNode(request, timeout=SECONDS)
-            return [step.kind for step in reply.steps if step.text.endswith(NOBODY_SIGNS)]
+            return [step.kind for step in reply.steps if step.text.endswith(NO_SIGNER_WARNING)]
 
         node.host.admitting = {"node-2"}
         assert await warned("node-2") == [A.PLAN_STEP_KIND_TAKE_AWAY]
         assert await warned("node-3") == []
         replace = A.ReplaceNodeRequest(node="node-2", by="node-4", dry_run=True)
         steps = (await node.admin.ReplaceNode(replace, timeout=SECONDS)).steps
-        assert steps[-1].text.endswith(NOBODY_SIGNS), "it lets the other one in, and goes"
+        assert steps[-1].text.endswith(NO_SIGNER_WARNING), "it lets the other one in, and goes"
         node.host.admitting = {"node-2", "node-3"}
         assert await warned("node-2") == []

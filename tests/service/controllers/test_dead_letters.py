@@ -11,8 +11,8 @@ import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.controllers import dead_letters
+from tallymq.service.core.admin import groups as admin_groups
 from tallymq.service.core.errors import Refused
-from tallymq.service.fronts.native import admin_groups
 from tallymq.txn.model.answers import Seat
 from tallymq.txn.model.commands import DropDeadLetters
 from tests.service.founded import MEMBERS

@@ -237,7 +237,7 @@ async def test_a_copy_that_does_not_serve_moves_nobody_and_ends_nothing(first: R
     asked = admin_pb2.GetOperationRequest(operation=operation)
     shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
     assert shown.stage == admin_pb2.OPERATION_STAGE_RUNNING
-    assert shown.text == "held up: node-1's copy of shard 2 does not serve (damaged)"
+    assert shown.text == "blocked: node-1's replica of shard 2 is unhealthy (damaged)"
     shards[2].health = "ok"
     await until(lambda: stage_of(first, operation) is OperationStage.DONE)
 
@@ -249,17 +249,17 @@ async def test_an_operation_says_on_whose_disks_copies_wait_for_room(
     monkeypatch.setattr(first.host.shards[0], "peer_copies", lambda: copies)
     asked = admin_pb2.GetOperationRequest(operation=await add(first))
     shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
-    assert shown.text == "new copies wait for room on the disks of node-3"
+    assert shown.text == "new replicas are waiting for disk space on node-3"
     # There is room for messages, and none for what is to come.
     copies = (PeerCopy("node-2", 9, 0, False, refuses_copies=True), PeerCopy("node-3", 9, 0, False))
     shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
-    assert shown.text == "new copies wait for room on the disks of node-2"
+    assert shown.text == "new replicas are waiting for disk space on node-2"
     first.host.refuses_copies = True
     shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
-    assert shown.text == "new copies wait for room on the disks of node-1, node-2"
+    assert shown.text == "new replicas are waiting for disk space on node-1, node-2"
     first.host.refuses_copies, first.host.refusal = False, DiskFull("nearly full")
     shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
-    assert shown.text == "new copies wait for room on the disks of node-1, node-2"
+    assert shown.text == "new replicas are waiting for disk space on node-1, node-2"
 
 
 async def test_nobody_comes_back_under_its_name_by_the_word_of_a_copy_that_does_not_serve(first: Running) -> None:

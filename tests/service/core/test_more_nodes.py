@@ -53,7 +53,7 @@ async def seven(tmp_path: Path) -> AsyncIterator[Running]:
 async def test_a_node_is_added_once_it_has_the_metadata_and_a_vote_goes_on_to_the_next(seven: Running) -> None:
     shard = seven.host.shards[0]
     reply = await seven.admin.AddNode(admin_pb2.AddNodeRequest(node="node-8"), timeout=SECONDS)
-    assert [step.text for step in reply.steps][1:] == ["node-8 gets a copy of shard 0, without a vote."]
+    assert [step.text for step in reply.steps][1:] == ["node-8 gets a non-voting replica of shard 0."]
     assert list(reply.operation.wanted_shards) == [0]
     connect(seven, "node-8")
     signed = signing_request("node-8")
@@ -74,9 +74,9 @@ async def test_a_node_is_added_once_it_has_the_metadata_and_a_vote_goes_on_to_th
 async def test_a_node_that_was_removed_and_is_added_again_is_planned_for_where_it_is_said_to_be(seven: Running) -> None:
     nodes = [replace(node, zone="old") for node in lookup.nodes(view(seven))]
     removed = [replace(node, stage=NodeStage.REMOVED) if node.name == "node-7" else node for node in nodes]
-    assert NodePlace("node-7", "old") in placement.places_of(nodes, comes="node-7"), "it stays after all"
-    assert NodePlace("node-7") in placement.places_of(removed, comes="node-7"), "nobody says where"
-    assert NodePlace("node-7", "new") in placement.places_of(removed, comes="node-7", zone="new")
+    assert NodePlace("node-7", "old") in placement.places_of(nodes, adding="node-7"), "it stays after all"
+    assert NodePlace("node-7") in placement.places_of(removed, adding="node-7"), "nobody says where"
+    assert NodePlace("node-7", "new") in placement.places_of(removed, adding="node-7", zone="new")
 
 
 async def test_nobody_gives_its_vote_up_for_a_node_that_may_be_dead(

@@ -231,7 +231,7 @@ async def test_who_cancels_is_told_beforehand_on_whose_disks_that_waits_for_room
     assert "room" not in await copied()
     copies = (PeerCopy("node-2", 9, 0, False, refuses_copies=True),)
     monkeypatch.setattr(spread.host.shards[0], "peer_copies", lambda: copies)
-    assert "no room for that now: node-5 stays, and this goes on, until it has" in await copied()
+    assert "too full now: node-5 stays, and the operation waits, until it has" in await copied()
 
 
 @pytest.fixture

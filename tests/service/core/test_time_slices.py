@@ -15,9 +15,9 @@ from tallymq.proto import messaging_pb2 as M  # noqa: N812
 from tallymq.service.controllers import group_lags, reconcile
 from tallymq.service.controllers.retention import ShardRetention
 from tallymq.service.core import time_slices
+from tallymq.service.core.admin import topics
 from tallymq.service.core.consume import delivery, member
 from tallymq.service.fronts.grpc import calls
-from tallymq.service.fronts.native import admin
 from tallymq.service.peers import replica_queries
 from tallymq.txn.maintenance import trimming
 from tallymq.txn.model.commands import DeleteGroup, Lease, PutGroup
@@ -262,10 +262,10 @@ async def test_retention_looks_at_one_queue_at_a_time(instant: Running, looked: 
 async def test_messages_are_browsed_some_at_a_time_and_as_many_as_fit_however_they_were_decided(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
-    monkeypatch.setattr(admin, "BROWSED_AT_ONCE", 2)
+    monkeypatch.setattr(topics, "BROWSED_AT_ONCE", 2)
     await instant.create_topic(queue_count=1)
     half = await prepare(instant, *["x" * 100] * 9)
-    monkeypatch.setattr(admin, "BROWSE_BYTES_MAX", 1_200)
+    monkeypatch.setattr(topics, "BROWSE_BYTES_MAX", 1_200)
     for position in range(9):
         handle = M.Handle(shard=half.shard, index=half.index, batch=half.batch, record=position, instance=7, sequence=1)
         await instant.messaging.Commit(M.CommitRequest(producer_group="bank-a", handles=[handle]), timeout=SECONDS)

@@ -244,7 +244,7 @@ async def test_a_shard_elsewhere_is_no_copy_of_this_node_and_no_fault_of_its_hea
 
 def test_every_question_and_its_answer_can_be_written() -> None:
     """A kind that cannot is found when a node starts, not when it is first asked."""
-    assert all(remote_shards.Askable(question).function is question for question in wiring.QUESTIONS)
+    assert all(remote_shards.Askable(question).function is question for _, question in wiring.QUESTIONS)
 
 
 async def test_nobody_waits_for_a_node_that_is_gone(spread: Running) -> None:

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.fronts.native import admin_transactions
+from tallymq.service.core.admin import transactions
 from tallymq.service.peers import transaction_queries
 from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
 from tallymq.txn.model import keys
@@ -148,7 +148,7 @@ async def test_a_filter_that_matches_little_is_answered_in_parts(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transaction_queries, "HALVES_AT_ONCE", 2)
-    monkeypatch.setattr(admin_transactions, "HALVES_SCANNED_MAX", 2)
+    monkeypatch.setattr(transactions, "HALVES_SCANNED_MAX", 2)
     await instant.create_topic(queue_count=1)
     for sequence in range(1, 6):
         await prepare(instant, "x", sequence=sequence)

@@ -15,8 +15,7 @@ from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import Refusal
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service.auth import tokens
-from tallymq.service.auth.access import Principal
-from tallymq.service.auth.operators import Operators
+from tallymq.service.auth.access import CLUSTER, Action, Authorizer, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model import commands as c
@@ -110,11 +109,11 @@ async def test_a_token_says_by_which_authority_the_cluster_is_known(tmp_path: Pa
         "peer_certificate": str(files.certificate), "peer_key": str(files.key),
     }  # fmt: skip
     async with running(tmp_path, instant=True, **options) as node:
-        operations = node.node.parts.admin._operations
+        operations = node.node.parts.admin
         await of_three(node)
         node.host.admitting = {"node-2"}
         reply = await operations.add_node(add(), Principal("han"))
-        report = node.node.parts.admin._nodes._report()
+        report = (await operations.get_node(A.GetNodeRequest(), Principal())).report
     token = tokens.parse(reply.token)
     assert (len(token.authority), token.is_tls) == (32, True)
     assert reply.operation.principal == "han"
@@ -123,7 +122,7 @@ async def test_a_token_says_by_which_authority_the_cluster_is_known(tmp_path: Pa
 
 def method(node: Running, call: str) -> Callable[[object, str], Awaitable[object]]:
     """A call as it is made by a client with a certificate."""
-    return getattr(node.node.parts.admin._operations, re.sub(r"(?<=[a-z])(?=[A-Z])", "_", call).lower())
+    return getattr(node.node.parts.admin, re.sub(r"(?<=[a-z])(?=[A-Z])", "_", call).lower())
 
 
 def changes(number: int = 1) -> dict[str, object]:
@@ -163,7 +162,7 @@ async def test_where_operators_are_named_nobody_else_changes_the_nodes(tmp_path:
         with pytest.raises(Refused, match="leia is not in `operators`"):
             await method(node, call)(changes()[call], "leia")
         assert node.host.digest() == before
-    Operators(("han", "ops team")).check("ops team")
+    Authorizer(("han", "ops team")).authorize(Principal("ops team"), Action.CHANGE_NODES, CLUSTER)
 
 
 async def test_a_start_warns_where_operators_are_named_and_nobody_is_asked_for_a_name(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 from tallymq.proto import admin_pb2
 from tallymq.service.auth.access import Principal
 from tallymq.service.core.errors import Refused
-from tallymq.service.fronts.native.admin_transactions import AdminTransactions
+from tallymq.service.fronts.native.admin import Admin
 from tallymq.txn.model.commands import Command, Decide
 from tallymq.txn.model.outcomes import Result
 from tests.service.core.transactions.test_checks import COMMITTED, id_of, prepare, transaction
@@ -27,9 +27,9 @@ def decision(**changes: object) -> admin_pb2.DecideTransactionRequest:
     return A.DecideTransactionRequest(**plain | changes)
 
 
-def transactions(node: Running) -> AdminTransactions:
+def transactions(node: Running) -> Admin:
     """What is asked by clients with a certificate."""
-    found: AdminTransactions = node.node.parts.admin._transactions
+    found: Admin = node.node.parts.admin
     return found
 
 

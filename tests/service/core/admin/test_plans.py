@@ -2,27 +2,26 @@
 
 import pytest
 
-from tallymq.proto import admin_pb2 as admin
 from tallymq.raftlog.node.placement import Wished
-from tallymq.service.controllers import plans
-from tallymq.service.controllers.plans import Copies
+from tallymq.service.core.admin import plans
+from tallymq.service.core.admin.plans import Replicas, Step, StepKind
 from tallymq.service.core.errors import Refused
 
 ABC, FIVE = frozenset("abc"), frozenset("abcde")
 NAMES = {
-    admin.PLAN_STEP_KIND_JOIN: "join",
-    admin.PLAN_STEP_KIND_COPY: "copy",
-    admin.PLAN_STEP_KIND_COUNT: "count",
-    admin.PLAN_STEP_KIND_HAND_OVER: "hand over",
-    admin.PLAN_STEP_KIND_TAKE_AWAY: "take away",
+    StepKind.JOIN: "join",
+    StepKind.ADD_LEARNER: "copy",
+    StepKind.PROMOTE: "count",
+    StepKind.TRANSFER_LEADERSHIP: "hand over",
+    StepKind.REMOVE_REPLICA: "take away",
 }
 
 
-def shards(voters: frozenset[str] = ABC, learners: frozenset[str] = frozenset()) -> list[Copies]:
-    return [Copies(0, "a", voters, learners), Copies(1, "b", voters, learners)]
+def shards(voters: frozenset[str] = ABC, learners: frozenset[str] = frozenset()) -> list[Replicas]:
+    return [Replicas(0, "a", voters, learners), Replicas(1, "b", voters, learners)]
 
 
-def told(steps: list[admin.PlanStep]) -> list[tuple[str, str, list[int]]]:
+def told(steps: list[Step]) -> list[tuple[str, str, list[int]]]:
     assert all(0 < len(step.text.encode()) <= 1_024 and step.text.endswith(".") for step in steps)
     return [(NAMES[step.kind], step.node, list(step.shards)) for step in steps]
 
@@ -60,7 +59,7 @@ def test_of_one_that_lost_its_disk_the_old_copies_go_before_it_joins() -> None:
 
 
 def test_undoing_needs_only_what_was_done() -> None:
-    half_way = [Copies(0, "a", frozenset("abd"), frozenset()), Copies(1, "b", ABC, frozenset("d"))]
+    half_way = [Replicas(0, "a", frozenset("abd"), frozenset()), Replicas(1, "b", ABC, frozenset("d"))]
     assert told(plans.to_reach(half_way, everywhere("abc"))) == [
         ("copy", "c", [0]), ("count", "c", [0]), ("take away", "d", [0, 1]),
     ]  # fmt: skip
@@ -78,7 +77,7 @@ def test_where_each_shard_is_on_some_of_the_nodes_all_that_moves_is_named() -> N
 
 
 def test_where_more_nodes_hold_the_metadata_than_vote_there_who_only_loses_its_vote_hands_over_at_most() -> None:
-    copies = [Copies(0, "a", FIVE, frozenset()), Copies(1, "b", ABC, frozenset())]
+    copies = [Replicas(0, "a", FIVE, frozenset()), Replicas(1, "b", ABC, frozenset())]
     assert told(plans.to_reach(copies, {0: Wished(FIVE, frozenset("f")), 1: voting("abf")}, joining="f")) == [
         ("join", "f", []), ("copy", "f", [0]), ("copy", "f", [1]), ("count", "f", [1]), ("take away", "c", [1]),
     ]  # fmt: skip
@@ -92,10 +91,10 @@ def test_where_more_nodes_hold_the_metadata_than_vote_there_who_only_loses_its_v
 
 
 def test_a_step_says_whose_copy_it_is_about_also_where_no_other_step_is_about_that_node() -> None:
-    copies = [Copies(0, "a", FIVE, frozenset("fg"))]
+    copies = [Replicas(0, "a", FIVE, frozenset("fg"))]
     counted, taken = plans.to_reach(copies, {0: Wished(frozenset("acdef"), frozenset("g"))})
-    assert counted.text == "f's copy of shard 0 counts for a majority once it has caught up."
-    assert taken.text == "The cluster gives up the copy of shard 0 on b, and does not bring it up to date any more."
+    assert counted.text == "f becomes a voter of shard 0 once it has caught up."
+    assert taken.text == "The replica of shard 0 on b is removed from the cluster and no longer updated."
 
 
 def test_handing_over_to_who_leads_is_nothing() -> None:
@@ -104,7 +103,7 @@ def test_handing_over_to_who_leads_is_nothing() -> None:
 
 
 def test_a_sentence_does_not_name_thousands_of_shards() -> None:
-    many = [Copies(number, "a", ABC, frozenset()) for number in range(4_096)]
+    many = [Replicas(number, "a", ABC, frozenset()) for number in range(4_096)]
     (step,) = plans.to_reach(many, everywhere("ac", len(many)))
     assert "4096 shards" in step.text
     assert len(step.shards) == 4_096

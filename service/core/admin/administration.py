@@ -1,0 +1,48 @@
+"""The entry point of the administration use cases."""
+
+from __future__ import annotations
+
+from tallymq.service.auth.access import Authorizer
+from tallymq.service.auth.authority import Authority
+from tallymq.service.auth.join_identity import join_identity
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.controllers.group_lags import GroupLags
+from tallymq.service.core.admin.groups import GroupAdmin
+from tallymq.service.core.admin.joining import JoinAdmin
+from tallymq.service.core.admin.nodes import NodeAdmin
+from tallymq.service.core.admin.operations import OperationAdmin
+from tallymq.service.core.admin.topics import TopicAdmin
+from tallymq.service.core.admin.transactions import TransactionAdmin
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.consumers import Consumers
+from tallymq.service.core.leaderless import Absences
+from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.transactions.checks import Checks
+
+
+class Administration:
+    """The administration use cases of one node, by subject: `await administration.topics.get_topic(principal, name)`.
+
+    `node` is the name of this node.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        settings: ServerSettings,
+        authorizer: Authorizer,
+        authority: Authority | None,
+        consumers: Consumers,
+        checks: Checks,
+        draining: Draining,
+        absences: Absences,
+        group_lags: GroupLags,
+    ) -> None:
+        identity = join_identity(settings)
+        self.node = cluster.node
+        self.topics = TopicAdmin(cluster, authorizer, draining)
+        self.groups = GroupAdmin(cluster, authorizer, consumers)
+        self.transactions = TransactionAdmin(cluster, authorizer, checks)
+        self.nodes = NodeAdmin(cluster, authorizer, settings, group_lags, can_sign=identity.can_sign)
+        self.operations = OperationAdmin(cluster, authorizer, identity, absences, is_standalone=not settings.members)
+        self.joining = JoinAdmin(cluster, authorizer, settings, identity, authority)

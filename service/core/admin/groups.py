@@ -1,0 +1,330 @@
+"""Configure, describe and delete consumer groups, and list and delete their dead letters."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import astuple, dataclass
+
+from tallymq.service.auth.access import Action, Authorizer, Principal, Resource
+from tallymq.service.controllers.dead_letters import DROPPED_AT_ONCE
+from tallymq.service.controllers.watching import wait_until
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.consumers import Consumers
+from tallymq.service.core.consume.groups import deletion_of, ensure_true_copy, is_news
+from tallymq.service.core.consume.groups import put_group as to_command
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.survey import known
+from tallymq.service.core.upgrade import enable_refunds
+from tallymq.service.core.validation import (
+    DELAY_MS_MAX,
+    LEASE_MS_MAX,
+    LEASE_MS_MIN,
+    LIMIT_DEFAULT,
+    LIMIT_MAX,
+    NAME_BYTES_MAX,
+    TIME_MS_MAX,
+    check_name,
+    check_optional_name,
+    check_range,
+    check_text,
+)
+from tallymq.service.peers.replica_queries import (
+    dead_letters,
+    group_copy,
+    group_page,
+    group_queues,
+    has_group_remnants,
+    shards_of,
+)
+from tallymq.txn.consumption.group import default_group, on_topic
+from tallymq.txn.model.answers import DeadLetterInfo, GroupCopy, GroupInfo, GroupQueueInfo, QueueInfo
+from tallymq.txn.model.commands import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy
+from tallymq.txn.model.outcomes import DeadLettersDropped
+from tallymq.txn.model.types import TopicPolicy
+from tallymq.txn.queries import lookup
+
+ATTEMPTS_MAX = 1_000
+
+
+@dataclass(frozen=True)
+class GroupSettings:
+    """Delivery settings of a consumer group."""
+
+    attempts_max: int = 0
+    lease_ms: int = 0
+    backoff_ms_min: int = 0
+    backoff_ms_max: int = 0
+
+
+@dataclass(frozen=True)
+class Group:
+    """A consumer group.
+
+    `settings` are those in effect on the topics that the call concerns if they are the same on all of them, otherwise
+    the group's defaults. `topic_settings` has the topics that override `default_settings`.
+    """
+
+    name: str
+    settings: GroupSettings
+    topic_settings: dict[str, GroupSettings]
+    default_settings: GroupSettings
+
+
+@dataclass(frozen=True)
+class GroupUpdate:
+    """The result of `put_group`. `replaced` are the topic's previous settings, if it had its own.
+
+    `group_wide`: settings meant for one topic were applied to the whole group, because an upgrade is unfinished.
+    """
+
+    group: Group
+    group_wide: bool = False
+    replaced: GroupSettings | None = None
+
+
+@dataclass(frozen=True)
+class GroupStatus:
+    """A group and its position on each queue, except those on `missing_shards`, which have no leader."""
+
+    group: Group
+    queues: list[tuple[QueueInfo, GroupQueueInfo]]
+    consumers: int
+    missing_shards: list[int]
+    time_ms: int
+
+
+@dataclass(frozen=True)
+class DeadLetterDeletion:
+    """The result of `delete_dead_letters`. If `more` is set, the per-entry limit was reached: call again."""
+
+    deleted: int = 0
+    left: int = 0
+    more: bool = False
+    time_ms: int = 0
+
+
+class GroupAdmin:
+    """Consumer group use cases."""
+
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, consumers: Consumers) -> None:
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._consumers = consumers
+
+    async def put_group(
+        self, principal: Principal, name: str, settings: GroupSettings | None = None, topic: str = ""
+    ) -> GroupUpdate:
+        """Create a group or replace its settings: those for `topic` if it is given, otherwise its defaults.
+
+        A topic without `settings` returns to the group's defaults. The other shards get the change asynchronously.
+        """
+        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", name))
+        check_name(name, "name")
+        check_optional_name(topic, "topic")
+        given, metadata = settings or GroupSettings(), self._cluster.metadata
+        full = _with_defaults(name, given)
+        values = (full.attempts_max, full.lease_ms, full.backoff_ms_min, full.backoff_ms_max)
+        command = PutGroup(name, *values, deletion=deletion_of(metadata, name))
+        if topic and await enable_refunds(self._cluster, metadata):
+            policy = TopicPolicy(topic, full.attempts_max, given.lease_ms, full.backoff_ms_min, full.backoff_ms_max)
+            return await self._put_topic_policy(name, policy, remove=settings is None)
+        if topic and settings is None:
+            raise Refused("UPGRADE_UNFINISHED", "settings per topic are not in use yet")
+        await self._cluster.require(metadata, command)
+        stored = lookup.group(metadata.view, name)
+        info = GroupInfo(name, *values, () if stored is None else stored.policies)
+        return GroupUpdate(_group(info, ()), group_wide=bool(topic))
+
+    async def list_groups(self, principal: Principal, after: str = "", limit: int = 0) -> dict[str, GroupSettings]:
+        """Return the groups whose names sort after `after`, in that order, each with its `Group.settings`."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("consumer_group"))
+        check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
+        check_text(after, 0, NAME_BYTES_MAX, "after")
+        metadata, limit = self._cluster.metadata, limit or LIMIT_MAX
+        await self._cluster.catch_up(metadata)
+        found: list[GroupInfo] = []
+        while len(found) < limit and (page := group_page(metadata, after)):
+            found += [entry.info for entry in page if entry.info is not None]
+            after = page[-1].name
+            # Deleted groups leave tombstones, which may far outnumber the live groups.
+            await asyncio.sleep(0)
+        return {info.name: _in_effect(info, [policy.topic for policy in info.policies]) for info in found[:limit]}
+
+    async def get_group(self, principal: Principal, name: str) -> GroupStatus:
+        """Return a group with its position on each queue."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("consumer_group", name))
+        check_name(name, "name")
+        await self._cluster.catch_up(self._cluster.metadata)
+        info = await self._find(name)
+        time_ms = self._cluster.metadata.clock_ms
+        queues, missing = await self._positions(name)
+        topics = {queue.topic for queue, _ in queues} | {policy.topic for policy in info.policies}
+        return GroupStatus(_group(info, topics), queues, self._consumers.count(name), missing, time_ms)
+
+    async def delete_group(self, principal: Principal, name: str) -> None:
+        """Delete a group and return once no shard has any state of it. A repeated call waits for the same deletion.
+
+        Every consumer has a stream to every node, so this node, the metadata leader, knows all of them. A shard without
+        a leader blocks the deletion: the caller gets TIMED_OUT, and the deletion continues once the shard has a leader.
+        """
+        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", name))
+        check_name(name, "name")
+        metadata = self._cluster.metadata
+        await self._cluster.catch_up(metadata)
+        if not await self._is_being_deleted(name):
+            await self._find(name)
+            if count := self._consumers.count(name):
+                raise Refused("GROUP_IN_USE", f"{name} has {count}")
+            command = DeleteGroup(name)
+            # Every node is a member of the metadata shard, so this also covers shards without a local replica.
+            for shard in self._cluster.held():
+                self._cluster.require_known(shard, command)
+            # The group existed a moment ago, so a rejection only means that a concurrent call deleted it.
+            await self._cluster.ask(metadata, command)
+        # Wait for the old state to go even if a group of the same name is created meanwhile.
+        entry = lookup.group_copy(metadata.view, name)
+        if entry is not None:
+            pending = dict(self._cluster.shards)
+            await wait_until(lambda: self._is_gone(entry, pending))
+
+    async def list_dead_letters(
+        self, principal: Principal, group: str, topic: str, limit: int = 0
+    ) -> tuple[list[DeadLetterInfo], list[int]]:
+        """Return a group's dead letters on a topic in queue order, and the shards skipped for lack of a leader."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("consumer_group", group))
+        check_name(group, "group")
+        check_name(topic, "topic")
+        check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
+        limit = limit or LIMIT_DEFAULT
+        info = self._cluster.topic(topic)
+
+        async def letters_of(shard: Shard) -> list[DeadLetterInfo]:
+            found: list[DeadLetterInfo] = []
+            for queue, number in enumerate(info.queue_shards):
+                if number == shard.number and (left := limit - len(found)) > 0:
+                    found += await self._cluster.query(dead_letters, shard, group, topic, queue, left)
+            return found
+
+        answers, missing = await known(self._cluster, letters_of, shards_of(self._cluster, info))
+        letters = sorted((letter for found in answers.values() for letter in found), key=lambda letter: letter.queue)
+        return letters[:limit], missing
+
+    async def delete_dead_letters(
+        self, principal: Principal, group: str, topic: str, queue: int, until_time_ms: int = 0
+    ) -> DeadLetterDeletion:
+        """Delete up to `DROPPED_AT_ONCE` dead letters from no later than `until_time_ms` (default: now) of one queue.
+
+        This node must lead the queue's shard. A log entry does the counting, so every dead letter that was not counted
+        has a later time than the returned `time_ms`, even after a leader change.
+        """
+        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", group))
+        check_name(group, "group")
+        check_name(topic, "topic")
+        check_range(until_time_ms, 0, TIME_MS_MAX, "until_time_ms")
+        info = self._cluster.topic(topic)
+        shard = self._cluster.shard_of_queue(info, queue)
+        await self._cluster.catch_up(shard)
+        if lookup.group(shard.view, group) is None:
+            raise Refused("UNKNOWN_GROUP", group)
+        position = lookup.group_queue(shard.view, group, topic, queue)
+        if position is None or not position.dead_letters:
+            return DeadLetterDeletion()
+        until_ms = until_time_ms or shard.clock_ms
+        command = DropDeadLetters(group, topic, info.topic_id, queue, until_ms, DROPPED_AT_ONCE)
+        self._cluster.require_known(shard, command)
+        time_ms = shard.clock_ms - 1
+        result = await self._cluster.require(shard, command)
+        assert isinstance(result, DeadLettersDropped)
+        return DeadLetterDeletion(result.dropped, result.left, not result.complete, time_ms)
+
+    async def _put_topic_policy(self, name: str, policy: TopicPolicy, *, remove: bool) -> GroupUpdate:
+        """Set or remove a group's policy for one topic. A new group gets default settings for its other topics."""
+        await ensure_true_copy(self._cluster, name)
+        replaced = _group(await self._find(name), ()).topic_settings.get(policy.topic)
+        await self._cluster.require(self._cluster.metadata, PutTopicPolicy(name, policy, remove=remove))
+        return GroupUpdate(_group(await self._find(name), [policy.topic]), replaced=replaced)
+
+    async def _find(self, name: str) -> GroupInfo:
+        """Return a group from the metadata shard, or else from any other. Raises Refused UNKNOWN_GROUP."""
+        metadata = self._cluster.metadata
+        info = lookup.group(metadata.view, name)
+        if info is not None:
+            return info
+        answers, errors = await self._cluster.query_each(group_copy, [*self._cluster.shards.values()], name)
+        for entry in answers.values():
+            if entry is not None and entry.info is not None and is_news(metadata, entry):
+                # Another node created it. Adopt it before reporting it, so that every later leader knows it too.
+                await self._cluster.require(metadata, to_command(entry.info, entry.deletion, new_only=True))
+                return lookup.group(metadata.view, name) or entry.info
+        raise errors[min(errors)] if errors else Refused("UNKNOWN_GROUP", name)
+
+    async def _positions(self, name: str) -> tuple[list[tuple[QueueInfo, GroupQueueInfo]], list[int]]:
+        """Return a group's position on every queue of the topics it ever consumed, and the shards without a leader.
+
+        Queues that the group has not started are included: for a stuck group their messages are lag, too.
+        """
+
+        async def queues_of(shard: Shard) -> list[tuple[QueueInfo, GroupQueueInfo | None]]:
+            found: list[tuple[QueueInfo, GroupQueueInfo | None]] = []
+            after_topic, after_queue = "", 0
+            while page := await self._cluster.query_in_turn(group_queues, shard, name, after_topic, after_queue):
+                found += page
+                after_topic, after_queue = page[-1][0].topic, page[-1][0].queue
+            return found
+
+        answers, missing = await known(self._cluster, queues_of, [*self._cluster.shards.values()])
+        queues = [pair for answer in answers.values() for pair in answer]
+        consumed = {info.topic for info, position in queues if position is not None}
+        return [
+            (info, position or _initial_position(name, info))
+            for info, position in queues
+            if position is not None or (info.topic in consumed and not info.dropping)
+        ], missing
+
+    async def _is_being_deleted(self, name: str) -> bool:
+        """Return whether the group was deleted and some shard still has state of it."""
+        entry = lookup.group_copy(self._cluster.metadata.view, name)
+        return entry is not None and entry.info is None and not await self._is_gone(entry, dict(self._cluster.shards))
+
+    async def _is_gone(self, entry: GroupCopy, pending: dict[int, Shard]) -> bool:
+        """Remove the shards without state of a deleted group from `pending`, and return whether it is empty."""
+        answers, errors = await self._cluster.query_each(has_group_remnants, [*pending.values()], entry)
+        for number, has_remnants in answers.items():
+            if not has_remnants:
+                del pending[number]
+        if errors:
+            raise errors[min(errors)]
+        return not pending
+
+
+def _with_defaults(name: str, given: GroupSettings) -> GroupSettings:
+    """Validate settings and replace each zero by its default."""
+    check_range(given.attempts_max, 1, ATTEMPTS_MAX, "attempts_max", zero=True)
+    check_range(given.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms", zero=True)
+    check_range(given.backoff_ms_min, 0, DELAY_MS_MAX, "backoff_ms_min")
+    check_range(given.backoff_ms_max, 0, DELAY_MS_MAX, "backoff_ms_max")
+    defaults = astuple(_settings(default_group(name)))
+    full = GroupSettings(*(value or default for value, default in zip(astuple(given), defaults, strict=True)))
+    if full.backoff_ms_max < full.backoff_ms_min:
+        raise Refused("OUT_OF_RANGE", "backoff_ms_max is less than backoff_ms_min")
+    return full
+
+
+def _settings(info: GroupInfo | PutGroup) -> GroupSettings:
+    return GroupSettings(info.attempts_max, info.lease_ms, info.backoff_ms_min, info.backoff_ms_max)
+
+
+def _in_effect(info: GroupInfo, topics: Iterable[str]) -> GroupSettings:
+    distinct = {_settings(on_topic(info, topic)) for topic in topics}
+    return distinct.pop() if len(distinct) == 1 else _settings(info)
+
+
+def _group(info: GroupInfo, topics: Iterable[str]) -> Group:
+    overrides = {policy.topic: _settings(on_topic(info, policy.topic)) for policy in info.policies}
+    return Group(info.name, _in_effect(info, topics), overrides, _settings(info))
+
+
+def _initial_position(group: str, queue: QueueInfo) -> GroupQueueInfo:
+    return GroupQueueInfo(group, queue.topic, queue.queue, queue.first_offset, queue.first_offset, 0, 0, 0, 0)

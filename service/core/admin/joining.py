@@ -1,0 +1,235 @@
+"""Admit a new node: it presents its join token and receives its certificate and the cluster's settings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+import structlog
+
+from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
+from tallymq.service.auth.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.auth.authority import Authority, RequestUnusable, SigningRequest
+from tallymq.service.auth.join_identity import JoinIdentity
+from tallymq.service.auth.tokens import Token, TokenUnreadable, parse
+from tallymq.service.config.addresses import is_host_name, is_wildcard
+from tallymq.service.config.loading import is_ip, is_loopback
+from tallymq.service.config.settings import AGREED, Address, ServerSettings
+from tallymq.service.config.values import parse_address
+from tallymq.service.controllers.registry import MEMBERS, names_of
+from tallymq.service.core.admin.nodes import NodeStatus, node_statuses
+from tallymq.service.core.admin.operations import check_applies
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import HEALTHY
+from tallymq.service.core.validation import check_range, check_text
+from tallymq.service.peers.replica_queries import members
+from tallymq.txn.metadata.operation import RECORDS_MAX as OPERATIONS_KEPT
+from tallymq.txn.model.commands import Join
+from tallymq.txn.model.types import NodeStage
+from tallymq.txn.queries import lookup
+
+TOKEN_BYTES_MAX = 512
+REQUEST_BYTES_MAX = 16_384
+ADDRESS_BYTES_MIN, ADDRESS_BYTES_MAX = 3, 261
+VERSION_BYTES_MAX = 64
+FORMAT_VERSION_MAX = 1_000_000
+
+log = structlog.get_logger("tallymq.service.bootstrap.joining")
+
+
+@dataclass(frozen=True)
+class Admission:
+    """What an admitted node needs in order to start. Certificates are PEM, and empty if the cluster uses none."""
+
+    node: str
+    shard_count: int
+    certificate: str = ""
+    authority: str = ""
+    client_authority: str = ""
+    nodes: Sequence[NodeStatus] = ()
+    settings: dict[str, str] = field(default_factory=dict)
+    """The settings on which all nodes must agree."""
+
+
+class JoinAdmin:
+    """The use cases that a node calls before it is a member."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        authorizer: Authorizer,
+        settings: ServerSettings,
+        identity: JoinIdentity,
+        authority: Authority | None,
+    ) -> None:
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._settings = settings
+        self._identity = identity
+        self._authority = authority
+
+    async def get_authority(self, principal: Principal) -> str:
+        """Return the cluster's CA certificate, which is public, as PEM."""
+        self._authorizer.authorize(principal, Action.JOIN, CLUSTER)
+        return self._authority_pem()
+
+    async def join(
+        self,
+        principal: Principal,
+        *,
+        token: str,
+        certificate_request: str,
+        client_address: str,
+        peer_address: str,
+        version: str,
+        format_version: int,
+        format_version_max: int = 0,
+        has_joined: bool = False,
+    ) -> Admission:
+        """Redeem a join token. A node may repeat the call with the same key, in case the reply was lost.
+
+        With `has_joined`, redeem nothing and only confirm that the node is still a member.
+        """
+        self._authorizer.authorize(principal, Action.JOIN, CLUSTER)
+        parsed = _token(token)
+        signing = _signing_request(certificate_request, parsed.node)
+        client, peer = _address(client_address, "client_address"), _address(peer_address, "peer_address")
+        check_text(version, 1, VERSION_BYTES_MAX, "version")
+        check_range(format_version, 1, FORMAT_VERSION_MAX, "format_version")
+        check_range(format_version_max, 0, FORMAT_VERSION_MAX, "format_version_max")
+        needed = FORMAT_VERSION if self._cluster.is_everywhere else SPREAD_FORMAT_VERSION
+        if not format_version <= needed <= max(format_version, format_version_max):
+            raise Refused("OUT_OF_RANGE", f"this cluster has format {needed}, which TallyMQ {version} does not support")
+        metadata = self._cluster.metadata
+        await self._cluster.catch_up(metadata)
+        if has_joined:
+            return self._confirm_membership(parsed.node, signing.key_digest)
+        command = Join(parsed.node, parsed.digest, signing.key_digest, str(client), peer.host, peer.port)
+        # Check the token before proposing, so that wrong guesses never reach the log.
+        check_applies(metadata, command)
+        if self._identity.needs_certificate and self._authority is None:
+            raise await self._transfer_to_signer()
+        self._check_hosts(parsed.node, (client.host, peer.host))
+        if is_loopback(peer.host) and not is_loopback(self._settings.listen_peers.host):
+            raise Refused("WRONG_ADDRESS", f"{peer} is on loopback")
+        await self._check_predecessor_removed(parsed.node)
+        await self._cluster.require(metadata, command)
+        return self._admission(signing, [client.host, peer.host])
+
+    async def _transfer_to_signer(self) -> Refused:
+        """Transfer metadata leadership to a node with the CA key. Return the redirect to it, or why that failed."""
+        metadata, host = self._cluster.metadata, self._cluster.host
+        full = {peer.member for peer in metadata.peer_copies() if peer.lacks_space}
+        signers = [node for node in metadata.voters if host.admits(node) and metadata.has_caught_up(node)]
+        applying = {peer.member for peer in metadata.peer_copies() if peer.has_backlog}.intersection(signers)
+        for node in sorted(set(signers) - applying, key=lambda node: (node in full, node)):
+            error = await metadata.transfer(node)
+            if error is None:
+                log.info("transferred metadata leadership to a node with the CA key", node=node)
+                return Refused("NOT_LEADER", f"{node} has the CA key", self._cluster.client_address(node))
+            log.info("could not transfer metadata leadership to a node with the CA key", node=node, refusal=error.value)
+        return Refused("NOT_CAUGHT_UP", min(applying)) if applying else Refused("NO_AUTHORITY", self._cluster.node)
+
+    def _confirm_membership(self, name: str, key_digest: bytes) -> Admission:
+        """Raise Refused MEMBERSHIP_ENDED unless the member of this name joined with this key."""
+        node = lookup.node(self._cluster.metadata.view, name)
+        if node is None or node.stage not in MEMBERS or node.key_digest != key_digest:
+            raise Refused("MEMBERSHIP_ENDED", name)
+        return Admission(name, len(self._cluster.shards))
+
+    def _check_hosts(self, node: str, hosts: Sequence[str]) -> None:
+        """Reject hosts that must not appear in the certificate: wildcards, invalid names and other nodes' names."""
+        taken: set[str] = set()
+        for other in lookup.nodes(self._cluster.metadata.view):
+            if other.name != node and other.stage is not NodeStage.REMOVED:
+                taken |= names_of(other)
+        for host in hosts:
+            if is_wildcard(host):
+                raise Refused("WRONG_ADDRESS", f"others cannot connect to {host}")
+            if is_loopback(host) or is_ip(host):
+                continue
+            if not is_host_name(host):
+                raise Refused("WRONG_ADDRESS", f"{host!r} is not a host name")
+            if host.lower().rstrip(".") in taken:
+                raise Refused("WRONG_ADDRESS", f"{host} is another node")
+
+    async def _check_predecessor_removed(self, node: str) -> None:
+        """Reject a node while an earlier node of its name is a member of any shard: it lacks that node's Raft state.
+
+        Local replicas can be trusted for this. A partitioned replica stops following after one election timeout, and to
+        be wrong it would have to miss, within that time, that the earlier node joined, failed and was replaced.
+        """
+        known = lookup.node(self._cluster.metadata.view, node)
+        if known is None or known.stage is not NodeStage.WAITING or not self._may_have_predecessor(node):
+            return
+        if node in self._cluster.host.connected_peers():
+            # The new replicas would be bound to the earlier node's storage ID, which would lock the new node out.
+            raise Refused("COPIES_LEAVING", f"the former {node} is still connected: stop it, if it runs")
+        for shard in self._cluster.held():
+            if shard.health != HEALTHY:
+                detail = f"this node's replica of shard {shard.number} is unhealthy: {shard.health}"
+                raise Refused("COPIES_LEAVING", detail)
+            is_behind = not (shard.is_leader or shard.is_following) or shard.applied_index < shard.majority_index
+            if is_behind or not shard.is_configuration_applied or shard.configuration.member_on(node):
+                raise Refused("COPIES_LEAVING", f"shard {shard.number}")
+        remote = [shard for shard in self._cluster.shards.values() if not self._cluster.holds(shard)]
+        answers, errors = await self._cluster.query_each(members, remote)
+        if errors:
+            raise Refused("COPIES_LEAVING", f"cannot query shard {min(errors)}: {errors[min(errors)].detail}")
+        for number, now in answers.items():
+            if not now.applied or node in (*now.voters, *now.learners):
+                raise Refused("COPIES_LEAVING", f"shard {number}")
+
+    def _may_have_predecessor(self, node: str) -> bool:
+        """Return whether the name may have been used before. A node only ever leaves through an operation."""
+        newest, *earlier = lookup.operations(self._cluster.metadata.view, 0, OPERATIONS_KEPT)
+        is_known = newest.node == newest.by or any(node in (each.node, each.by) for each in earlier)
+        return is_known or len(earlier) + 1 == OPERATIONS_KEPT
+
+    def _admission(self, signing: SigningRequest, hosts: list[str]) -> Admission:
+        settings, authority = self._settings, self._authority if self._identity.needs_certificate else None
+        client_ca = settings.client_ca if settings.client_certificate_required else None
+        return Admission(
+            node=signing.node,
+            shard_count=len(self._cluster.shards),
+            certificate=authority.sign(signing, hosts, settings.cluster).decode() if authority is not None else "",
+            authority=self._authority_pem(),
+            client_authority=client_ca.read_text() if client_ca is not None else "",
+            nodes=[status for status in node_statuses(self._cluster) if status.address.peer_address],
+            settings={key: _text(getattr(settings, key)) for key in AGREED},
+        )
+
+    def _authority_pem(self) -> str:
+        return self._settings.peer_ca.read_text() if self._settings.peer_ca is not None else ""
+
+
+def _text(value: object) -> str:
+    return ",".join(value) if isinstance(value, tuple) else str(value).lower()
+
+
+def _token(text: str) -> Token:
+    check_text(text, 1, TOKEN_BYTES_MAX, "token")
+    try:
+        return parse(text)
+    except TokenUnreadable:
+        raise Refused("TOKEN_UNKNOWN") from None
+
+
+def _signing_request(text: str, node: str) -> SigningRequest:
+    check_text(text, 1, REQUEST_BYTES_MAX, "certificate_request")
+    try:
+        signing = SigningRequest.parse(text.encode())
+    except RequestUnusable as error:
+        raise Refused("MALFORMED_REQUEST", f"certificate_request: {error}") from None
+    if signing.node != node:
+        raise Refused("MALFORMED_REQUEST", "certificate_request and the token name different nodes")
+    return signing
+
+
+def _address(text: str, name: str) -> Address:
+    check_text(text, ADDRESS_BYTES_MIN, ADDRESS_BYTES_MAX, name)
+    address = parse_address(text)
+    if address is None or not address.port or not text.isascii() or not text.isprintable():
+        raise Refused("MALFORMED_REQUEST", f"{name} is not HOST:PORT")
+    return address

@@ -1,0 +1,245 @@
+"""Report the status of this node, its replicas, and the followers of the shards that it leads.
+
+Nothing here queries another node. For the whole picture a client asks every node and merges the answers, which also
+reveals a node that is unreachable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from importlib.metadata import version
+
+from tallymq.raftlog.raft.progress import PeerCopy
+from tallymq.raftlog.settings import SHARDS_MAX
+from tallymq.service.auth.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.auth.certificates import expiry_times_ms
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.controllers.group_lags import GroupLag, GroupLags
+from tallymq.service.core.cluster import Cluster, NodeAddress
+from tallymq.service.core.errors import Refused, clipped
+from tallymq.service.core.host import HEALTHY, Shard
+from tallymq.service.core.validation import LIMIT_MAX, check_optional_name, check_range
+from tallymq.service.peers.replica_queries import count_dead_letters
+from tallymq.txn.model.answers import NodeInfo
+from tallymq.txn.queries import lookup
+
+LISTED_MAX = 1_000
+TEXT_BYTES_MAX = 1_024
+GROUPS_COUNTED_MAX = 1_000
+SHARDS_AT_ONCE = 16
+"""Shard reports built per event-loop iteration."""
+
+
+@dataclass(frozen=True)
+class NodeStatus:
+    """A node as this one sees it. `registered` is its entry in the node registry, if it has one."""
+
+    address: NodeAddress
+    connected: bool
+    registered: NodeInfo | None
+
+
+@dataclass(frozen=True)
+class NodeReport:
+    """What this node reports about itself."""
+
+    version: str
+    time_ms: int
+    uptime_ms: int
+    free_bytes: int
+    free_bytes_min: int
+    log_bytes: int
+    write_error: str
+    """Why the node rejects all proposals; empty if it accepts them."""
+    certificate_expiry_ms: dict[str, int]
+    connected_nodes: list[str]
+    shards: int
+    shards_led: int
+    can_sign: bool
+    """Whether it can admit a new node: it has the CA key, or the cluster uses no peer certificates."""
+    removed: bool
+    rejects_new_replicas: bool
+    group_lags: list[GroupLag]
+    dead_letters: Sequence[tuple[str, int]] | None = None
+    """Counts by group on the shards that it leads; None unless requested."""
+
+
+@dataclass(frozen=True)
+class ShardStatus:
+    """The local replica of a shard. If there is none, only the leader and the term are known."""
+
+    shard: int
+    leader: str
+    term: int
+    health: str = HEALTHY
+    commit_index: int = 0
+    applied_index: int = 0
+    last_index: int = 0
+    in_doubt: int = 0
+
+
+@dataclass(frozen=True)
+class ShardReport:
+    """The local replica of a shard in detail. On the leader, `peers` has each follower and whether it is connected."""
+
+    status: ShardStatus
+    leads: bool
+    voters: Sequence[str]
+    learners: Sequence[str]
+    base_index: int
+    waiting_bytes: int
+    oldest_in_doubt_time_ms: int
+    time_ms: int
+    unanswered: int
+    peers: list[tuple[PeerCopy, bool]]
+
+
+@dataclass(frozen=True)
+class ClusterStatus:
+    """The cluster as this node sees it. `version` is this node's."""
+
+    version: str
+    nodes: list[NodeStatus]
+    shards: list[ShardStatus]
+
+
+class NodeAdmin:
+    """Node and shard status use cases."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        authorizer: Authorizer,
+        settings: ServerSettings,
+        group_lags: GroupLags,
+        *,
+        can_sign: bool,
+    ) -> None:
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._group_lags = group_lags
+        self._free_bytes_min = settings.free_bytes_min
+        self._certificate_expiry_ms = expiry_times_ms(settings)
+        self._can_sign = can_sign
+        self._started_ns = time.monotonic_ns()
+        self._counting = asyncio.Lock()
+        self._dead_letters: Sequence[tuple[str, int]] = ()
+
+    async def get_cluster_status(self, principal: Principal) -> ClusterStatus:
+        """Return all nodes and shards."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        shards = [self._shard_status(shard) for shard in self._cluster.shards.values()]
+        return ClusterStatus(version("tallymq"), node_statuses(self._cluster), shards)
+
+    async def list_nodes(self, principal: Principal) -> list[NodeStatus]:
+        """Return all nodes, sorted by name."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        return sorted(node_statuses(self._cluster), key=lambda status: status.address.node)[:LISTED_MAX]
+
+    async def get_node(
+        self, principal: Principal, node: str = "", *, with_dead_letters: bool = False
+    ) -> tuple[NodeStatus, NodeReport | None]:
+        """Return the status of a node (default: this one), with a report if it is this one."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        check_optional_name(node, "node")
+        name = node or self._cluster.node
+        found = next((status for status in node_statuses(self._cluster) if status.address.node == name), None)
+        if found is None:
+            raise Refused("UNKNOWN_NODE", name)
+        report = self._node_report() if name == self._cluster.node else None
+        if report is not None and with_dead_letters:
+            report = replace(report, dead_letters=await self._count_dead_letters())
+        return found, report
+
+    async def list_shards(self, principal: Principal, first_shard: int = 0, limit: int = 0) -> list[ShardReport]:
+        """Return the local replicas from `first_shard` on, sorted by shard."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        check_range(first_shard, 0, SHARDS_MAX - 1, "first_shard")
+        check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
+        numbers = sorted(shard.number for shard in self._cluster.held() if shard.number >= first_shard)
+        reports = []
+        for number in numbers[: limit or LIMIT_MAX]:
+            reports.append(self._shard_report(self._cluster.shards[number]))
+            if len(reports) % SHARDS_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        return reports
+
+    async def get_shard(self, principal: Principal, number: int) -> ShardReport:
+        """Return the local replica of a shard. Raises Refused NOT_LEADER if there is none."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        check_range(number, 0, SHARDS_MAX - 1, "shard")
+        shard = self._cluster.shards.get(number)
+        if shard is None:
+            raise Refused("UNKNOWN_SHARD", f"shard {number}")
+        if not self._cluster.holds(shard):
+            raise self._cluster.not_leader(shard)
+        return self._shard_report(shard)
+
+    async def _count_dead_letters(self) -> Sequence[tuple[str, int]]:
+        """Count dead letters by group. Concurrent callers share one count."""
+        before = self._dead_letters
+        async with self._counting:
+            if self._dead_letters is before:
+                counted = await count_dead_letters(self._cluster.led())
+                self._dead_letters = counted.most_common(GROUPS_COUNTED_MAX)
+            return self._dead_letters
+
+    def _node_report(self) -> NodeReport:
+        host = self._cluster.host
+        return NodeReport(
+            version=version("tallymq"),
+            time_ms=self._cluster.now_ms(),
+            uptime_ms=(time.monotonic_ns() - self._started_ns) // 1_000_000,
+            free_bytes=host.free_bytes,
+            free_bytes_min=self._free_bytes_min,
+            log_bytes=host.log_bytes,
+            write_error=clipped(str(host.refusal or ""), TEXT_BYTES_MAX),
+            certificate_expiry_ms=self._certificate_expiry_ms,
+            connected_nodes=sorted(host.connected_peers()),
+            shards=len(self._cluster.shards),
+            shards_led=len(self._cluster.led()),
+            can_sign=self._can_sign,
+            removed=host.is_removed,
+            rejects_new_replicas=host.refuses_copies,
+            group_lags=[replace(lag, age_ms=max(0, lag.age_ms)) for lag in self._group_lags.shown],
+        )
+
+    def _shard_status(self, shard: Shard) -> ShardStatus:
+        if not self._cluster.holds(shard):
+            return ShardStatus(shard.number, shard.leader, shard.term)
+        return ShardStatus(
+            shard.number,
+            shard.leader,
+            shard.term,
+            health=clipped(shard.health, TEXT_BYTES_MAX),
+            commit_index=shard.majority_index,
+            applied_index=shard.applied_index,
+            last_index=shard.last_index,
+            in_doubt=lookup.in_doubt_total(shard.view),
+        )
+
+    def _shard_report(self, shard: Shard) -> ShardReport:
+        connected = self._cluster.host.connected_peers()
+        oldest = lookup.halves(shard.view, (0, 0), in_doubt_only=True, limit=1)
+        return ShardReport(
+            status=self._shard_status(shard),
+            leads=shard.is_leader,
+            voters=shard.voters,
+            learners=shard.learners,
+            base_index=shard.base_index,
+            waiting_bytes=shard.waiting_bytes,
+            oldest_in_doubt_time_ms=oldest[0].prepared_ms if oldest else 0,
+            time_ms=shard.clock_ms,
+            unanswered=lookup.unanswered_total(shard.view),
+            peers=[(peer, peer.member in connected) for peer in shard.peer_copies()],
+        )
+
+
+def node_statuses(cluster: Cluster) -> list[NodeStatus]:
+    """Return the status of every node."""
+    connected = cluster.host.connected_peers() | {cluster.node}
+    registered = {info.name: info for info in lookup.nodes(cluster.metadata.view)}
+    return [NodeStatus(address, address.node in connected, registered.get(address.node)) for address in cluster.nodes]

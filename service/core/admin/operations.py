@@ -1,0 +1,393 @@
+"""Membership operations: add, remove and replace nodes, follow or cancel an operation, and transfer leadership.
+
+- Operations go to the metadata leader, because only it knows whether another one is running.
+- A dry run applies the real command to the current state and discards the changes, so it fails whenever the real
+  call would.
+- The secret of a join token appears only in the result of the call that created it.
+- Dry runs need the same permission as changes.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from tallymq.raftlog.membership import Refusal
+from tallymq.raftlog.node.placement import Wished, wished_members
+from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
+from tallymq.service.auth.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.auth.join_identity import JoinIdentity
+from tallymq.service.auth.tokens import SECRET_BYTES, Token
+from tallymq.service.controllers.placement import places_of
+from tallymq.service.controllers.registry import declared_nodes_max
+from tallymq.service.core.admin import plans
+from tallymq.service.core.admin.plans import Replicas, Step, StepKind
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused, clipped, from_outcome
+from tallymq.service.core.host import HEALTHY, Shard
+from tallymq.service.core.leaderless import Absences, leaderless_text
+from tallymq.service.core.validation import (
+    LIMIT_DEFAULT,
+    LIMIT_MAX,
+    TOKEN_LIFETIME_MS_MAX,
+    TOKEN_LIFETIME_MS_MIN,
+    ZONE_BYTES_MAX,
+    check_node_name,
+    check_present,
+    check_range,
+    check_text,
+)
+from tallymq.service.peers.replica_queries import Members, members
+from tallymq.txn import machine
+from tallymq.txn.model import outcomes
+from tallymq.txn.model.answers import OperationInfo
+from tallymq.txn.model.commands import (
+    BeginAdd,
+    BeginRemove,
+    BeginReplace,
+    CancelOperation,
+    Command,
+    Entry,
+    needs_more_nodes,
+)
+from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
+from tallymq.txn.queries import lookup
+
+TOKEN_LIFETIME_MS_DEFAULT = 3_600_000
+NUMBER_MAX = (1 << 63) - 1
+TEXT_BYTES_MAX = 1_024
+NO_SIGNER_WARNING = "No node can join after that: none of the remaining reachable voters of shard 0 has `peer_ca_key`."
+
+_TRANSFER_ERRORS = {
+    Refusal.NOT_A_VOTER: "NOT_A_VOTER",
+    Refusal.NOT_A_MEMBER: "NOT_A_VOTER",
+    Refusal.NOT_CAUGHT_UP: "NOT_CAUGHT_UP",
+    Refusal.NOT_IN_TIME: "TRANSFER_FAILED",
+}
+
+
+@dataclass(frozen=True)
+class Operation:
+    """An operation and its progress."""
+
+    info: OperationInfo
+    text: str
+    """The stored text and, while it runs, what blocks it."""
+    token_end_time_ms: int
+    """When the token of the awaited node expires; 0 if no node is awaited."""
+    wanted_shards: list[int]
+    """While it runs, the shards that the incoming node gets. Empty if every node has all shards."""
+
+
+@dataclass(frozen=True)
+class MembershipChange:
+    """The plan of a change. A dry run starts no operation and returns no join token."""
+
+    steps: list[Step]
+    operation: Operation | None = None
+    token: str = field(default="", repr=False)
+
+
+class OperationAdmin:
+    """Membership use cases. `is_standalone`: the node is configured without peers and keeps no node registry."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        authorizer: Authorizer,
+        identity: JoinIdentity,
+        absences: Absences,
+        *,
+        is_standalone: bool,
+    ) -> None:
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._identity = identity
+        self._absences = absences
+        self._is_standalone = is_standalone
+
+    async def add_node(
+        self, principal: Principal, node: str, *, zone: str = "", token_lifetime_ms: int = 0, dry_run: bool = False
+    ) -> MembershipChange:
+        """Start adding a node, and issue its join token."""
+        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
+        check_node_name(node, "node")
+        check_text(zone, 0, ZONE_BYTES_MAX, "zone")
+        _check_lifetime(token_lifetime_ms)
+        await self._cluster.catch_up(self._cluster.metadata)
+        token, expires_ms = self._issue_token(node, token_lifetime_ms)
+        nodes_max = declared_nodes_max(self._cluster, len(self._registered()) + 1)
+        command = BeginAdd(node, zone, token.digest, expires_ms, principal.name, nodes_max)
+        replicas = await self._replicas()
+        self._check_begin(command, replicas)
+        self._check_signers()
+        if needs_more_nodes(command):
+            # An earlier version supports at most five nodes and would stop at this command.
+            self._cluster.require_known(self._cluster.metadata, command)
+        steps = self._plan(replicas, adding=node, zone=zone)
+        return MembershipChange(steps) if dry_run else MembershipChange(steps, await self._begin(command), token.text)
+
+    async def remove_node(self, principal: Principal, node: str, *, dry_run: bool = False) -> MembershipChange:
+        """Start removing a node, unless a shard would lose its quorum."""
+        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
+        check_node_name(node, "node")
+        await self._cluster.catch_up(self._cluster.metadata)
+        command = BeginRemove(node, principal.name)
+        replicas = await self._replicas(removing=node)
+        self._check_begin(command, replicas)
+        plans.check_removal(node, replicas, self._reachable())
+        steps = self._plan(replicas, removing=node)
+        return MembershipChange(steps) if dry_run else MembershipChange(steps, await self._begin(command))
+
+    async def replace_node(
+        self,
+        principal: Principal,
+        node: str,
+        by: str,
+        *,
+        zone: str = "",
+        token_lifetime_ms: int = 0,
+        dry_run: bool = False,
+    ) -> MembershipChange:
+        """Start replacing `node` with the new node `by`, which may have the same name, and issue its join token."""
+        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
+        check_node_name(node, "node")
+        check_node_name(by, "by")
+        check_text(zone, 0, ZONE_BYTES_MAX, "zone")
+        _check_lifetime(token_lifetime_ms)
+        await self._cluster.catch_up(self._cluster.metadata)
+        known = lookup.node(self._cluster.metadata.view, node)
+        zone = zone or (known.zone if known is not None else "")
+        token, expires_ms = self._issue_token(by, token_lifetime_ms)
+        command = BeginReplace(node, by, zone, token.digest, expires_ms, principal.name)
+        replicas = await self._replicas(removing=node, by=by)
+        self._check_begin(command, replicas)
+        plans.check_replacement(node, by, replicas, self._reachable())
+        self._check_signers(without=node if node == by or node not in self._reachable() else "")
+        steps = self._plan(replicas, adding=by, removing=node, zone=zone)
+        return MembershipChange(steps) if dry_run else MembershipChange(steps, await self._begin(command), token.text)
+
+    async def transfer_shard(
+        self, principal: Principal, number: int, node: str, *, dry_run: bool = False
+    ) -> tuple[list[Step], str]:
+        """Transfer the leadership of a shard from this node to `node`. Return the plan and the resulting leader."""
+        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
+        check_range(number, 0, SHARDS_MAX - 1, "shard")
+        check_node_name(node, "node")
+        shard = self._cluster.shards.get(number)
+        if shard is None:
+            raise Refused("UNKNOWN_SHARD", f"shard {number}")
+        if not shard.is_leader:
+            raise self._cluster.not_leader(shard)
+        if node not in shard.voters:
+            raise Refused("NOT_A_VOTER", f"{node} in shard {number}")
+        if node not in self._reachable():
+            raise Refused("NODE_UNREACHABLE", node)
+        for peer in shard.peer_copies():
+            if peer.member == node and (peer.lacks_space or peer.has_backlog):
+                raise Refused("DISK_FULL" if peer.lacks_space else "NOT_CAUGHT_UP", node)
+        steps = plans.to_transfer(node, _replicas_of(shard, members(shard)))
+        if steps and not dry_run:
+            await self._transfer(shard, node)
+        return steps, self._cluster.node if dry_run else node
+
+    async def list_operations(self, principal: Principal, before: int = 0, limit: int = 0) -> list[Operation]:
+        """Return the operations numbered below `before` (default: all), newest first."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        check_range(before, 0, NUMBER_MAX, "before")
+        check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
+        await self._cluster.catch_up(self._cluster.metadata)
+        found = lookup.operations(self._cluster.metadata.view, before, limit or LIMIT_DEFAULT)
+        return [self._with_progress(info) for info in found]
+
+    async def get_operation(self, principal: Principal, number: int) -> Operation:
+        """Return one operation."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        _check_number(number)
+        await self._cluster.catch_up(self._cluster.metadata)
+        return self._operation(number)
+
+    async def cancel_operation(self, principal: Principal, number: int, *, dry_run: bool = False) -> MembershipChange:
+        """Undo an operation: at once if no node has joined and no replica was removed, otherwise step by step."""
+        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
+        _check_number(number)
+        await self._cluster.catch_up(self._cluster.metadata)
+        command = CancelOperation(number, principal.name)
+        check_applies(self._cluster.metadata, command)
+        steps = self._plan_undo(number, await self._replicas())
+        if not dry_run:
+            await self._cluster.require(self._cluster.metadata, command)
+        return MembershipChange(steps, self._operation(number))
+
+    def _check_begin(self, command: Command, replicas: Sequence[Replicas]) -> None:
+        """Raise Refused if a node with replicas is not registered yet, or if the state machine rejects the command."""
+        missing = frozenset[str]().union(*(each.nodes for each in replicas)) - self._registered()
+        if self._is_standalone and missing == {self._cluster.node}:
+            raise Refused("SINGLE_NODE", self._cluster.node)
+        if missing:
+            raise Refused("REGISTRY_NOT_READY", ", ".join(sorted(missing)))
+        check_applies(self._cluster.metadata, command)
+
+    def _check_signers(self, without: str = "") -> None:
+        """Raise Refused unless a voter of the metadata shard can sign the new node's certificate.
+
+        `without` is a node that will be unavailable, or no longer a voter, when the new node joins.
+        """
+        voters = [node for node in self._cluster.metadata.voters if node != without]
+        if not self._identity.needs_certificate or self._can_sign(voters):
+            return
+        if unreachable := [node for node in voters if node not in self._reachable()]:
+            # A retryable error, because one of them may have the key and be back soon.
+            detail = f"{', '.join(unreachable)}; no other voter of the metadata shard has `peer_ca_key`"
+            raise Refused("NODE_UNREACHABLE", detail)
+        raise Refused("NO_AUTHORITY", f"the voters of the metadata shard are {', '.join(voters)}")
+
+    def _can_sign(self, nodes: Iterable[str]) -> bool:
+        """Return whether one of these nodes is reachable and can sign a new node's certificate."""
+        own = {self._cluster.node} if self._identity.can_sign else set()
+        return any(node in own or self._cluster.host.admits(node) for node in nodes)
+
+    def _registered(self) -> frozenset[str]:
+        """Return the registered nodes that have not been removed."""
+        nodes = lookup.nodes(self._cluster.metadata.view)
+        return frozenset(node.name for node in nodes if node.stage is not NodeStage.REMOVED)
+
+    async def _begin(self, command: Command) -> Operation:
+        begun = await self._cluster.require(self._cluster.metadata, command)
+        assert isinstance(begun, outcomes.OperationBegun)
+        return self._operation(begun.operation)
+
+    def _operation(self, number: int) -> Operation:
+        found = lookup.operation(self._cluster.metadata.view, number)
+        if found is None:
+            raise Refused("UNKNOWN_OPERATION", str(number))
+        return self._with_progress(found)
+
+    def _with_progress(self, info: OperationInfo) -> Operation:
+        awaited = lookup.node(self._cluster.metadata.view, info.waits_for) if info.waits_for else None
+        texts, shards = [info.text], []
+        if info.ended_ms == 0:
+            shards = self._wanted_shards(info)
+            texts += [self._unhealthy_text(), self._disk_full_text(), leaderless_text(self._absences, info.unwanted)]
+        text = clipped("; ".join(filter(None, texts)), TEXT_BYTES_MAX)
+        return Operation(info, text, 0 if awaited is None else awaited.expires_ms, shards)
+
+    def _wanted_shards(self, running: OperationInfo) -> list[int]:
+        if self._cluster.is_everywhere or not running.wants:
+            return []
+        desired = self._desired(adding=running.wants, removing=running.unwanted)
+        return [number for number, each in sorted(desired.items()) if running.wants in each.nodes]
+
+    def _desired(self, *, adding: str, removing: str, zone: str = "") -> dict[int, Wished]:
+        """Return each shard's desired members after adding one node, in `zone` if given, and removing another."""
+        places = places_of(lookup.nodes(self._cluster.metadata.view), adding=adding, removing=removing, zone=zone)
+        return {number: wished_members(places, number, self._cluster.copies) for number in self._cluster.shards}
+
+    def _unhealthy_text(self) -> str:
+        """Name the unhealthy local replicas, which keep this node from seeing that an operation is complete."""
+        stopped = [shard for shard in self._cluster.held() if shard.health != HEALTHY]
+        if not stopped:
+            return ""
+        first = stopped[0]
+        others = f", and {len(stopped) - 1} more" if len(stopped) > 1 else ""
+        return f"blocked: {self._cluster.node}'s replica of shard {first.number} is unhealthy ({first.health}){others}"
+
+    def _disk_full_text(self) -> str:
+        full = self._cluster.short_of_room()
+        return f"new replicas are waiting for disk space on {', '.join(sorted(full))}" if full else ""
+
+    def _plan_undo(self, number: int, replicas: Sequence[Replicas]) -> list[Step]:
+        found = lookup.operation(self._cluster.metadata.view, number)
+        assert found is not None, "the state machine has just accepted the cancellation"
+        unwanted, wanted = _nodes_to_undo(found)
+        steps = self._plan(replicas, adding=wanted, removing=unwanted, joins=False)
+        full = self._cluster.short_of_room() - {wanted} if unwanted else set()
+        for step in steps:
+            if step.node in full and step.kind is StepKind.ADD_LEARNER:
+                step.text += (
+                    f" Its disk is too full now: {unwanted} stays, and the operation waits, until it has space."
+                )
+        return steps
+
+    def _plan(
+        self, replicas: Sequence[Replicas], *, adding: str = "", removing: str = "", zone: str = "", joins: bool = True
+    ) -> list[Step]:
+        """Return the steps of adding one node and removing another. `joins`: the added node must join first."""
+        desired = self._desired(adding=adding, removing=removing, zone=zone)
+        joining, emptied = adding if joins else "", adding if adding == removing else ""
+        steps = plans.to_reach(replicas, desired, joining=joining, emptied=emptied)
+        if (
+            removing
+            and self._identity.needs_certificate
+            and not self._can_sign(desired[METADATA_SHARD].voters - {joining})
+        ):
+            for step in steps:
+                if step.node == removing and step.kind is StepKind.REMOVE_REPLICA:
+                    step.text += " " + NO_SIGNER_WARNING
+        return steps
+
+    async def _transfer(self, shard: Shard, node: str) -> None:
+        error = await shard.transfer(node)
+        if error is Refusal.NOT_LEADER:
+            raise self._cluster.not_leader(shard)
+        if error is not None:
+            raise Refused(_TRANSFER_ERRORS.get(error, "CHANGE_IN_PROGRESS"), f"shard {shard.number}: {error.value}")
+
+    async def _replicas(self, *, removing: str = "", by: str = "") -> list[Replicas]:
+        """Return the members of every shard that can be queried.
+
+        When a node is being removed or replaced, a shard that cannot be queried raises Refused: NOT_LEADER if an
+        election may be in progress, LAST_COPY or WOULD_LOSE_QUORUM if it is long leaderless and may need the node.
+        """
+        shards = self._cluster.shards
+        leaderless = self._absences.leaderless()
+        answers, errors = await self._cluster.query_each(members, [*shards.values()])
+        for number in sorted(errors) if removing else ():
+            if number not in leaderless:
+                raise errors[number]
+            if self._absences.may_return(removing):
+                raise Refused("LAST_COPY", f"shard {number} has no leader, and {removing} may have its last replica")
+            if removing == by:
+                # A new node of the same name would have lost the old node's votes and acknowledged entries there.
+                raise Refused("WOULD_LOSE_QUORUM", f"shard {number} has no leader: give the new node another name")
+        return [_replicas_of(shards[number], now) for number, now in sorted(answers.items())]
+
+    def _reachable(self) -> frozenset[str]:
+        return self._cluster.host.connected_peers() | {self._cluster.node}
+
+    def _issue_token(self, node: str, lifetime_ms: int) -> tuple[Token, int]:
+        """Return a new join token and its expiry time."""
+        token = Token(node, secrets.token_bytes(SECRET_BYTES), self._identity.authority, self._identity.is_tls)
+        return token, self._cluster.metadata.clock_ms + (lifetime_ms or TOKEN_LIFETIME_MS_DEFAULT)
+
+
+def check_applies(shard: Shard, command: Command) -> None:
+    """Raise Refused if the state machine would reject the command now. Changes nothing."""
+    (result,), _ = machine.apply(shard.view, Entry(shard.last_index + 1, shard.clock_ms, (command,)))
+    if isinstance(result, outcomes.Refusal):
+        raise from_outcome(result)
+
+
+def _replicas_of(shard: Shard, now: Members) -> Replicas:
+    return Replicas(shard.number, shard.leader, frozenset(now.voters), frozenset(now.learners))
+
+
+def _nodes_to_undo(found: OperationInfo) -> tuple[str, str]:
+    """Return the node that cancelling an operation removes and the node that it restores; either may be empty."""
+    if found.stage is OperationStage.CANCELLING:
+        return found.unwanted, found.wants
+    if found.kind is OperationKind.REMOVE:
+        return "", found.node
+    if found.waits_for:
+        return "", found.node if found.by == found.node else ""
+    return found.wants, found.node if found.by not in ("", found.node) else ""
+
+
+def _check_lifetime(lifetime_ms: int) -> None:
+    check_range(lifetime_ms, TOKEN_LIFETIME_MS_MIN, TOKEN_LIFETIME_MS_MAX, "token_lifetime_ms", zero=True)
+
+
+def _check_number(number: int) -> None:
+    check_present(number, "operation")
+    check_range(number, 1, NUMBER_MAX, "operation")

@@ -1,0 +1,119 @@
+"""One transaction and its timeline: when it was prepared, checked and decided, and what happened to its message."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from tallymq.service.core.errors import clipped
+from tallymq.txn.model.answers import DecisionInfo, GroupStanding, HalfInfo, MessageStanding
+from tallymq.txn.model.types import Coordinator, StandingStage, TransactionState
+
+TEXT_BYTES_MAX = 1_024
+
+
+@dataclass
+class Transaction:
+    """Record number `record` of a half batch on `shard`. `decision` is None while it is in doubt, or if unreadable."""
+
+    shard: int
+    half: HalfInfo
+    record: int
+    decision: DecisionInfo | None = None
+
+    @property
+    def transaction_id(self) -> bytes:
+        """Its 16-byte ID."""
+        return _encode_id(self.half.instance, self.half.sequence, self.half.first_position + self.record)
+
+    @property
+    def state(self) -> TransactionState:
+        """Its outcome so far."""
+        return self.half.state(self.record)
+
+
+class EventKind(Enum):
+    """The kinds of events in a timeline."""
+
+    PREPARED = auto()
+    CHECKED = auto()
+    LEFT_IN_DOUBT = auto()
+    DECIDED = auto()
+    VISIBLE = auto()
+    DELIVERED = auto()
+    ACKNOWLEDGED = auto()
+    DEAD_LETTER = auto()
+    WAITING = auto()
+
+
+@dataclass
+class Event:
+    """An entry of a timeline. `by` names the actor. Fields that do not apply to its kind are zero or empty."""
+
+    kind: EventKind
+    time_ms: int
+    by: str = ""
+    text: str = ""
+    checks: int = 0
+    last_time_ms: int = 0
+    offset: int = 0
+    attempts: int = 0
+
+    def __post_init__(self) -> None:
+        self.by, self.text = clipped(self.by, TEXT_BYTES_MAX), clipped(self.text, TEXT_BYTES_MAX)
+
+
+_KINDS = {
+    StandingStage.NOT_YET: EventKind.WAITING,
+    StandingStage.LEASED: EventKind.DELIVERED,
+    StandingStage.COMES_AGAIN: EventKind.DELIVERED,
+    StandingStage.ACKNOWLEDGED: EventKind.ACKNOWLEDGED,
+    StandingStage.DEAD_LETTER: EventKind.DEAD_LETTER,
+    StandingStage.BEHIND: EventKind.WAITING,
+}
+_TEXTS = {
+    StandingStage.COMES_AGAIN: "comes again",
+    StandingStage.BEHIND: "waits for another message of its key",
+}
+
+
+def timeline(transaction: Transaction, delivery: MessageStanding | None) -> Iterator[Event]:
+    """Yield a transaction's events in order. `delivery` is the state of its message, None unless that is visible."""
+    half = transaction.half
+    principal = f", principal {half.principal}" if half.principal else ""
+    prepared_by = f"instance {half.instance:016x}, group {half.producer_group}{principal}"
+    part_of = f"part of transaction {coordinator_id(half.coordinator).hex()}" if half.coordinator is not None else ""
+    yield Event(EventKind.PREPARED, half.prepared_ms, prepared_by, part_of)
+    if half.checks:
+        text = f"{half.unanswered} since the last answer" if half.unanswered else ""
+        yield Event(EventKind.CHECKED, half.first_check_ms, half.asked, text, half.checks, half.last_check_ms)
+    if half.unknown:
+        yield Event(EventKind.LEFT_IN_DOUBT, 0, half.asked, checks=half.unknown)
+    if transaction.decision is not None:
+        yield _decision_event(transaction, transaction.decision)
+    if delivery is not None:
+        yield Event(EventKind.VISIBLE, delivery.visible_ms, offset=delivery.offset)
+        yield from map(_group_event, delivery.groups)
+
+
+def coordinator_id(coordinator: Coordinator) -> bytes:
+    """Return the ID of a transaction that spans several half batches: that of its coordinator's first record."""
+    return _encode_id(coordinator.instance, coordinator.sequence, 0)
+
+
+def _encode_id(instance: int, sequence: int, position: int) -> bytes:
+    return instance.to_bytes(8, "big") + sequence.to_bytes(4, "big") + position.to_bytes(4, "big")
+
+
+def _decision_event(transaction: Transaction, decision: DecisionInfo) -> Event:
+    how, _, reason = decision.decided_by.partition(": ")
+    outcome = "commit" if transaction.state is TransactionState.COMMITTED else "roll back"
+    why = reason or {"call": "by a call of its producer", "check": "the answer to a check"}.get(how, "")
+    by = decision.answered_by or (f"group {transaction.half.producer_group}" if how == "call" else how)
+    return Event(EventKind.DECIDED, decision.time_ms, by, f"{outcome}: {why}")
+
+
+def _group_event(delivery: GroupStanding) -> Event:
+    text = _TEXTS.get(delivery.stage, delivery.reason)
+    return Event(_KINDS[delivery.stage], delivery.time_ms, delivery.group, text, attempts=delivery.attempts)

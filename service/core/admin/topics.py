@@ -1,0 +1,244 @@
+"""Create, delete, describe and browse topics."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from tallymq.service.auth.access import Action, Authorizer, Principal, Resource
+from tallymq.service.controllers.watching import catch_up_with_leader, comes_true, wait_until
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.delivery import deliveries_of
+from tallymq.service.core.consume.model import Delivered
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.survey import known
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.validation import (
+    LIMIT_DEFAULT,
+    LIMIT_MAX,
+    NAME_BYTES_MAX,
+    QUEUE_COUNT_MAX,
+    WAIT_MS_MAX,
+    check_name,
+    check_range,
+    check_text,
+)
+from tallymq.service.peers.replica_queries import deletion_progress, has_all_queues, shards_of, topic_queues
+from tallymq.txn.model.answers import QueueInfo, TopicInfo
+from tallymq.txn.model.commands import CreateTopic, DeleteTopic
+from tallymq.txn.model.outcomes import LeasedPiece, TopicMade
+from tallymq.txn.model.types import Reference
+from tallymq.txn.queries import lookup
+
+QUEUE_COUNT_DEFAULT = 4
+RETENTION_MS_DEFAULT = 7 * 24 * 60 * 60 * 1_000
+RETENTION_MS_MAX = 100 * 365 * 24 * 60 * 60 * 1_000
+BROWSE_BYTES_MAX = 3 << 20
+BROWSED_AT_ONCE = 100
+"""Messages looked up per event-loop iteration. Each may need its own lookup if it was published or decided singly."""
+
+
+@dataclass(frozen=True)
+class QueueStatus:
+    """A queue and the leader of its shard. `info` is None if the shard does not have the queue."""
+
+    queue: int
+    shard: int
+    leader: str
+    info: QueueInfo | None
+
+
+@dataclass(frozen=True)
+class TopicStatus:
+    """A topic and its queues, except those on `missing_shards`, which have no leader."""
+
+    topic: TopicInfo
+    queues: list[QueueStatus]
+    missing_shards: list[int]
+
+
+class TopicAdmin:
+    """Topic use cases."""
+
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, draining: Draining) -> None:
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._draining = draining
+
+    async def create_topic(
+        self,
+        principal: Principal,
+        name: str,
+        queue_count: int = 0,
+        *,
+        retention_ms: int = 0,
+        retention_bytes: int = 0,
+        ordered_by_key: bool = False,
+    ) -> TopicInfo:
+        """Create a topic. Return once its queues exist on all their shards, or it is being deleted again."""
+        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("topic", name))
+        check_name(name, "name")
+        check_range(queue_count, 1, QUEUE_COUNT_MAX, "queue_count", zero=True)
+        check_range(retention_ms, 0, RETENTION_MS_MAX, "retention_ms")
+        check_range(retention_bytes, 0, 1 << 62, "retention_bytes")
+        shards = self._assign_shards(queue_count or QUEUE_COUNT_DEFAULT)
+        command = CreateTopic(
+            name, shards, retention_ms or RETENTION_MS_DEFAULT, retention_bytes, ordered_by_key=ordered_by_key
+        )
+        result = await self._cluster.require(self._cluster.metadata, command)
+        created = self._topic(name)
+        # The command was committed, so no error from here on may be a definite one.
+        if created is None or not isinstance(result, TopicMade) or created.topic_id != result.topic_id:
+            raise Refused("OUTCOME_UNKNOWN", "the topic was created and then deleted by another call")
+        await wait_until(lambda: self._is_ready_or_deleted(created))
+        return created
+
+    async def delete_topic(self, principal: Principal, name: str) -> None:
+        """Delete a topic and return once it is gone. Raises Refused TOPIC_IN_DOUBT if a transaction prevents that.
+
+        Concurrent calls for one topic wait for the same outcome. A shard without a leader blocks the deletion: the
+        caller gets TIMED_OUT, and the deletion continues once the shard has a leader.
+        """
+        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("topic", name))
+        check_name(name, "name")
+        topic = await self._read_topic(name)
+        # Wait briefly: the local replica may not have applied the last decision yet.
+        if not topic.deleting and not await comes_true(lambda: self._has_nothing_in_doubt(topic)):
+            raise Refused("TOPIC_IN_DOUBT", topic.name)
+        await self._cluster.require(self._cluster.metadata, DeleteTopic(name))
+        marked = self._topic(name)
+        if marked is not None and marked.deleting:
+            # The topic may have been recreated since the read above. This call deletes the one that is marked now.
+            topic = marked
+            await wait_until(lambda: self._has_deletion_ended(topic))
+        remaining = self._topic(name)
+        if remaining is not None and remaining.topic_id == topic.topic_id:
+            raise Refused("TOPIC_IN_DOUBT", topic.name)
+
+    async def list_topics(self, principal: Principal, after: str = "", limit: int = 0) -> list[TopicInfo]:
+        """Return the topics whose names sort after `after`, in that order."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("topic"))
+        check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
+        check_text(after, 0, NAME_BYTES_MAX, "after")
+        await self._cluster.catch_up(self._cluster.metadata)
+        return lookup.topics(self._cluster.metadata.view, after, limit or LIMIT_MAX)
+
+    async def get_topic(self, principal: Principal, name: str) -> TopicStatus:
+        """Return a topic with its queues."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", name))
+        check_name(name, "name")
+        cluster, topic = self._cluster, await self._read_topic(name)
+        answers, missing = await known(
+            cluster, lambda shard: cluster.query(topic_queues, shard, topic), shards_of(cluster, topic)
+        )
+        found = {info.queue: info for answer in answers.values() for info in answer}
+        queues = [
+            QueueStatus(queue, shard, cluster.shards[shard].leader, found.get(queue))
+            for queue, shard in enumerate(topic.queue_shards)
+            if shard not in missing
+        ]
+        return TopicStatus(topic, queues, missing)
+
+    async def browse(
+        self,
+        principal: Principal,
+        topic: str,
+        queue: int,
+        *,
+        offset: int = 0,
+        from_end: int = 0,
+        records_max: int = 0,
+        wait_ms: int = 0,
+    ) -> tuple[list[Delivered], int]:
+        """Read a queue without leasing; return the messages and the offset to continue from.
+
+        Start at `offset`, or `from_end` messages before the end, and wait up to `wait_ms` for the first message. The
+        read is linearizable, so this node must lead the queue's shard.
+        """
+        self._authorizer.authorize(principal, Action.BROWSE, Resource("topic", topic))
+        check_name(topic, "topic")
+        check_range(records_max, 1, LIMIT_MAX, "records_max", zero=True)
+        check_range(wait_ms, 0, WAIT_MS_MAX, "wait_ms")
+        shard = self._cluster.shard_of_queue(self._cluster.topic(topic), queue)
+        await self._cluster.catch_up(shard)
+        info = lookup.queue(shard.view, topic, queue)
+        if info is None:
+            raise Refused("TOPIC_NOT_READY", topic)
+        offset = max(info.next_offset - from_end if from_end else offset, info.first_offset)
+        await self._wait_for_message(shard.number, topic, queue, offset, wait_ms)
+        ranges = await _read_ranges(shard, topic, queue, offset, records_max or LIMIT_DEFAULT)
+        next_offset = ranges[-1].first_offset + ranges[-1].count if ranges else offset
+        return await deliveries_of(shard, ranges), next_offset
+
+    async def _read_topic(self, name: str) -> TopicInfo:
+        """Return a topic by a linearizable read. Raises Refused NOT_LEADER or UNKNOWN_TOPIC."""
+        await self._cluster.catch_up(self._cluster.metadata)
+        topic = self._topic(name)
+        if topic is None:
+            raise Refused("UNKNOWN_TOPIC", name)
+        return topic
+
+    def _topic(self, name: str) -> TopicInfo | None:
+        return lookup.topic(self._cluster.metadata.view, name)
+
+    def _assign_shards(self, queue_count: int) -> tuple[int, ...]:
+        """Return a shard for each queue of a new topic: round robin, from a start that differs between topics.
+
+        Shards without a leader are skipped unless no shard has one, because their queues could not accept messages.
+        """
+        candidates = self._cluster.bearing()
+        shards = sorted(shard.number for shard in [shard for shard in candidates if shard.leader] or candidates)
+        first = self._cluster.metadata.applied_index
+        return tuple(shards[(first + queue) % len(shards)] for queue in range(queue_count))
+
+    async def _is_ready_or_deleted(self, topic: TopicInfo) -> bool:
+        for shard in shards_of(self._cluster, topic):
+            if not await self._cluster.query(has_all_queues, shard, topic):
+                now = self._topic(topic.name)
+                return now is None or now.topic_id != topic.topic_id or now.deleting
+        return True
+
+    async def _has_deletion_ended(self, topic: TopicInfo) -> bool:
+        """Return whether this deletion of the topic has completed or was aborted."""
+        now = self._topic(topic.name)
+        return now is None or (now.topic_id, now.deletion) != (topic.topic_id, topic.deletion) or not now.deleting
+
+    async def _has_nothing_in_doubt(self, topic: TopicInfo) -> bool:
+        for shard in shards_of(self._cluster, topic):
+            is_in_doubt = (await self._cluster.query(deletion_progress, shard, topic)).in_doubt
+            if is_in_doubt and shard.is_following and await catch_up_with_leader(self._cluster, shard):
+                is_in_doubt = (await self._cluster.query(deletion_progress, shard, topic)).in_doubt
+            if is_in_doubt:
+                return False
+        return True
+
+    async def _wait_for_message(self, shard: int, topic: str, queue: int, offset: int, wait_ms: int) -> None:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + wait_ms / 1_000
+        while loop.time() < deadline and not self._draining.begun.is_set():
+            info = lookup.queue(self._cluster.shards[shard].view, topic, queue)
+            if info is None or info.next_offset > offset:
+                return
+            with Tasks() as tasks:
+                grown = tasks.start(self._cluster.wait_for_growth(topic, queue))
+                await tasks.until_first(self._draining, grown, timeout_s=deadline - loop.time())
+
+
+async def _read_ranges(shard: Shard, topic: str, queue: int, offset: int, records_max: int) -> list[LeasedPiece]:
+    """Return the ranges of a queue from `offset` on, up to `records_max` records and about `BROWSE_BYTES_MAX`."""
+    found: list[LeasedPiece] = []
+    # Count each batch once: all its ranges together are no larger than the batch.
+    batches, size = set[Reference](), 0
+    while records_max and (page := lookup.browse(shard.view, topic, queue, offset, min(records_max, BROWSED_AT_ONCE))):
+        for each in page:
+            size += 0 if each.reference in batches else each.reference.length
+            if found and size > BROWSE_BYTES_MAX:
+                return found
+            batches.add(each.reference)
+            found.append(each)
+            records_max -= each.count
+        offset = page[-1].first_offset + page[-1].count
+        await asyncio.sleep(0)
+    return found

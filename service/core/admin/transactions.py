@@ -1,0 +1,328 @@
+"""Look up messages and transactions, trigger a check, and force a decision."""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import takewhile
+
+import structlog
+from msgspec.structs import replace
+
+from tallymq.proto.slices import cut, positions_of
+from tallymq.service.auth.access import Action, Authorizer, Principal, Resource
+from tallymq.service.controllers.watching import catch_up_with_leader
+from tallymq.service.core.admin.timeline import Event, Transaction, coordinator_id, timeline
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused, clipped, from_outcome
+from tallymq.service.core.host import Shard
+from tallymq.service.core.survey import known
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.transactions.checks import Checks
+from tallymq.service.core.validation import (
+    LIMIT_DEFAULT,
+    LIMIT_MAX,
+    check_id,
+    check_optional_name,
+    check_range,
+    check_text,
+)
+from tallymq.service.peers.transaction_queries import decisions_of, halves_of, has_message, totals
+from tallymq.txn.model.answers import HalfInfo
+from tallymq.txn.model.bits import of
+from tallymq.txn.model.commands import CheckSent, Decide, Decision, RecordChecks
+from tallymq.txn.model.outcomes import Decided, DecisionOutcome
+from tallymq.txn.model.types import TransactionState
+from tallymq.txn.queries import cross_shard, lookup
+from tallymq.txn.queries.transactions import Listed
+
+HALVES_SCANNED_MAX = 20_000
+"""Half batches scanned for one page. Bounds the work for a filter that matches little."""
+FOLLOW_S = 1.0
+"""How long a lagging replica with a known leader gets to catch up before the caller is redirected."""
+OPERATOR_BYTES_MAX, REASON_BYTES_MAX, DECIDED_BY_BYTES_MAX = 64, 255, 330
+AGE_MS_MAX = 1 << 52
+
+_CURSOR = struct.Struct(">IQII")
+"""A page token: shard, log index, batch and record of the last transaction that was listed or scanned."""
+
+log = structlog.get_logger("tallymq.service.transactions")
+
+
+@dataclass(frozen=True)
+class StoredMessage:
+    """A message. `transaction` is None if it was published directly.
+
+    `record_batch` is an encoded RecordBatch with this one record, None unless the message was published or committed.
+    """
+
+    topic: str
+    queue: int
+    record_batch: bytes | None
+    transaction: Transaction | None
+
+
+@dataclass(frozen=True)
+class TransactionFilter:
+    """Selects transactions. `unanswered` selects those in doubt whose checks no producer answers."""
+
+    in_doubt: bool = False
+    unanswered: bool = False
+    older_ms: int = 0
+    producer_group: str = ""
+
+    def is_old_enough(self, half: HalfInfo, now_ms: int) -> bool:
+        """Return whether a half batch passes `older_ms`."""
+        return self.older_ms == 0 or half.prepared_ms <= now_ms - self.older_ms
+
+    def records_of(self, half: HalfInfo, now_ms: int) -> int:
+        """Return the bit set of the matching transactions in a half batch."""
+        if self.producer_group not in ("", half.producer_group) or not self.is_old_enough(half, now_ms):
+            return 0
+        # A transaction that spans several half batches is listed once, at its first record.
+        return half.transactions_in_doubt if self.in_doubt or self.unanswered else half.transactions
+
+
+@dataclass(frozen=True)
+class TransactionPage:
+    """A page of transactions. `next` is the token of the next page, empty on the last. Totals ignore the filter."""
+
+    transactions: list[Transaction]
+    next: bytes
+    in_doubt_total: int
+    unanswered_total: int
+    missing_shards: list[int]
+
+
+class TransactionAdmin:
+    """Transaction use cases."""
+
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, checks: Checks) -> None:
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._checks = checks
+
+    async def get_message(self, principal: Principal, message_id: bytes) -> StoredMessage:
+        """Return a message by its ID."""
+        self._authorizer.authorize(principal, Action.BROWSE, Resource("topic"))
+        check_id(message_id, "message_id")
+        async for shard in self._shards_to_search(message_id):
+            info = lookup.message(shard.view, message_id, with_decisions=False)
+            if info is None:
+                continue
+            transaction = None if info.half is None else Transaction(shard.number, info.half, info.record)
+            record_batch = None
+            if transaction is None or transaction.state is TransactionState.COMMITTED:
+                record_batch = cut(shard.read(info.reference), 1 << info.record)
+            if transaction is not None:
+                await self._load_decisions([transaction])
+            return StoredMessage(info.topic, info.queue, record_batch, transaction)
+        raise Refused("UNKNOWN_MESSAGE", message_id.hex())
+
+    async def list_transactions(
+        self, principal: Principal, wanted: TransactionFilter, after: bytes = b"", limit: int = 0
+    ) -> TransactionPage:
+        """Return matching transactions by shard, oldest first, from replicas that have caught up with their leaders.
+
+        Shards without a leader are skipped and named. A replica whose leader is known but does not answer reports what
+        it has, which is more useful to an operator than an error.
+        """
+        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("producer_group", wanted.producer_group))
+        check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
+        check_range(wanted.older_ms, 0, AGE_MS_MAX, "older_ms")
+        check_optional_name(wanted.producer_group, "producer_group")
+
+        async def count(shard: Shard) -> tuple[int, int]:
+            if self._cluster.can_say(shard):
+                await self._catch_up(shard)
+            return await self._cluster.query(totals, shard)
+
+        counted, missing = await known(self._cluster, count, [*self._cluster.shards.values()])
+        in_doubt, unanswered = (sum(numbers) for numbers in zip(*counted.values(), strict=True))
+        shards = sorted(counted)
+        if wanted.unanswered or wanted.in_doubt:
+            # Skip the shards whose count is zero.
+            shards = [number for number in shards if counted[number][1 if wanted.unanswered else 0]]
+        found, next_page = await self._scan(shards, wanted, after, limit or LIMIT_DEFAULT)
+        await self._load_decisions(found)
+        return TransactionPage(found, next_page, in_doubt, unanswered, missing)
+
+    async def get_transaction(self, principal: Principal, transaction_id: bytes) -> tuple[Transaction, list[Event]]:
+        """Return a transaction and its timeline."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("producer_group"))
+        shard, half, record = await self._find(transaction_id)
+        transaction = Transaction(shard.number, half, record)
+        await self._load_decisions([transaction])
+        if transaction.decision is not None:
+            # The lookup finds the message's offset from the time of its decision.
+            half = replace(half, decisions=(transaction.decision,))
+        return transaction, [*timeline(transaction, lookup.standing(shard.view, half, record))]
+
+    async def check_transaction(self, principal: Principal, transaction_id: bytes) -> int:
+        """Make the check of a transaction due now. Return how many producers of its group can answer checks."""
+        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("producer_group"))
+        shard, half, record = await self._find(transaction_id)
+        half, record = cross_shard.decided_by(shard.view, half, record)
+        if half.in_doubt >> record & 1:
+            due_now = CheckSent(half.index, half.batch, shard.clock_ms, counted=False)
+            await self._cluster.require(shard, RecordChecks((due_now,)))
+        return self._checks.producers.instances(half.producer_group)
+
+    async def decide_transaction(
+        self, principal: Principal, transaction_id: bytes, *, commit: bool, operator: str, reason: str
+    ) -> Transaction:
+        """Commit or roll back any producer's transaction. As always, the first decision wins."""
+        self._authorizer.authorize(principal, Action.FORCE_DECISION, Resource("producer_group"))
+        check_text(operator, 1, OPERATOR_BYTES_MAX, "operator")
+        check_text(reason, 1, REASON_BYTES_MAX, "reason")
+        shard, half, record = await self._find(transaction_id)
+        half, record = cross_shard.decided_by(shard.view, half, record)
+        if half.coordinator is not None:
+            raise Refused("NOT_COORDINATOR", f"its transaction is {coordinator_id(half.coordinator).hex()}")
+        if principal.name not in ("", operator):
+            # The authenticated name comes first, because `operator` is only the client's claim.
+            operator = f"{clipped(principal.name, OPERATOR_BYTES_MAX)} ({operator})"
+        committed, rolled_back = (1 << record, 0) if commit else (0, 1 << record)
+        decision = Decision(half.index, half.batch, half.instance, half.sequence, committed, rolled_back)
+        # The state machine skips its ownership check for a Decide with no producer group whose `decided_by` starts with
+        # "operator". No other place may build one: everywhere else `decided_by` starts with a constant of its own.
+        command = Decide("", "", clipped(f"operator {operator}: {reason}", DECIDED_BY_BYTES_MAX), (decision,))
+        result = await self._cluster.require(shard, command)
+        if isinstance(result, Decided):
+            _raise_unless_applied(result.outcomes[0])
+        # The state machine drops a decided transaction after an hour; this line is the lasting record.
+        log.info(
+            "an operator decided a transaction",
+            transaction=transaction_id.hex(),
+            outcome="committed" if commit else "rolled back",
+            operator=operator,
+            reason=reason,
+        )
+        decided = lookup.half(shard.view, half.index, half.batch, with_decisions=False) or half
+        transaction = Transaction(shard.number, decided, record)
+        # The decision is committed, so the call must succeed even if a leader change prevents reading its details.
+        with suppress(Refused):
+            await self._load_decisions([transaction])
+        return transaction
+
+    async def _find(self, transaction_id: bytes) -> tuple[Shard, HalfInfo, int]:
+        """Return the shard, half batch (without decisions) and record of a transaction."""
+        check_id(transaction_id, "transaction_id")
+        async for shard in self._shards_to_search(transaction_id):
+            found = lookup.transaction(shard.view, transaction_id, with_decisions=False)
+            if found is not None:
+                return shard, found[0], found[1]
+        raise Refused("UNKNOWN_TRANSACTION", transaction_id.hex())
+
+    async def _shards_to_search(self, message_id: bytes) -> AsyncIterator[Shard]:
+        """Yield the local replicas that may have a message, each after it has caught up.
+
+        If the caller exhausts them, raise Refused NOT_LEADER when a shard could not be searched, or when a shard
+        without a local replica has the message.
+        """
+        error: Refused | None = None
+        # A caller that has found the message does not care about errors of the remaining shards.
+        with Tasks(on_error=lambda _: None) as tasks:
+            local = {number: shard for number, shard in self._cluster.shards.items() if self._cluster.can_say(shard)}
+            # Catching up costs each leader a heartbeat round, so skip the others if one replica has the message.
+            likely = [shard for shard in local.values() if has_message(shard, message_id)] or local.values()
+            # All catch up concurrently: a node that lags on every shard delays the caller only once.
+            started = [(shard, tasks.start(self._catch_up(shard))) for shard in likely]
+            for shard, catching_up in started:
+                try:
+                    if not await catching_up:
+                        # A stale replica can show that a message exists, but not that it does not.
+                        error = self._cluster.not_leader(shard)
+                except Refused as refused:
+                    error = refused
+                else:
+                    yield shard
+        remote = [shard for number, shard in self._cluster.shards.items() if number not in local]
+        answers, errors = await self._cluster.query_each(has_message, remote, message_id)
+        for number, is_there in answers.items():
+            if is_there:
+                raise self._cluster.not_leader(self._cluster.shards[number])
+        error = next(iter(errors.values()), error)
+        if error is not None:
+            raise error
+
+    async def _catch_up(self, shard: Shard) -> bool:
+        """Wait until the local replica can be read; return whether it is known to have every acknowledged write.
+
+        Raises Refused NOT_LEADER if it has no leader or is far behind.
+        """
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + FOLLOW_S
+        while not shard.is_leader and shard.leader and loop.time() < until_s:
+            if shard.is_following:
+                return await catch_up_with_leader(self._cluster, shard)
+            await asyncio.sleep(FOLLOW_S / 100)
+        await self._cluster.catch_up(shard)
+        return True
+
+    async def _scan(
+        self, shards: Sequence[int], wanted: TransactionFilter, after: bytes, limit: int
+    ) -> tuple[list[Transaction], bytes]:
+        """Return the matching transactions after a page token, without their decisions, and the next token."""
+        first_shard, first_index, first_batch, after_record = self._parse_cursor(after)
+        found: list[Transaction] = []
+        scanned = 0
+        for shard in (self._cluster.shards[number] for number in shards if number >= first_shard):
+            start = (first_index, first_batch) if shard.number == first_shard else (0, 0)
+            while page := await self._halves(shard, start, wanted):
+                for half in page:
+                    is_resumed = (shard.number, half.index, half.batch) == (first_shard, first_index, first_batch)
+                    for record in positions_of(wanted.records_of(half, shard.clock_ms)):
+                        if is_resumed and record <= after_record:
+                            continue
+                        if len(found) == limit:
+                            last = found[-1]
+                            return found, _CURSOR.pack(last.shard, last.half.index, last.half.batch, last.record)
+                        found.append(Transaction(shard.number, half, record))
+                scanned, half = scanned + len(page), page[-1]
+                if scanned >= HALVES_SCANNED_MAX:
+                    return found, _CURSOR.pack(shard.number, half.index, half.batch, half.reference.count - 1)
+                start = (half.index, half.batch + 1)
+                await asyncio.sleep(0)
+        return found, b""
+
+    def _parse_cursor(self, after: bytes) -> tuple[int, ...]:
+        if not after:
+            return 0, 0, 0, 0
+        if len(after) != _CURSOR.size or _CURSOR.unpack(after)[0] not in self._cluster.shards:
+            raise Refused("OUT_OF_RANGE", "after is not from an earlier reply")
+        return _CURSOR.unpack(after)
+
+    async def _halves(self, shard: Shard, start: tuple[int, int], wanted: TransactionFilter) -> list[HalfInfo]:
+        """Return the next half batches of a shard. They are in prepare order, so the first too young ends the scan."""
+        listed = Listed.IN_DOUBT if wanted.in_doubt else Listed.ALL
+        page = await halves_of(self._cluster, shard, Listed.UNANSWERED if wanted.unanswered else listed, *start)
+        return list(takewhile(lambda half: wanted.is_old_enough(half, shard.clock_ms), page))
+
+    async def _load_decisions(self, transactions: Iterable[Transaction]) -> None:
+        """Set `decision` on each decided transaction. A half batch may have thousands, so read them in pages."""
+        halves: dict[tuple[int, int, int], dict[int, Transaction]] = {}
+        for each in transactions:
+            if each.state is not TransactionState.IN_DOUBT:
+                halves.setdefault((each.shard, each.half.index, each.half.batch), {})[each.record] = each
+        for (number, index, batch), records in halves.items():
+            shard, missing, first = self._cluster.shards[number], of(records), 0
+            while missing and (page := await decisions_of(self._cluster, shard, index, batch, first)):
+                for decision in page:
+                    for record in positions_of(decision.bits & missing):
+                        records[record].decision = decision
+                    missing &= ~decision.bits
+                first += len(page)
+                await asyncio.sleep(0)
+
+
+def _raise_unless_applied(outcome: DecisionOutcome) -> None:
+    if outcome.refusal is not None:
+        raise from_outcome(outcome.refusal)
+    if outcome.already_committed:
+        raise Refused("ALREADY_COMMITTED")
+    if outcome.already_rolled_back:
+        raise Refused("ALREADY_ROLLED_BACK")

@@ -1,0 +1,62 @@
+"""Every administration use case is authorized first, and only one of them can force a decision."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+from pathlib import Path
+
+import pytest
+
+from tallymq.proto import admin_pb2
+from tallymq.service.auth.access import Action, Authorizer, Principal
+from tallymq.service.core.admin.transactions import TransactionFilter
+from tests.service.running import Running
+
+SERVICE = Path(__file__).parents[4] / "service"
+ARGUMENTS = {"str": "", "int": 0, "bytes": b"", "bool": False, "TransactionFilter": TransactionFilter()}
+
+
+class Denied(Exception):
+    pass
+
+
+async def test_every_use_case_is_authorized_before_it_validates_or_acts(
+    instant: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deny(_authorizer, principal, action, _resource):
+        raise Denied(principal, action)
+
+    monkeypatch.setattr(Authorizer, "authorize", deny)
+    core, caller, actions = instant.node.parts.admin._core, Principal("leia"), {}
+    for subject in (core, *(each for each in vars(core).values() if not isinstance(each, str))):
+        for name, use_case in inspect.getmembers(subject, inspect.ismethod):
+            if name.startswith("_"):
+                continue
+            _, *parameters = inspect.signature(use_case).parameters.values()
+            required = {each.name: ARGUMENTS[each.annotation] for each in parameters if each.default is each.empty}
+            with pytest.raises(Denied) as denied:
+                await use_case(caller, **required)
+            principal, actions[name] = denied.value.args
+            assert principal == caller
+    assert len(actions) == len(admin_pb2.DESCRIPTOR.services_by_name["Admin"].methods)
+    assert {name for name, action in actions.items() if action is Action.FORCE_DECISION} == {"decide_transaction"}
+    assert {name for name, action in actions.items() if action is Action.CHANGE_NODES} == {
+        "add_node", "remove_node", "replace_node", "transfer_shard", "cancel_operation",
+    }  # fmt: skip
+
+
+def test_only_decide_transaction_can_build_a_command_with_operator_rights() -> None:
+    """The state machine grants those rights by the prefix of `decided_by`, so no client text may start that field."""
+    others, forcing = 0, []
+    for path in SERVICE.rglob("*.py"):
+        for call in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if isinstance(call, ast.Call) and ast.unparse(call.func).rpartition(".")[2] == "Decide":
+                named = {each.arg: each.value for each in call.keywords}
+                decided_by = ast.unparse(named.get("decided_by") or call.args[-1 if "decisions" in named else -2])
+                if decided_by == "'call'" or decided_by.startswith("f'check "):
+                    others += 1
+                else:
+                    forcing.append(path.relative_to(SERVICE).as_posix())
+    assert others
+    assert forcing == ["core/admin/transactions.py"]
