@@ -94,7 +94,7 @@ def test_a_machine_joins_also_while_a_node_leads_that_cannot_sign_its_certificat
         node.start()
         operated.wait(operation)
         operated.wait_voters("node-1", "node-2", "node-3", "node-4")
-        assert "can let a machine in" in operated.cluster.node("node-3").log.read_text(encoding="utf-8")
+        assert "to a node with the CA key" in operated.cluster.node("node-3").log.read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("words", [("add", "node-4"), ("replace", "node-3", "node-4")], ids=lambda words: words[0])

@@ -120,7 +120,7 @@ async def test_a_token_says_by_which_authority_the_cluster_is_known(tmp_path: Pa
     assert not report.admits, "it has no peer_ca_key"
 
 
-def method(node: Running, call: str) -> Callable[[object, str], Awaitable[object]]:
+def method(node: Running, call: str) -> Callable[[object, Principal], Awaitable[object]]:
     """A call as it is made by a client with a certificate."""
     return getattr(node.node.parts.admin, re.sub(r"(?<=[a-z])(?=[A-Z])", "_", call).lower())
 
@@ -145,11 +145,11 @@ async def test_nobody_nameless_changes_the_nodes_of_a_cluster_with_certificates(
     async with running(tmp_path, instant=True, **options) as node:
         before = node.host.digest()
         with pytest.raises(Refused, match="operators") as caught:
-            await method(node, call)(changes()[call], "")
+            await method(node, call)(changes()[call], Principal(""))
         assert (caught.value.name, caught.value.row.definite) == ("NOT_AN_OPERATOR", True)
         assert node.host.digest() == before
         with pytest.raises(Refused) as caught:
-            await method(node, call)(changes()[call], "han")
+            await method(node, call)(changes()[call], Principal("han"))
         assert caught.value.name != "NOT_AN_OPERATOR"
 
 
@@ -160,7 +160,7 @@ async def test_where_operators_are_named_nobody_else_changes_the_nodes(tmp_path:
         before = node.host.digest()
         assert await refused(getattr(node.admin, call)(changes()[call])) == "NOT_AN_OPERATOR"
         with pytest.raises(Refused, match="leia is not in `operators`"):
-            await method(node, call)(changes()[call], "leia")
+            await method(node, call)(changes()[call], Principal("leia"))
         assert node.host.digest() == before
     Authorizer(("han", "ops team")).authorize(Principal("ops team"), Action.CHANGE_NODES, CLUSTER)
 
