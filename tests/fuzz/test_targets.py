@@ -17,7 +17,7 @@ NAMED_SO = re.compile(r"_?decode(_|$)")
 PARSERS = {"FromString", "MergeFromString", "ParseFromString"}
 WITHOUT = {
     # Records that the node itself has stored, after `check_frame` had looked at them.
-    "tallymq.service.core.admin.transactions.TransactionAdmin.get_message",
+    "tallymq.service.fronts.native.admin_replies.message",
 }
 """Decoders that need no fuzzer, and why."""
 

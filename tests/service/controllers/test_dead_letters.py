@@ -78,7 +78,7 @@ async def test_dead_letters_go_by_themselves(tmp_path: Path, monkeypatch: pytest
 
         def are_gone() -> bool:
             shards = node.host.shards.values()
-            return not any(dead_letters.queries.dead_letter_counts(shard.view, b"", 100)[0] for shard in shards)
+            return not any(dead_letters.lookup.dead_letter_counts(shard.view, b"", 100)[0] for shard in shards)
 
         await until(are_gone)
 
@@ -164,7 +164,7 @@ async def test_of_all_shards_one_is_looked_at_in_a_turn_of_the_loop(
         return [], None
 
     now = [0]
-    monkeypatch.setattr(dead_letters.queries, "dead_letters_past", look)
+    monkeypatch.setattr(dead_letters.lookup, "dead_letters_past", look)
     ticking = asyncio.create_task(tick())
     await asyncio.gather(*(shard._look() for shard in instant.node.parts.dead_letters._shards))
     ticking.cancel()

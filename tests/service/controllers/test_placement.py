@@ -273,7 +273,7 @@ async def test_nobody_comes_back_under_its_name_by_the_word_of_a_copy_that_does_
     before = first.host.digest()
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await first.admin.Join(request, timeout=SECONDS)
-    assert (error_info(caught.value).reason, "shard 2 cannot say: damaged" in str(caught.value)) == (
+    assert (error_info(caught.value).reason, "shard 2 is unhealthy: damaged" in str(caught.value)) == (
         "COPIES_LEAVING",
         True,
     )

@@ -130,7 +130,9 @@ async def test_a_version_that_knows_nothing_of_copies_does_not_join(tmp_path: Pa
         await until(lambda: len(lookup.nodes(view(node))) == 3)
         operation = await add(node)
         assert FORMAT_VERSION < SPREAD_FORMAT_VERSION
-        with pytest.raises(grpc.aio.AioRpcError, match="this cluster has format 2, which TallyMQ 1 has not") as caught:
+        with pytest.raises(
+            grpc.aio.AioRpcError, match="this cluster has format 2, which TallyMQ 1 does not support"
+        ) as caught:
             await join(node)
         assert error_info(caught.value).reason == "OUT_OF_RANGE"
         stages = {each.name: each.stage for each in lookup.nodes(view(node))}
