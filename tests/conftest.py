@@ -98,6 +98,8 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_root": missing_root,
     "needs_fork": missing_fork,
 }
+# A test with one of these needs is `long` without saying so: starting or compiling what it needs takes seconds.
+SLOW_NEEDS = frozenset({"needs_postgres", "needs_mariadb", "needs_go", "needs_root"})
 
 
 def pytest_configure() -> None:
@@ -119,6 +121,7 @@ def pytest_collection() -> Iterator[None]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)  # The default of 700 makes tests that allocate much spend their time collecting.
         gc.enable()
 
 
@@ -137,8 +140,11 @@ def apply_samples(items: list[pytest.Item]) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
-    """Assign sampled cases to tiers before `-m` selects, then skip the selected tests whose programs are missing."""
+    """Assign tests to tiers before `-m` selects, then skip the selected tests whose programs are missing."""
     apply_samples(items)
+    for item in items:
+        if any(marker.name in SLOW_NEEDS for marker in item.iter_markers()):
+            item.add_marker("long")
     yield
     for item in items:
         for marker in item.iter_markers():

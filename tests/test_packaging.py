@@ -117,6 +117,7 @@ def test_the_licence_is_the_one_stated() -> None:
     assert "END OF TERMS AND CONDITIONS" in text
 
 
+@pytest.mark.long
 def test_what_pip_installs_from_a_clone_is_whole(tmp_path: Path) -> None:
     """As README.md says it, from a copy: building leaves files in the clone."""
     clone, site = tmp_path / "clone", tmp_path / "site"

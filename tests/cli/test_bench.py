@@ -101,6 +101,7 @@ def test_ctrl_c_ends_it_and_its_topic_goes(node: Tallymq, cluster: Cluster) -> N
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.long
 def test_a_signal_ends_its_processes_and_its_topic_goes(node: Tallymq, cluster: Cluster, number: int) -> None:
     before = topics(node)
     words = ("--server", cluster.addresses, "bench", "publish", "--rate", "1e-320", "--duration", "1h")
@@ -186,6 +187,7 @@ def test_it_says_what_is_missing_before_it_makes_a_topic(node: Tallymq, cluster:
     assert topics(node) == before
 
 
+@pytest.mark.long
 def test_a_node_that_dies_is_told_of(bare: Tallymq, tmp_path: Path) -> None:
     with Cluster.create(tmp_path, node_count=1) as mortal:
         mortal.start()

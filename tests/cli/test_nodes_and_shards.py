@@ -127,6 +127,7 @@ def test_nobody_to_ask_is_an_exit_code_of_its_own(bare: Tallymq) -> None:
         assert (nobody.code, nobody.error["name"], nobody.out) == (5, "UNAVAILABLE", "")
 
 
+@pytest.mark.long
 def test_a_stopped_node_is_seen_and_the_rest_may_lose_none(program: Tallymq, three: Cluster) -> None:
     healthy(program)
     victim = three.nodes[2]

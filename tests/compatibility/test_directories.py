@@ -67,6 +67,7 @@ def consume(wire, group, topic):
 
 
 @pytest.mark.parametrize("archive", DIRECTORIES)
+@pytest.mark.long
 def test_years_later_everything_is_there_and_pending_work_completes(archive, tmp_path):
     cluster, notes = archives.unpack(archive, tmp_path)
     with cluster:

@@ -31,6 +31,7 @@ def current(tmp_path_factory):
 
 
 @pytest.mark.parametrize("recording", SURFACES, ids=recording_id)
+@pytest.mark.long
 def test_everything_that_a_release_offered_is_still_there(recording, current):
     found = breaks(load(recording), current)
     assert not found, "\n".join(found)

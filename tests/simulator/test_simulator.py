@@ -38,6 +38,7 @@ def short_run(seed: int, chaos_s: int = 12) -> Report:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.sample(2)
 def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
     report = short_run(seed)
     assert report.violation == ""
@@ -87,6 +88,7 @@ def test_members_come_and_go_and_a_lost_machine_is_replaced() -> None:
         assert world.roster.disk_of(shard, configuration.member_on("b")) == 1
 
 
+@pytest.mark.long
 def test_shards_on_some_of_the_nodes_move_as_these_come_and_go_and_return_to_where_they_were() -> None:
     """A machine leaves the cluster and comes back, another one's process ends meanwhile; then one loses its disk."""
     shape = replace(SHORT, nodes=4, shards=4, copies=3, is_tended=True, chaos_us=20 * SECOND_US)
@@ -112,6 +114,7 @@ def test_shards_on_some_of_the_nodes_move_as_these_come_and_go_and_return_to_whe
     assert [*copies_left(leaders)] == [f"{outside} keeps what it got of shard 1, of which it is no member"]
 
 
+@pytest.mark.long
 def test_of_seven_nodes_five_vote_on_the_metadata_and_a_vote_moves_while_disks_are_lost_and_decay() -> None:
     """A vote goes to a founder that only listened, and back while that one leads: it hands over before."""
     shape = replace(SHORT, nodes=7, copies=3, is_tended=True, chaos_us=14 * SECOND_US)
@@ -158,6 +161,7 @@ def test_a_copy_that_is_being_rebuilt_stays_until_the_one_that_is_to_replace_it_
     assert {place.node for place in world.roster.newest(1).voters} == set("cde")
 
 
+@pytest.mark.long
 def test_a_delayed_message_comes_in_time_also_where_a_shard_is_an_hour_ahead_of_another() -> None:
     """Two clocks are an hour ahead when a shard gets another leader: a majority's time is its time (seed 147)."""
     faults = [
@@ -198,6 +202,7 @@ def test_a_shard_whose_log_decayed_is_rebuilt_and_every_promise_kept() -> None:
     assert len(places) == 6, "each of them counts again"
 
 
+@pytest.mark.long
 def test_topics_are_deleted_while_others_make_and_use_them_and_nothing_of_them_is_left() -> None:
     """Whoever leads the shard of the topics hands over again and again, and each node's process ends once."""
     faults = [Fault((3 + 2 * at) * SECOND_US, "transfer", ("a",), 0, 2, at) for at in range(10)]
@@ -213,6 +218,7 @@ def test_topics_are_deleted_while_others_make_and_use_them_and_nothing_of_them_i
     assert any(event.deleting for event in told), "somebody met a topic that was just being deleted"
 
 
+@pytest.mark.long
 def test_dead_letters_are_deleted_while_leaders_change_and_nothing_of_them_is_left() -> None:
     faults = [Fault((2 + at) * SECOND_US, "transfer", ("a",), 0, 2, at) for at in range(8)]
     faults += [
@@ -224,6 +230,7 @@ def test_dead_letters_are_deleted_while_leaders_change_and_nothing_of_them_is_le
     assert any(clerk.deleted for clerk in world._clerks)
 
 
+@pytest.mark.long
 def test_one_seed_is_one_history_in_any_process() -> None:
     faults = draw_faults(5, SHORT)
     here = run_with(5, SHORT, faults).figures
@@ -253,11 +260,13 @@ def test_the_models_judge_what_a_run_was_told_and_find_what_has_no_order(tmp_pat
     assert judge(models, [*world.history, none]).startswith("linearizability: metadata")
 
 
+@pytest.mark.long
 def test_another_seed_is_another_history() -> None:
     hashes = {run_with(seed, SHORT, []).figures.trace_hash for seed in (1, 2)}
     assert len(hashes) == 2
 
 
+@pytest.mark.long
 def test_a_disk_that_lies_about_its_syncs_is_caught_and_the_schedule_reduced_to_what_it_takes() -> None:
     shape = replace(SHORT, lies=True)
     cut = Fault(4 * SECOND_US, "power cut of all", ("a", "b", "c"), SECOND_US)
@@ -274,6 +283,7 @@ def test_a_disk_that_lies_about_its_syncs_is_caught_and_the_schedule_reduced_to_
     assert run_with(3, reduction.shape, reduction.faults) == reduction.report
 
 
+@pytest.mark.long
 def test_nobody_is_left_alone_with_a_machine_whose_damage_was_not_noticed_yet() -> None:
     """Of two members one cannot be lost: so they do not become two while one of them is damaged (seed 400017)."""
     shape = replace(SHORT, spares=1, is_tended=True, chaos_us=14 * SECOND_US)
@@ -304,6 +314,7 @@ def test_a_store_without_room_takes_nothing_new_and_goes_on_once_there_is_room()
 
 
 @pytest.mark.parametrize("what", ["log", "store"])
+@pytest.mark.long
 def test_who_leads_without_room_lets_another_lead_and_new_messages_are_taken(what: str) -> None:
     """The disk of whoever leads is filled, and looked at again before it is freed."""
     world = World(5, replace(SHORT, chaos_us=16 * SECOND_US, flush_us=(300_000, 600_000)), [])

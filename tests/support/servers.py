@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import tempfile
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import psycopg
@@ -70,6 +70,22 @@ class Server(ABC):
     @abstractmethod
     def is_ready(self) -> bool:
         """True if it can be asked."""
+
+    def copy_template(self, program: str, install: Callable[[], None]) -> None:
+        """Copy the data folder from a template under build/. The first server of a version installs and saves it."""
+        TEMPLATES.mkdir(parents=True, exist_ok=True)
+        version = Path(shutil.which(program) or program).stat().st_mtime_ns
+        template = TEMPLATES / f"{self.user_name}-{os.geteuid()}-{version}"
+        with template.with_suffix(".lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if template.exists():
+                subprocess.run(["cp", "-a", template, self.folder / "data"], check=True)
+                return
+            install()
+            unfinished = template.with_suffix(".new")
+            shutil.rmtree(unfinished, ignore_errors=True)
+            subprocess.run(["cp", "-a", self.folder / "data", unfinished], check=True)
+            unfinished.rename(template)
 
     def _environment(self) -> dict[str, str]:
         """The environment of a server: its temporary files go into its own folder."""
@@ -137,6 +153,9 @@ class Postgres(Server):
 
     def set_up(self) -> None:
         """Makes an empty database."""
+        self.copy_template(self.program("postgres"), self._install)
+
+    def _install(self) -> None:
         options = ["-U", "bank", "--auth=trust", "-E", "UTF8", "--locale=C", "--no-sync"]
         self.run([self.program("initdb"), "-D", str(self.folder / "data"), *options])
 
@@ -176,19 +195,8 @@ class MariaDb(Server):
         return shutil.which(name, path=os.environ.get("PATH", "") + ":/usr/sbin:/usr/bin") or name
 
     def set_up(self) -> None:
-        """Copy an empty database from a template under build/, which the first server of this version creates."""
-        TEMPLATES.mkdir(parents=True, exist_ok=True)
-        template = TEMPLATES / f"mariadb-{os.geteuid()}-{Path(self.program('mariadbd')).stat().st_mtime_ns}"
-        with (TEMPLATES / f"lock-{os.geteuid()}").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if template.exists():
-                subprocess.run(["cp", "-a", template, self.folder / "data"], check=True)
-                return
-            self._install()
-            unfinished = template.with_suffix(".new")
-            shutil.rmtree(unfinished, ignore_errors=True)
-            subprocess.run(["cp", "-a", self.folder / "data", unfinished], check=True)
-            unfinished.rename(template)
+        """Makes an empty database."""
+        self.copy_template(self.program("mariadbd"), self._install)
 
     def _install(self) -> None:
         script = self.folder / "bank.sql"

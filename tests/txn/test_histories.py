@@ -11,8 +11,8 @@ import pytest
 from tests.txn.history import STEPS_MIN, History
 
 HISTORIES = 10_000
-QUICK = 300
-BLOCK = 100
+QUICK = 180
+BLOCK = 20
 QUICK_BLOCK = 30
 SEED = os.environ.get("SEED", "")
 QUICK_BLOCKS = (

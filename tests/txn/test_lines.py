@@ -126,6 +126,7 @@ def test_what_waits_for_one_moment_keeps_its_keys_in_whatever_order_it_was_decid
     assert [lookup.key_hashes(shard.view, "t", 0, offset, 1) for offset in range(count)] == [{n} for n in range(count)]
 
 
+@pytest.mark.long
 def test_of_conflicting_rows_the_first_prepared_is_the_first_delivered() -> None:
     """Two transactions on one row, each prepared while it holds the row; what comes after is in whatever order."""
     for run in range(RUNS):

@@ -90,6 +90,7 @@ def check(shard: Shard) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.sample(6)
 def test_whatever_is_asked_in_whatever_order_one_node_stays_and_one_operation_runs(seed: int) -> None:
     chance = random.Random(seed)
     shard = founded(chance.randint(1, 5))

@@ -20,6 +20,7 @@ from tests.support.ports import free_port
 from tests.support.waiting import until
 
 
+@pytest.mark.long
 async def test_three_become_five_and_three_again_under_proposals(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         load = Load(cluster)

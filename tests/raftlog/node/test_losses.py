@@ -42,6 +42,7 @@ async def killed(cluster: Cluster, name: str) -> Path:
 
 
 @pytest.mark.parametrize("kind", [Kind.ENTRY, Kind.HARD_STATE])
+@pytest.mark.sample(1, rest="long")
 async def test_a_damaged_shard_is_rebuilt_by_itself_and_counts_again(tmp_path: Path, kind: Kind) -> None:
     async with a_cluster(tmp_path, **LASTING) as cluster:
         await filled(cluster)
@@ -76,6 +77,7 @@ async def test_a_damaged_shard_is_rebuilt_by_itself_and_counts_again(tmp_path: P
         assert {handle.health for host in cluster.hosts.values() for handle in host.shards.values()} == {"ok"}
 
 
+@pytest.mark.long
 async def test_what_waits_to_be_rebuilt_sends_callers_on_and_elects_nobody(tmp_path: Path) -> None:
     async with a_cluster(tmp_path, **LASTING) as cluster:
         await filled(cluster)

@@ -162,6 +162,7 @@ def subsets(names: str, low: int, high: int) -> list[frozenset[str]]:
 
 
 @pytest.mark.parametrize("before", [set("a"), set("ab"), set("abc"), set("abcd"), set("abcde")])
+@pytest.mark.long
 def test_every_wish_is_reached_by_allowed_steps_and_never_through_a_lost_majority(before: set[str]) -> None:
     cases = itertools.product(subsets("abcdefg", 1, 5), subsets("abcdefg", 0, 2), (True, False))
     for wished, lost, waits in cases:

@@ -138,6 +138,7 @@ async def test_a_copy_that_was_taken_away_while_its_node_was_away_goes_and_comes
         assert not cluster.hosts["n2"].is_removed
 
 
+@pytest.mark.long
 async def test_a_node_gives_back_the_room_of_a_copy_that_was_taken_away(tmp_path: Path) -> None:
     """Who adds nodes because disks are full would else gain nothing by it."""
     mib, count = 1 << 20, 30

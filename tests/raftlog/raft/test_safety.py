@@ -88,6 +88,7 @@ def recover(world: World) -> None:
 
 @pytest.mark.parametrize("forgetful", [False, True], ids=["whole logs", "logs that forget"])
 @pytest.mark.parametrize("seed", range(30))
+@pytest.mark.sample(12)
 def test_no_acknowledged_entry_is_lost_and_no_two_nodes_diverge(seed: int, forgetful: bool) -> None:
     world = simulate(seed, "abcde" if seed % 5 == 4 else "abc", forgetful=forgetful)
     recover(world)

@@ -52,6 +52,7 @@ def revive(pair: Pair2, victim: str, *, power: bool) -> Node:
 @pytest.mark.parametrize("victim", ["b", "a"])
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.sample(2, rest="long")
 def test_killed_at_any_step_there_is_one_whole_state_and_in_the_end_the_right_one(
     victim: str, power: bool, moment: str
 ) -> None:

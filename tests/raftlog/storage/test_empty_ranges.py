@@ -78,6 +78,7 @@ def looked(chooser: random.Random) -> tuple[bytes, bytes]:
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.sample(6)
 def test_a_look_finds_what_is_there_whatever_was_written_and_deleted(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,6 +12,7 @@ from tests.support.removal_machine import RemovalMachine
 
 
 @pytest.mark.parametrize("seed", range(60))
+@pytest.mark.sample(12)
 def test_copies_that_go_and_come_back_keep_what_is_needed_through_power_cuts(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -6,6 +6,7 @@ from tests.support.log_machine import LogMachine
 
 
 @pytest.mark.parametrize("seed", range(60))
+@pytest.mark.sample(20)
 def test_what_was_synced_survives_power_cuts_and_nothing_is_invented(seed: int) -> None:
     machine = LogMachine(seed)
     for _ in range(5):

@@ -146,6 +146,7 @@ def test_every_delivery_of_a_key_has_a_higher_token_than_the_one_before(place: B
     assert tokens[-1] == 0
 
 
+@pytest.mark.long
 def test_turns_of_keys_that_nothing_comes_of_any_more_go_by_themselves(place: Broker, bank: Bank) -> None:
     path = bank("hanmeimei")
     each = turns.PAGE + 50

@@ -257,6 +257,7 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.long
 async def test_messages_that_were_refused_before_their_topic_moved_do_not_go_to_and_fro(
     three: Cluster, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -291,6 +292,7 @@ async def test_messages_that_were_refused_before_their_topic_moved_do_not_go_to_
     assert stored == [b"%d" % number for number in range(6)]
 
 
+@pytest.mark.long
 async def test_what_waits_behind_messages_whose_topic_moved_goes_in_frames_of_the_usual_size(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -332,6 +334,7 @@ def delete(cluster: Cluster, topic: str) -> None:
     wait_for("the end of the topic", is_gone)
 
 
+@pytest.mark.long
 async def test_a_program_goes_on_with_one_topic_while_another_that_it_publishes_to_is_deleted(
     three: Cluster, bank: Bank
 ) -> None:

@@ -93,6 +93,7 @@ def renew(files: dict[str, Path], authority: Authority) -> None:
         shutil.copy(new, path)
 
 
+@pytest.mark.long
 async def test_certificates_are_renewed_while_a_client_lives(tmp_path: Path, files: dict[str, Path]) -> None:
     renew(files, Authority(tmp_path / "first"))
     settings = {

@@ -157,6 +157,7 @@ async def test_a_rolled_back_transaction_is_a_rollback(database: Database, check
     connection.close()
 
 
+@pytest.mark.sample(5)
 async def test_raced_the_check_and_the_database_never_disagree(database: Database, checker: Checker) -> None:
     for number in range(20):
         identity = f"{number:032x}"

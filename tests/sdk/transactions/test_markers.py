@@ -106,6 +106,7 @@ def test_a_first_marker_that_another_process_may_have_swept_is_not_missed(
     assert "has no marker" not in caplog.text
 
 
+@pytest.mark.long
 def test_markers_left_by_a_dead_producer_are_confirmed_and_swept(cluster: Cluster, topic: str, bank: Bank) -> None:
     path = bank("lilei")
     with Tally(cluster.url, group="sweeps", checker=f"sqlite:///{path}") as tally:
@@ -192,6 +193,7 @@ def test_a_marker_the_service_did_not_confirm_is_never_swept(
         foreign.rollback()
 
 
+@pytest.mark.long
 def test_unknown_from_the_database_is_never_a_rollback(cluster: Cluster, topic: str, bank: Bank) -> None:
     """The database is away while the check comes: the answer is not known, and once it is back the truth."""
     path = bank("lilei")

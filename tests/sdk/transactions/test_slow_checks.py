@@ -60,6 +60,7 @@ def test_connections_that_hang_keep_no_check_from_being_answered(
         go_on.set()
 
 
+@pytest.mark.long
 def test_a_database_that_hangs_keeps_no_function_from_answering(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -82,12 +82,14 @@ def test_another_nodes_certificate_is_one_clear_sentence_and_nothing_is_made(
     assert not (tmp_path / "tallymq-data").exists()
 
 
+@pytest.mark.long
 def test_a_foreign_authority_is_said_in_both_logs(tmp_path: Path, authority: Authority, stranger: Authority) -> None:
     with pair(tmp_path, authority.issue("node-1"), stranger.issue("node-2")) as (first, second):
         said(first, "its certificate is not accepted here: ")
         said(second, "it may not accept this node's certificate")
 
 
+@pytest.mark.long
 def test_a_certificate_of_a_foreign_authority_is_told_at_the_start_too(
     tmp_path: Path, authority: Authority, stranger: Authority
 ) -> None:

@@ -165,6 +165,7 @@ async def test_a_shard_that_is_not_handed_over_ends_the_look(leading: Running) -
     assert await look(leading) == {"node-1": 4}, "each such try lets a shard stand still"
 
 
+@pytest.mark.long
 def test_a_node_that_was_away_leads_its_share_again(tmp_path: Path) -> None:
     with Cluster.create(tmp_path, settings={"balance_interval_ms": 200}) as cluster:
         cluster.start()

@@ -85,6 +85,7 @@ async def test_the_state_does_change_when_the_request_is_good(node: Running) -> 
     assert node.state() != before
 
 
+@pytest.mark.long
 async def test_what_grpc_itself_finds_too_large_is_ended_by_it_and_changes_nothing(node: Running) -> None:
     """Above twice a frame no call of ours sees the request; docs/errors.md says how that looks."""
     known = await known_things(node)

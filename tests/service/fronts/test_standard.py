@@ -50,6 +50,7 @@ async def test_garbage_is_an_invalid_argument_and_no_error_in_the_log(
 
 
 @pytest.mark.parametrize("method", [HEALTH + "Check", HEALTH + "List", HEALTH + "Watch", REFLECTION])
+@pytest.mark.sample(1, rest="long")
 async def test_no_random_bytes_make_an_error_in_the_log(
     instant: Running, method: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -24,6 +24,7 @@ def said(node: Node) -> list[str]:
     return [line for line in text[: text.rfind("\n") + 1].splitlines() if line.startswith("TallyMQ ")]
 
 
+@pytest.mark.long
 def test_a_node_that_hears_nobody_says_for_whom_it_waits_and_when_it_is_ready_what_to_type(tmp_path: Path) -> None:
     with Cluster.create(tmp_path, settings={"shards": 2}) as cluster:
         first, second, third = cluster.nodes

@@ -256,6 +256,7 @@ def test_a_watcher_of_the_health_does_not_hold_up_the_end(tmp_path: Path) -> Non
         assert running.process.wait(SECONDS) == 0
 
 
+@pytest.mark.long
 def test_a_port_in_use_is_one_clear_sentence(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -269,6 +270,7 @@ def test_a_port_in_use_is_one_clear_sentence(tmp_path: Path) -> None:
     assert not (tmp_path / "tallymq-data").exists()
 
 
+@pytest.mark.long
 def test_a_data_directory_in_use_or_of_another_node_is_one_clear_sentence(tmp_path: Path) -> None:
     free = ("--listen", "127.0.0.1:0", "--listen-metrics", "127.0.0.1:0", "--set", "free_bytes_min=0")
     with program(tmp_path) as running:
@@ -287,6 +289,7 @@ def test_a_full_disk_at_start_is_one_clear_sentence(tmp_path: Path) -> None:
     assert_one_sentence(ended, 1, "free")
 
 
+@pytest.mark.long
 def test_wrong_settings_are_one_clear_sentence_and_nothing_is_made(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text('node = "a"\nshardz = 3\n', encoding="utf-8")
     assert_one_sentence(refused(tmp_path, "--config", "node.toml"), 2, "node.toml, line 2: unknown key 'shardz'")
