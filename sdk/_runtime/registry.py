@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from tallymq._base.callables import check_function, name_of
+from tallymq._base.optional import load
 from tallymq._base.records import check_name
 from tallymq._base.settings import MEMORY, Settings, check_seconds
 from tallymq._consume.handlers import ConsumerSpec, Handler, Ordered, wants_database
@@ -204,6 +205,7 @@ def _with_broker(settings: Settings) -> Settings:
     """Resolve a memory:// address to its broker. The broker's package is imported only then."""
     if not settings.addresses[0].startswith(MEMORY):
         return settings
+    load("msgspec", "Struct", purpose="A broker in memory", install="tallymq[memory]")
     from tallymq.memory.broker import broker_at
 
     broker = broker_at(settings.addresses[0])
