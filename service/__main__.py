@@ -26,10 +26,11 @@ from tallymq.service.config.preflight import certificate_warnings, check_host_na
 from tallymq.service.config.settings import SETTINGS, ServerSettings
 from tallymq.service.config.text import plain_key, trimmed
 from tallymq.service.config.values import BadValue, read_path
+from tallymq.service.fronts.listening import StartFailedError, refuse_unusable_address
 from tallymq.service.observability import logs
 from tallymq.service.server.announcements import greet
 from tallymq.service.server.local_cluster import check_of_one_node
-from tallymq.service.server.node import LAST_S, Node, StartFailedError, host_settings, refuse_unusable_address
+from tallymq.service.server.node import LAST_S, Node, host_settings
 from tallymq.service.server.program import FAILURE, OK, USAGE, complain, end_by_signals, note_unsaid, say
 from tallymq.service.server.supervisor import supervise
 

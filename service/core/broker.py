@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
 from tallymq.service.auth.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.admin.administration import Administration
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.leases import Leases, Ranges
@@ -42,11 +43,14 @@ class Broker:
         checks: Checks,
         consumers: Consumers,
         leases: Leases,
+        admin: Administration,
         metrics: Metrics,
         draining: Draining,
     ) -> None:
         self.node = cluster.node
         self.cluster_name = cluster.name
+        self.admin = admin
+        """The administration use cases. They authorize their callers with the same authorizer."""
         self.metrics = metrics
         self.draining = draining
         self.pace = Pace()

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from tallymq.service.core.errors import shards_text
-
-if TYPE_CHECKING:
-    from tallymq.service.core.cluster import Cluster
-    from tallymq.service.core.host import Host
+from tallymq.service.core.host import Host
 
 AWAY_MS = 60_000
 """A node that is not connected, or a shard that nobody leads, for so long is not waited for any more."""
@@ -38,10 +35,18 @@ class Leaderless:
         return {number for number, since_s in self._since_s.items() if (now_s - since_s) * 1_000 >= duration_ms}
 
 
+class ClusterView(Protocol):
+    """The part of `Cluster` that is needed here. `Cluster` itself imports this module."""
+
+    node: str
+    host: Host
+    leaderless: Leaderless
+
+
 class Absences:
     """Since when other nodes cannot be reached, and nobody leads a shard: a moment's silence does not say for good."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterView) -> None:
         self._cluster = cluster
         self._began_s = asyncio.get_running_loop().time()
         self._left_s: dict[str, float] = {}

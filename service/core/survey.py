@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core import leaderless
 from tallymq.service.core.errors import Refused
-
-if TYPE_CHECKING:
-    from tallymq.service.core.cluster import Cluster
-    from tallymq.service.core.host import Shard
+from tallymq.service.core.host import Shard
 
 Answer = TypeVar("Answer")
 
@@ -42,7 +39,7 @@ async def ask_each(
 
 
 async def known(
-    cluster: Cluster, ask: Callable[[Shard], Awaitable[Answer]], shards: Sequence[Shard]
+    cluster: leaderless.ClusterView, ask: Callable[[Shard], Awaitable[Answer]], shards: Sequence[Shard]
 ) -> tuple[dict[int, Answer], list[int]]:
     """Ask several shards at once; return their answers by number, and which cannot answer, for nobody leads them.
 

@@ -4,66 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import gc
-import socket
-import ssl
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from importlib.metadata import version
 from random import SystemRandom
 from typing import Any
 
-import grpc
-import structlog
-from grpc_health.v1 import health_pb2
-
 from tallymq.raftlog.node.host import Host, HostListener
 from tallymq.raftlog.settings import HostSettings, Member, TlsFiles
 from tallymq.raftlog.transport.tls import check_own
 from tallymq.service.auth.authority import Authority, AuthorityUnusable, open_authority, signs_clients
-from tallymq.service.auth.certificates import check_server_certificate
 from tallymq.service.config.addresses import dialable, reached_at
-from tallymq.service.config.loading import SettingsError, is_loopback
-from tallymq.service.config.settings import Address, ServerSettings
+from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.cluster import Cluster, NodeAddress
 from tallymq.service.core.host import HEALTHY, Shard
-from tallymq.service.fronts.grpc.accepting import make_server
-from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX
-from tallymq.service.fronts.grpc.standard import Standard
 from tallymq.service.fronts.http.pages import Pages
-from tallymq.service.fronts.native import admin, messaging
+from tallymq.service.fronts.listening import StartFailedError
 from tallymq.service.observability.loop_lag import LoopLag
 from tallymq.service.observability.metrics import Metrics
+from tallymq.service.server.fronts import build_fronts
 from tallymq.service.server.gauges import add_log_gauges, add_scrub_gauges
-from tallymq.service.server.open_files import make_room_for
 from tallymq.service.server.wiring import Parts, put_together
 from tallymq.txn.model.types import Effect
 
 LAST_S = 0.5
-"""Time for the last replies to leave after the last call of ours ended."""
+"""Time for the last replies to be sent after the last call has ended."""
 READY_S_MAX = 2.5
 """How long a single node waits for its shards to elect it before it says that it is ready."""
 
-GRPC_OPTIONS: tuple[tuple[str, int], ...] = (
-    ("grpc.max_receive_message_length", RECEIVE_BYTES_MAX),
-    ("grpc.max_send_message_length", RECEIVE_BYTES_MAX),
-    # A port that another process holds must be an error, not shared.
-    ("grpc.so_reuseport", 0),
-    ("grpc.keepalive_time_ms", 20_000),
-    ("grpc.keepalive_timeout_ms", 10_000),
-    ("grpc.keepalive_permit_without_calls", 1),
-    # Clients may ping every 5 s, with or without an open call. The margin is for pings that the network bunches up.
-    ("grpc.http2.min_ping_interval_without_data_ms", 2_500),
-)
-
-log = structlog.get_logger("tallymq.service")
 
 StartHost = Callable[[HostSettings, HostListener, str], Awaitable[Any]]
-
-
-class StartFailedError(Exception):
-    """The node cannot start; the text is one sentence for a person. Nothing runs."""
 
 
 class Node:
@@ -81,9 +52,7 @@ class Node:
         self._lag = LoopLag(self._metrics.note_lag)
         spared = "Objects of the start, which the garbage collector passes over"
         self._metrics.gauge("tallymq_collector_spared_objects", spared, lambda: [({}, gc.get_freeze_count())])
-        self._standard = Standard((messaging.SERVICE, admin.SERVICE))
-        self._server = make_server((*GRPC_OPTIONS, _connections(settings.connections_max)))
-        self._pages = Pages(self._metrics.page, self._report)
+        self._grpc, self._fronts = build_fronts(settings, Pages(self._metrics.page, self._report))
         self._is_draining = False
 
     async def start(self) -> None:
@@ -97,15 +66,16 @@ class Node:
         except AuthorityUnusable as error:
             raise StartFailedError(str(error)) from None
         try:
-            await self._bind()
+            for front in self._fronts:
+                await front.bind()
+            self.address = self._grpc.address
             self.host = await self._start_host(told, self, version("tallymq"))
             await self._wait_for_leadership()
             self.parts = self._put_together()
             self._lag.start()
-            self._server.add_generic_rpc_handlers(self.parts.handlers() + self._standard.handlers())
             self.parts.start()
-            await self._server.start()
-            await self._standard.set_health(health_pb2.HealthCheckResponse.SERVING)
+            for front in self._fronts:
+                await front.start(self.parts.broker)
         except BaseException:
             await self.stop(grace_s=0)
             raise
@@ -113,7 +83,8 @@ class Node:
     async def drain(self, grace_s: float) -> None:
         """Take nothing new, and let what is under way finish, for so long at most."""
         self._is_draining = True
-        await self._standard.set_health(health_pb2.HealthCheckResponse.NOT_SERVING)
+        for front in self._fronts:
+            await front.drain()
         if self.parts is not None:
             self.parts.draining.begun.set()
             with contextlib.suppress(TimeoutError):
@@ -125,12 +96,11 @@ class Node:
         if grace_s is None:
             grace_s = self.settings.drain_ms_max / 1_000
         await self.drain(grace_s)
-        # What may still be open are streams of others' services (health watches, reflection): they are cut soon.
-        await self._server.stop(min(grace_s, LAST_S))
+        for front in self._fronts:
+            await front.stop(min(grace_s, LAST_S))
         if self.parts is not None:
             self.parts.stop()
         self._lag.stop()
-        await self._pages.stop()
         if self.host is not None:
             await self.host.stop()
 
@@ -172,30 +142,6 @@ class Node:
             self.failed.set_result(reason)
 
     # Inside
-
-    async def _bind(self) -> None:
-        """Take the ports before anything else is touched."""
-        listen = self.settings.listen
-        problem = await refuse_taken_port(listen)
-        try:
-            credentials = self._credentials()
-            if credentials is None:
-                port = self._server.add_insecure_port(str(listen))
-            else:
-                port = self._server.add_secure_port(str(listen), credentials)
-        except RuntimeError:
-            raise _listen_failure("listen", listen, problem) from None
-        self.address = Address(listen.host, port)
-        await start_pages(self._pages, self.settings)
-
-    def _credentials(self) -> grpc.ServerCredentials | None:
-        settings = self.settings
-        if settings.server_certificate is None or settings.server_key is None:
-            return None
-        check_server_certificate(settings)
-        pair = (settings.server_key.read_bytes(), settings.server_certificate.read_bytes())
-        ca = settings.client_ca.read_bytes() if settings.client_ca is not None else None
-        return grpc.ssl_server_credentials([pair], ca, settings.client_certificate_required)
 
     async def _wait_for_leadership(self) -> None:
         """A node on its own leads every shard in a moment; clients should not see it before.
@@ -301,62 +247,3 @@ def host_settings(settings: ServerSettings) -> HostSettings:
         scrub_interval_ms=settings.scrub_interval_ms,
         snapshot_bytes_per_second=settings.snapshot_bytes_per_second,
     )
-
-
-async def start_pages(pages: Pages, settings: ServerSettings) -> None:
-    """Serve metrics and health where the settings say. Raises StartFailedError, SettingsError."""
-    listen, tls = settings.listen_metrics, None
-    if settings.server_certificate is not None and not is_loopback(listen.host):
-        tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        tls.load_cert_chain(settings.server_certificate, settings.server_key)
-    try:
-        await pages.start(listen.host, listen.port, tls)
-    except (OSError, UnicodeError) as error:
-        raise _listen_failure("listen_metrics", listen, error) from None
-
-
-def _connections(wanted: int) -> tuple[str, int]:
-    room = make_room_for(wanted)
-    if room < wanted:
-        log.warning("fewer connections than connections_max: raise the limit of open files", connections=room)
-    return "grpc.max_allowed_incoming_connections", room
-
-
-async def refuse_taken_port(listen: Address, key: str = "listen") -> Exception | None:
-    """Raise if the port is taken or forbidden: gRPC would print lines of its own, and not say why.
-
-    Returns any other error, such as an unknown host: gRPC may still be able to listen there.
-    Raises StartFailedError, SettingsError.
-    """
-    try:
-        listener = await asyncio.get_running_loop().create_server(asyncio.Protocol, listen.host, listen.port)
-    except (OSError, UnicodeError) as error:
-        if getattr(error, "errno", None) in (errno.EADDRINUSE, errno.EACCES):
-            raise _listen_failure(key, listen, error) from None
-        return error
-    listener.close()
-    await listener.wait_closed()
-    return None
-
-
-async def refuse_unusable_address(listen: Address, key: str) -> None:
-    """Raise StartFailedError or SettingsError unless this process can listen on the address."""
-    if problem := await refuse_taken_port(listen, key):
-        raise _listen_failure(key, listen, problem)
-
-
-def _listen_failure(key: str, address: Address, error: Exception | None) -> StartFailedError | SettingsError:
-    """Return a SettingsError if the address is wrong, a StartFailedError if a later attempt may succeed."""
-    code = getattr(error, "errno", None)
-    failure: type[StartFailedError | SettingsError] = SettingsError
-    if isinstance(error, socket.gaierror | UnicodeError):
-        cause = f"the host name does not resolve ({error})"
-        failure = StartFailedError if code == socket.EAI_AGAIN else SettingsError
-    elif code == errno.EACCES:
-        cause = "this user may not use the port"
-    elif error is not None and code in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, None):
-        cause = "this machine has no such address"
-    else:
-        cause = "the port is in use" if code in (errno.EADDRINUSE, None) else str(error)
-        failure = StartFailedError
-    return failure(f"cannot listen on {address}: {cause}; choose another with --{key.replace('_', '-')}")

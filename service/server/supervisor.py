@@ -18,11 +18,12 @@ from prometheus_client.registry import Collector
 from tallymq.service.bootstrap.files import DirectoryUnusable, held
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
+from tallymq.service.fronts.http.front import start_pages
 from tallymq.service.fronts.http.pages import Pages
+from tallymq.service.fronts.listening import StartFailedError, refuse_unusable_address
 from tallymq.service.observability.logs import Relay
 from tallymq.service.server.aggregation import Gathering
 from tallymq.service.server.local_cluster import environment, nodes_of, prepare
-from tallymq.service.server.node import StartFailedError, refuse_unusable_address, start_pages
 from tallymq.service.server.program import DRAINED, FAILURE, OK, USAGE, complain, end_by_signals, note_unsaid, say
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.5, 30.0

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from random import Random
 
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.auth.access import Authorizer
+from tallymq.service.auth.access import build_authorizer
 from tallymq.service.auth.authority import Authority
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.balancing import Balancing
@@ -19,6 +19,7 @@ from tallymq.service.controllers.reconcile import Reconcile
 from tallymq.service.controllers.registry import Registry
 from tallymq.service.controllers.retention import Retention
 from tallymq.service.controllers.timers import Timers
+from tallymq.service.core.admin.administration import Administration
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
@@ -34,13 +35,9 @@ from tallymq.service.core.transactions.cross_shard import Joint
 from tallymq.service.core.transactions.producers import Producers
 from tallymq.service.core.transactions.resolution_rpc import Errands
 from tallymq.service.core.transactions.sessions import Sessions
-from tallymq.service.fronts.grpc.calls import GenericHandler
-from tallymq.service.fronts.native.admin import Admin
-from tallymq.service.fronts.native.messaging import Messaging
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers import replica_queries, transaction_queries
 from tallymq.service.peers.remote_shards import Elsewhere
-from tallymq.service.server.admin_wiring import build_admin
 from tallymq.service.server.gauges import add_gauges
 from tallymq.service.server.peer_dispatch import hear
 from tallymq.txn.model.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, TimersDue
@@ -71,12 +68,6 @@ class Parts:
     placing: Placing
     balancing: Balancing
     broker: Broker
-    messaging: Messaging
-    admin: Admin
-
-    def handlers(self) -> tuple[GenericHandler, ...]:
-        """Return what a gRPC server is given."""
-        return (self.messaging.handler(), self.admin.handler())
 
     def start(self) -> None:
         """Begin what goes on without being asked: checks, timers, comparing shards."""
@@ -192,20 +183,21 @@ def put_together(
         validate_records=settings.validate_records,
         check_after_ms=settings.check_after_ms,
     )
+    authorizer = build_authorizer(settings)
+    absences = Absences(cluster)
+    group_lags = GroupLags(cluster)
+    admin = Administration(cluster, settings, authorizer, authority, consumers, checks, draining, absences, group_lags)
     broker = Broker(
         cluster=cluster,
-        authorizer=Authorizer(),
+        authorizer=authorizer,
         frames=frames,
         checks=checks,
         consumers=consumers,
         leases=leases,
+        admin=admin,
         metrics=metrics,
         draining=draining,
     )
-    messaging = Messaging(broker, settings)
-    absences = Absences(cluster)
-    group_lags = GroupLags(cluster)
-    admin = build_admin(cluster, settings, authority, consumers, checks, metrics, draining, absences, group_lags)
     retention = Retention(cluster, settings.retention_interval_ms, settings.trim_batches_max)
     add_gauges(metrics, cluster, sessions, consumers, group_lags, retention)
     return Parts(
@@ -227,6 +219,4 @@ def put_together(
         Placing(cluster, absences),
         Balancing(cluster, settings.balance_interval_ms, settings.election_ms_min, random),
         broker,
-        messaging,
-        admin,
     )

@@ -17,7 +17,10 @@ import grpc
 from benchmarks.frames import FrameMaker
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.auth.access import Principal
+from tallymq.service.config.loading import load
 from tallymq.service.fronts.grpc.calls import Context
+from tallymq.service.fronts.native.messaging import Messaging
+from tallymq.service.fronts.native.services import admin_service
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import DOER, HotNode, running, wall_ms
 
@@ -43,6 +46,7 @@ class Work:
     frames: int
 
 
+SETTINGS = load(None, {}, {})
 WORKS = (
     Work("transactions, frames of 1,024 x 256 B, 6 in flight", "transactions", 1024, 256, 6, 48),
     Work("transactions, frames of 256 x 1 KiB, 8 in flight", "transactions", 256, 1024, 8, 48),
@@ -70,7 +74,7 @@ class Stream:
         self._requests: asyncio.Queue[bytes] = asyncio.Queue()
         self._waiting: dict[int, tuple[FrameMaker, asyncio.Future[None]]] = {}
         assert node.parts is not None
-        served = node.parts.messaging.produce(cast("Context", self), Principal())
+        served = Messaging(node.parts.broker, SETTINGS).produce(cast("Context", self), Principal())
         self._task = asyncio.create_task(served, context=node.links.context)
         self._task.add_done_callback(self._ended)
 
@@ -139,7 +143,10 @@ async def prepared(nodes: list[HotNode], work: Work) -> list[Stream]:
     metadata = next(node for node in nodes if node.host.shards[0].is_leader)
     assert metadata.parts is not None
     request = admin_pb2.CreateTopicRequest(name=TOPIC, queue_count=QUEUES)
-    made = cast("admin_pb2.CreateTopicReply", await metadata.parts.admin.create_topic(request, Principal()))
+    made = cast(
+        "admin_pb2.CreateTopicReply",
+        await admin_service(metadata.parts.broker, SETTINGS).create_topic(request, Principal()),
+    )
     bodies = [bytes([number % 251]) * work.body_bytes for number in range(work.records)]
     leaders = [next(node for node in nodes if node.host.shards[shard].is_leader) for shard in made.topic.queue_shards]
     streams: dict[HotNode, Stream] = {}

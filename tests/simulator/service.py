@@ -14,6 +14,7 @@ from tallymq.raftlog.settings import Member
 from tallymq.service.config.loading import load
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import from_exception
+from tallymq.service.fronts.native.services import admin_service
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.wiring import put_together
 from tallymq.txn.model.types import RULES_VERSION
@@ -74,7 +75,7 @@ class Service:
 
     def _put_together(self) -> None:
         parts = self._parts = put_together(self._cluster, SETTINGS, Metrics(), self._chance)
-        self.admin, self.consumers = parts.admin, parts.consumers
+        self.admin, self.consumers = admin_service(parts.broker, SETTINGS), parts.consumers
         self.broker = parts.broker
         self._reconcile = parts.reconcile
 

@@ -6,18 +6,18 @@ only what answers is theirs, and bytes are parsed here.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any
 
 import grpc
 import structlog
+from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_health.v1 import _async as health_aio
 from grpc_health.v1 import health, health_pb2
 from grpc_reflection.v1alpha import _async as reflection_aio
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
-from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.core.errors import from_exception
 from tallymq.service.fronts.grpc.calls import Context, GenericHandler, serialize
 from tallymq.service.fronts.grpc.fields import decode
@@ -32,13 +32,13 @@ log = structlog.get_logger("tallymq.service")
 class Standard:
     """Health of the services `names`, and reflection."""
 
-    def __init__(self, names: tuple[str, ...]) -> None:
+    def __init__(self, names: tuple[str, ...], files: Sequence[FileDescriptor]) -> None:
         self._names = names
         self._health = health_aio.HealthServicer()
         self._statuses: dict[str, Status] = {}
         pool = DescriptorPool()
-        for file in (messaging_pb2, admin_pb2, health_pb2, reflection_pb2):
-            pool.AddSerializedFile(file.DESCRIPTOR.serialized_pb)
+        for file in (*files, health_pb2.DESCRIPTOR, reflection_pb2.DESCRIPTOR):
+            pool.AddSerializedFile(file.serialized_pb)
         reflected = (*names, health.SERVICE_NAME, reflection.SERVICE_NAME)
         self._reflection = reflection_aio.ReflectionServicer(reflected, pool=pool)
 

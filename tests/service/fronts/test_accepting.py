@@ -11,8 +11,8 @@ from typing import Any
 import grpc
 import pytest
 
+from tallymq.service.fronts.grpc import server as grpc_server
 from tallymq.service.fronts.grpc.accepting import CALLS_AHEAD, make_server
-from tallymq.service.server import node
 from tests.service.running import SECONDS, running
 from tests.support.turns import most_in_one_turn
 
@@ -75,7 +75,7 @@ async def codes_of(calls: list[Any]) -> Counter[grpc.StatusCode]:
 async def test_a_node_takes_so_many_calls_while_its_loop_is_held_again_and_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node, "GRPC_OPTIONS", (*node.GRPC_OPTIONS, NONE_WAITS))
+    monkeypatch.setattr(grpc_server, "GRPC_OPTIONS", (*grpc_server.GRPC_OPTIONS, NONE_WAITS))
     async with (
         running(tmp_path, instant=True) as started,
         calling(str(started.node.address), "/tallymq.v1.Messaging/Route") as call,

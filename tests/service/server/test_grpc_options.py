@@ -14,7 +14,7 @@ from h2.events import ConnectionTerminated, PingAckReceived
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tallymq.service.bootstrap.calls import _channel
-from tallymq.service.server.node import GRPC_OPTIONS
+from tallymq.service.fronts.grpc.server import GRPC_OPTIONS
 from tests.service.running import SECONDS, running
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -32,7 +32,9 @@ def test_grpcio_knows_every_option_that_the_source_names() -> None:
 async def test_a_client_without_a_call_may_ping_as_often_as_the_interval_allows(tmp_path, monkeypatch) -> None:
     options = dict(GRPC_OPTIONS)
     assert options[PING_INTERVAL] < 5_000
-    monkeypatch.setattr("tallymq.service.server.node.GRPC_OPTIONS", tuple((options | {PING_INTERVAL: 0}).items()))
+    monkeypatch.setattr(
+        "tallymq.service.fronts.grpc.server.GRPC_OPTIONS", tuple((options | {PING_INTERVAL: 0}).items())
+    )
     async with running(tmp_path, instant=True) as served, asyncio.timeout(SECONDS):
         reader, writer = await asyncio.open_connection(served.node.address.host, served.node.address.port)
         connection, acknowledged = H2Connection(), 0

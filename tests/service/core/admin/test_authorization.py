@@ -28,7 +28,7 @@ async def test_every_use_case_is_authorized_before_it_validates_or_acts(
         raise Denied(principal, action)
 
     monkeypatch.setattr(Authorizer, "authorize", deny)
-    core, caller, actions = instant.node.parts.admin._core, Principal("leia"), {}
+    core, caller, actions = instant.node.parts.broker.admin, Principal("leia"), {}
     for subject in (core, *(each for each in vars(core).values() if not isinstance(each, str))):
         for name, use_case in inspect.getmembers(subject, inspect.ismethod):
             if name.startswith("_"):

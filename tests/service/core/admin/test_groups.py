@@ -14,6 +14,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
 from tallymq.service.auth.access import Principal
 from tallymq.service.core.admin import nodes as admin_nodes
+from tallymq.service.fronts.native.services import admin_service
 from tallymq.service.peers import replica_queries
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import Command, DropGroup, EnsureQueue, PutGroup
@@ -106,7 +107,7 @@ async def test_a_node_counts_the_dead_letters_of_what_it_leads_if_it_is_asked_to
     assert not (await instant.admin.GetNode(A.GetNodeRequest(), timeout=SECONDS)).report.HasField("dead_letters")
     monkeypatch.setattr(admin_nodes, "GROUPS_COUNTED_MAX", 0)
     await instant.admin.GetNode(A.GetNodeRequest(counts_dead_letters=True), timeout=SECONDS)
-    assert not instant.node.parts.admin._core.nodes._dead_letters, "what is not told is not remembered"
+    assert not instant.node.parts.broker.admin.nodes._dead_letters, "what is not told is not remembered"
 
 
 async def test_dead_letters_are_counted_once_for_all_who_ask_and_others_have_their_turn_meanwhile(
@@ -114,7 +115,11 @@ async def test_dead_letters_are_counted_once_for_all_who_ask_and_others_have_the
 ) -> None:
     await instant.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(instant)
-    request, nodes, starts = A.GetNodeRequest(counts_dead_letters=True), instant.node.parts.admin, list[bytes]()
+    request, nodes, starts = (
+        A.GetNodeRequest(counts_dead_letters=True),
+        admin_service(instant.node.parts.broker, instant.node.settings),
+        list[bytes](),
+    )
     views = [shard.view for shard in instant.host.shards.values()]
     for view in views:
         whole = view.range

@@ -17,6 +17,7 @@ from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service.auth import tokens
 from tallymq.service.auth.access import CLUSTER, Action, Authorizer, Principal
 from tallymq.service.core.errors import Refused
+from tallymq.service.fronts.native.services import admin_service
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model import commands as c
 from tallymq.txn.model.types import OperationStage
@@ -109,7 +110,7 @@ async def test_a_token_says_by_which_authority_the_cluster_is_known(tmp_path: Pa
         "peer_certificate": str(files.certificate), "peer_key": str(files.key),
     }  # fmt: skip
     async with running(tmp_path, instant=True, **options) as node:
-        operations = node.node.parts.admin
+        operations = admin_service(node.node.parts.broker, node.node.settings)
         await of_three(node)
         node.host.admitting = {"node-2"}
         reply = await operations.add_node(add(), Principal("han"))
@@ -122,7 +123,9 @@ async def test_a_token_says_by_which_authority_the_cluster_is_known(tmp_path: Pa
 
 def method(node: Running, call: str) -> Callable[[object, Principal], Awaitable[object]]:
     """A call as it is made by a client with a certificate."""
-    return getattr(node.node.parts.admin, re.sub(r"(?<=[a-z])(?=[A-Z])", "_", call).lower())
+    return getattr(
+        admin_service(node.node.parts.broker, node.node.settings), re.sub(r"(?<=[a-z])(?=[A-Z])", "_", call).lower()
+    )
 
 
 def changes(number: int = 1) -> dict[str, object]:

@@ -13,6 +13,7 @@ from tallymq.proto import admin_pb2
 from tallymq.service.auth.access import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.native.admin import Admin
+from tallymq.service.fronts.native.services import admin_service
 from tallymq.txn.model.commands import Command, Decide
 from tallymq.txn.model.outcomes import Result
 from tests.service.core.transactions.test_checks import COMMITTED, id_of, prepare, transaction
@@ -29,7 +30,7 @@ def decision(**changes: object) -> admin_pb2.DecideTransactionRequest:
 
 def transactions(node: Running) -> Admin:
     """What is asked by clients with a certificate."""
-    found: Admin = node.node.parts.admin
+    found: Admin = admin_service(node.node.parts.broker, node.node.settings)
     return found
 
 

@@ -1,0 +1,91 @@
+"""The gRPC listener of a node. Every gRPC service shares its port, TLS settings, health checks and reflection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import grpc
+from google.protobuf.descriptor import FileDescriptor
+from grpc_health.v1 import health_pb2
+
+from tallymq.service.auth.certificates import check_server_certificate
+from tallymq.service.config.settings import Address, ServerSettings
+from tallymq.service.core.broker import Broker
+from tallymq.service.fronts.grpc.accepting import make_server
+from tallymq.service.fronts.grpc.calls import GenericHandler
+from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX
+from tallymq.service.fronts.grpc.standard import Standard
+from tallymq.service.fronts.listening import listen_failure, refuse_taken_port
+
+GRPC_OPTIONS: tuple[tuple[str, int], ...] = (
+    ("grpc.max_receive_message_length", RECEIVE_BYTES_MAX),
+    ("grpc.max_send_message_length", RECEIVE_BYTES_MAX),
+    # A port that another process holds must be an error, not shared.
+    ("grpc.so_reuseport", 0),
+    ("grpc.keepalive_time_ms", 20_000),
+    ("grpc.keepalive_timeout_ms", 10_000),
+    ("grpc.keepalive_permit_without_calls", 1),
+    # Clients may ping every 5 s, with or without an open call. The margin is for pings that the network bunches up.
+    ("grpc.http2.min_ping_interval_without_data_ms", 2_500),
+)
+
+
+class GrpcService(NamedTuple):
+    """A service that a front adds to the listener."""
+
+    name: str
+    files: Sequence[FileDescriptor]
+    """The proto files to publish by reflection, dependencies first."""
+    handler: Callable[[Broker], GenericHandler]
+
+
+class GrpcFront:
+    """Serves gRPC services on the `listen` address."""
+
+    def __init__(self, settings: ServerSettings, services: Sequence[GrpcService], connections_max: int) -> None:
+        self.address = settings.listen
+        """After `bind`, with the port that was actually bound."""
+        self._settings = settings
+        self._services = services
+        files = [file for service in services for file in service.files]
+        self._standard = Standard(tuple(service.name for service in services), files)
+        self._server = make_server((*GRPC_OPTIONS, ("grpc.max_allowed_incoming_connections", connections_max)))
+
+    async def bind(self) -> None:
+        """Take the port. Raises StartFailedError or SettingsError."""
+        listen = self._settings.listen
+        problem = await refuse_taken_port(listen)
+        try:
+            credentials = self._credentials()
+            if credentials is None:
+                port = self._server.add_insecure_port(str(listen))
+            else:
+                port = self._server.add_secure_port(str(listen), credentials)
+        except RuntimeError:
+            raise listen_failure("listen", listen, problem) from None
+        self.address = Address(listen.host, port)
+
+    async def start(self, broker: Broker) -> None:
+        """Accept calls."""
+        handlers = tuple(service.handler(broker) for service in self._services)
+        self._server.add_generic_rpc_handlers(handlers + self._standard.handlers())
+        await self._server.start()
+        await self._standard.set_health(health_pb2.HealthCheckResponse.SERVING)
+
+    async def drain(self) -> None:
+        """Tell health checks that the node is going away."""
+        await self._standard.set_health(health_pb2.HealthCheckResponse.NOT_SERVING)
+
+    async def stop(self, grace_s: float) -> None:
+        """Close the port. Calls still open after `grace_s`, such as health watches and reflection, are cancelled."""
+        await self._server.stop(grace_s)
+
+    def _credentials(self) -> grpc.ServerCredentials | None:
+        settings = self._settings
+        if settings.server_certificate is None or settings.server_key is None:
+            return None
+        check_server_certificate(settings)
+        pair = (settings.server_key.read_bytes(), settings.server_certificate.read_bytes())
+        ca = settings.client_ca.read_bytes() if settings.client_ca is not None else None
+        return grpc.ssl_server_credentials([pair], ca, settings.client_certificate_required)

@@ -1,0 +1,127 @@
+"""The Broker offers all that a front needs, without gRPC, and authorizes every call."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from tallymq.proto.messaging_pb2 import Record, RecordBatch
+from tallymq.service.auth.access import Action, Authorizer, Principal, Resource
+from tallymq.service.config.loading import load
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.model import ConsumerOptions
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.produce.model import EncodedBatch, Frame, HalfFrame, Handle
+from tallymq.service.core.transactions.model import SessionOptions
+from tallymq.service.observability.metrics import Metrics
+from tallymq.service.server.node import now_ms
+from tallymq.service.server.wiring import put_together
+from tallymq.txn.model.commands import Decision, LeasedRange
+from tests.service.running import SECONDS
+from tests.support.instant_host import InstantHost
+
+ALICE = Principal("alice")
+OPTIONS = ConsumerOptions("readers", "orders", consumer=1)
+
+
+@pytest.fixture
+async def broker():
+    host = InstantHost("node-1", 2, now_ms)
+    cluster = Cluster(node="node-1", name="tests", host=host, nodes=(), now_ms=now_ms)
+    host.listener = parts = put_together(cluster, load(None, {}, {}), Metrics(), Random(1))
+    parts.start()
+    yield parts.broker
+    parts.stop()
+
+
+def batches(body):
+    record = Record(body=body)
+    return [EncodedBatch("orders", RecordBatch(records=[record]).SerializeToString(), [record.ByteSize()])]
+
+
+class QueueSink:
+    def __init__(self):
+        self.queue = asyncio.Queue()
+
+    def put(self, deliveries):
+        for each in deliveries:
+            self.queue.put_nowait(each)
+
+    def unwritten(self):
+        return []
+
+    def blocked_s(self):
+        return None
+
+
+async def test_a_front_publishes_commits_answers_checks_and_consumes_without_grpc(broker):
+    async with asyncio.timeout(SECONDS):
+        await broker.admin.topics.create_topic(ALICE, "orders", queue_count=1)
+        assert [topic.name for topic in (await broker.route(ALICE, ["orders"])).topics] == ["orders"]
+
+        await broker.publish(ALICE, Frame(batches(b"plain")))
+        prepared = await broker.prepare(ALICE, HalfFrame(batches(b"committed"), "shop"))
+        identity, (half,) = prepared.identity, prepared.batches
+        handle = Handle(prepared.shard, half.index, half.batch, 0, identity.instance, identity.sequence)
+        await broker.decide(ALICE, "shop", [handle], commit=True)
+        fetched = await broker.fetch(ALICE, OPTIONS, wait_ms=1_000)
+        assert [each.records for each in fetched] == [batches(body)[0].records for body in (b"plain", b"committed")]
+        ranges = tuple(LeasedRange("orders", 0, each.lease, each.first_offset, each.count) for each in fetched)
+        assert await broker.acknowledge(ALICE, "readers", ranges) == [True, True]
+
+        await broker.prepare(ALICE, HalfFrame(batches(b"checked"), "shop", check_after_ms=1_000))
+        sink = QueueSink()
+        with broker.check_session(ALICE, SessionOptions("shop", identity.instance)) as session:
+
+            async def commit(check):
+                session.answered(check.number, check.in_doubt, 0)
+
+            answering = asyncio.create_task(session.send_checks(commit))
+            async with broker.subscribe(ALICE, OPTIONS, sink) as subscription:
+                subscription.add_credit(10, 1 << 20)
+                assert (await sink.queue.get()).records == batches(b"checked")[0].records
+            answering.cancel()
+
+
+@pytest.fixture
+def denied(monkeypatch):
+    """Deny every action on a topic or a producer group, and record the questions."""
+    asked = []
+
+    def authorize(_self, principal, action, resource):
+        if resource.kind in ("topic", "producer_group"):
+            asked.append((principal, action, resource))
+            raise Refused("NOT_AN_OPERATOR")
+
+    monkeypatch.setattr(Authorizer, "authorize", authorize)
+    return asked
+
+
+TOPIC, PRODUCERS = Resource("topic", "orders"), Resource("producer_group", "shop")
+RANGES = (LeasedRange("orders", 0, 1, 0, 1),)
+CALLS = {
+    "route": (Action.DESCRIBE, TOPIC, [["orders"]], {}),
+    "publish": (Action.PUBLISH, TOPIC, [Frame(batches(b"a"))], {}),
+    "submit_publish": (Action.PUBLISH, TOPIC, [Frame(batches(b"a"))], {}),
+    "prepare": (Action.PUBLISH, TOPIC, [HalfFrame(batches(b"a"), "shop")], {}),
+    "submit_prepare": (Action.PUBLISH, TOPIC, [HalfFrame(batches(b"a"), "shop")], {}),
+    "decide": (Action.DECIDE, PRODUCERS, ["shop", [Handle(1, 1, 0, 0, 1, 1)]], {"commit": True}),
+    "submit_decisions": (Action.DECIDE, PRODUCERS, ["shop", [(1, Decision(1, 0, 1, 1, 1, 0))]], {}),
+    "check_session": (Action.DECIDE, PRODUCERS, [SessionOptions("shop", 1)], {}),
+    "subscribe": (Action.CONSUME, TOPIC, [OPTIONS, None], {}),
+    "fetch": (Action.CONSUME, TOPIC, [OPTIONS], {}),
+    "join_group": (Action.CONSUME, TOPIC, ["readers", "orders", 1], {}),
+    "acknowledge": (Action.CONSUME, TOPIC, ["readers", RANGES], {}),
+    "negative_acknowledge": (Action.CONSUME, TOPIC, ["readers", RANGES], {}),
+    "extend": (Action.CONSUME, TOPIC, ["readers", RANGES], {"lease_ms": 1_000}),
+    "release": (Action.CONSUME, TOPIC, ["readers", RANGES], {}),
+}
+
+
+async def test_every_call_is_authorized_before_it_acts(denied, broker):
+    assert {name for name in vars(type(broker)) if not name.startswith("_")} == set(CALLS)
+    for name, (action, resource, arguments, keywords) in CALLS.items():
+        denied.clear()
+        with pytest.raises(Refused, match="NOT_AN_OPERATOR"):
+            await getattr(broker, name)(ALICE, *arguments, **keywords)
+        assert denied == [(ALICE, action, resource)], name
