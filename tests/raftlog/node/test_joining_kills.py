@@ -49,6 +49,7 @@ async def change_under_kills(cluster: Growing, wished: Collection[str], victim: 
 
 
 @pytest.mark.parametrize("victim", ["n4", pytest.param("", id="the_leader", marks=pytest.mark.soak)])
+@pytest.mark.long
 async def test_a_node_joins_and_another_leaves_whoever_is_killed_between_the_steps(tmp_path: Path, victim: str) -> None:
     async with growing(tmp_path) as cluster:
         load = Load(cluster)

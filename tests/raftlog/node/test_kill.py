@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.raftlog.node.processes import Gone, Process, Refused, processes
 from tests.raftlog.node.traffic import body_of
 from tests.support.waiting import until
@@ -113,6 +115,7 @@ async def test_kill_of_a_single_node_loses_nothing_acknowledged(tmp_path: Path) 
         assert await nodes["n1"].stop() == 0
 
 
+@pytest.mark.long
 async def test_kill_of_the_leader_under_load_loses_nothing_and_the_others_resume(tmp_path: Path) -> None:
     async with processes(tmp_path, NAMES) as nodes:
         await make_queues(nodes)
@@ -131,6 +134,7 @@ async def test_kill_of_the_leader_under_load_loses_nothing_and_the_others_resume
         await check_nothing_lost(nodes, load.acknowledged)
 
 
+@pytest.mark.long
 async def test_kill_of_all_nodes_at_once_loses_nothing(tmp_path: Path) -> None:
     async with processes(tmp_path, NAMES) as nodes:
         await make_queues(nodes)

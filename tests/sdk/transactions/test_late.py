@@ -36,6 +36,7 @@ async def stored(node: Node) -> list[bytes]:
     return [body for body in await asyncio.to_thread(browse_all, node.client_address, TOPIC, 0) if body != b"perhaps"]
 
 
+@pytest.mark.long
 async def test_whoever_is_late_in_a_frame_that_goes_on_does_not_know_whether_it_is_stored(absent: Absent) -> None:
     tally, node = absent
     impatient = asyncio.create_task(tally.publish(TOPIC, b"impatient", timeout_s=0.5))

@@ -41,6 +41,7 @@ def leader_of_queue(cluster: Cluster, queue: int) -> Node:
     return cluster.node(cluster.wait_leaders()[shard])
 
 
+@pytest.mark.long
 def test_a_publish_under_way_while_the_leader_of_its_queue_dies_is_stored_once_and_consumed(three: Cluster) -> None:
     key = key_of_queue(2)
     seen: list[Message] = []
@@ -86,6 +87,7 @@ def test_a_publish_under_way_while_the_leader_of_its_queue_dies_is_stored_once_a
     assert {queue for queue, _offset in places} == {2}
 
 
+@pytest.mark.long
 def test_a_half_prepared_with_one_leader_is_decided_with_the_next_and_after_the_first_is_back(three: Cluster) -> None:
     key = key_of_queue(1)
     seen: list[str] = []
@@ -111,6 +113,7 @@ def test_a_half_prepared_with_one_leader_is_decided_with_the_next_and_after_the_
     assert seen == ["kept", "after"]
 
 
+@pytest.mark.long
 def test_a_client_that_was_told_one_node_finds_the_others(three: Cluster) -> None:
     only = three.nodes[0]
     with Tally(f"tally://{only.client_address}", timeout_s=PATIENCE_S) as tally:

@@ -100,6 +100,7 @@ def test_a_certificate_of_a_foreign_authority_is_told_at_the_start_too(
         said(second, "its certificate is not accepted here: ")
 
 
+@pytest.mark.long
 def test_an_expired_certificate_is_said_in_both_logs(tmp_path: Path, authority: Authority) -> None:
     old = authority.issue("node-2", "node-2-old", days=-1)
     with pair(tmp_path, authority.issue("node-1"), old) as (first, second):

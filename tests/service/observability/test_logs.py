@@ -18,7 +18,7 @@ def on_full_disk() -> io.TextIOWrapper:
 
 def test_a_full_disk_under_the_log_ends_no_work() -> None:
     program = (
-        "import structlog; from tallymq.service import logs; logs.set_up('info'); "
+        "import structlog; from tallymq.service.observability import logs; logs.set_up('info'); "
         "log = structlog.get_logger('tests'); log.info('waits', shard=3); log.error('failed'); print('goes on')"
     )
     with on_full_disk() as full:
