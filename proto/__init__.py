@@ -1,4 +1,4 @@
-"""The wire: what clients, peers and the log say. Stubs are generated and committed; `make stubs` renews them."""
+"""The protobuf schemas for clients, peers and the log. The stubs are committed; `make stubs` regenerates them."""
 
 CLUSTER_KEY = "tallymq-cluster"
-"""In the metadata of a call: name of the cluster that it is for. A node of another refuses it, see messaging.proto."""
+"""The gRPC metadata key that names a call's intended cluster. A node of another cluster rejects the call."""

@@ -1,6 +1,6 @@
-"""What a certificate of the cluster's authority says: one profile for `tallymq certs` and for a node letting others in.
+"""The certificate profile of the cluster CA, shared by `tallymq certs` and by nodes that admit new members.
 
-Needs the package cryptography. Keys stay with the callers: this module makes and reads nothing on a disk.
+It needs the `cryptography` package. Callers manage the keys; this module does no file I/O.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 DAYS = 365
-"""How long a certificate is valid where nobody says otherwise."""
+"""The default validity of a certificate."""
 LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 CLOCK_SLACK = timedelta(hours=1)
-"""Certificates are valid from a little before now, for machines whose clock is a little behind."""
+"""Certificates are backdated by this much, for machines whose clocks run behind."""
 _BOTH_ENDS = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
 
 SigningKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
@@ -33,9 +33,9 @@ def leaf(
     days: int = DAYS,
     cluster: str = "",
 ) -> x509.Certificate:
-    """Return a certificate of a node or a client: for its name, this machine's own names and every host.
+    """Return a node or client certificate that is valid for `name`, the loopback names and `hosts`.
 
-    `cluster`: it is of a node of that one, and says so.
+    If `cluster` is set, the certificate also identifies its holder as a node of that cluster.
     """
     names = _alternative_names((name, *LOCAL_HOSTS, *hosts), node_uri(cluster, name) if cluster else "")
     return (
@@ -51,24 +51,24 @@ def leaf(
 
 
 def node_uri(cluster: str, node: str) -> str:
-    """Return the name, beside its host names, that only the certificate of a node has."""
+    """Return the URI subject alternative name that only node certificates have."""
     return f"tallymq://{cluster}/{node}"
 
 
 def named(common_name: str) -> x509.Name:
-    """Return the subject of this common name."""
+    """Return a subject with this common name."""
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
 def common_names(subject: x509.Name) -> list[str]:
-    """Return the common names of a subject: exactly one, if it is one of ours."""
+    """Return the common names of a subject. A certificate issued here has exactly one."""
     return [str(each.value) for each in subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
 
 
 def builder(
     subject: x509.Name, issuer: x509.Name, public_key: ec.EllipticCurvePublicKey, days: int
 ) -> x509.CertificateBuilder:
-    """Return the beginning of a certificate that is valid from now on for `days`."""
+    """Return a builder for a certificate that is valid for `days` from now."""
     now = datetime.now(UTC)
     return (
         x509.CertificateBuilder()
@@ -82,7 +82,7 @@ def builder(
 
 
 def key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
-    """Return what a key may be used for."""
+    """Return the key usage extension for a CA or leaf certificate."""
     return x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=signs_certificates,
@@ -98,7 +98,7 @@ def key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
 
 def _authority_identifier(authority: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     try:
-        # As the authority itself says it: one that `tallymq certs` did not make may have its own way.
+        # Prefer the CA's own identifier: a CA that `tallymq certs` did not create may derive it differently.
         own = authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:
         return x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.public_key())

@@ -1,4 +1,4 @@
-"""Hashes of the keys of encoded records, as queues are chosen by them and lines on ordered topics are named."""
+"""Hashes of record keys, which choose a record's queue and identify its key on key-ordered topics."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ class KeyMissingError(ValueError):
 
 
 def key_hashes(records: bytes) -> tuple[int, ...]:
-    """Return XXH64 (seed 0) of the key of each record of an encoded batch.
+    """Return the XXH64 (seed 0) of each record's key in an encoded batch.
 
-    Raises KeyMissingError, and protobuf's DecodeError for what are no records.
+    Raises KeyMissingError, or protobuf's DecodeError if the bytes are not a RecordBatch.
     """
     keys = [record.key for record in messaging_pb2.RecordBatch.FromString(records).records]
     if not all(keys):

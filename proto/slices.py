@@ -1,4 +1,4 @@
-"""Cutting encoded batches at record boundaries, so that only visible records leave. A bit set is an integer."""
+"""Slices encoded batches at record boundaries, so that only visible records are served. A bit set is an integer."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def are_consecutive(bits: int) -> bool:
 
 
 class Sliced:
-    """An encoded batch that is cut, maybe many times: where its records begin is looked up once, as far as needed."""
+    """An encoded batch that can be sliced repeatedly. It finds record boundaries lazily and caches them."""
 
     def __init__(self, records: bytes) -> None:
         self._records = records
@@ -44,14 +44,14 @@ class Sliced:
         return b"".join(pieces)
 
     def visible(self, crc32c: int, count: int, bits: int) -> tuple[bytes, int]:
-        """Return the selected records and their CRC32C; a batch that is wholly selected is returned untouched."""
+        """Return the selected records and their CRC32C. A fully selected batch is returned unchanged."""
         if bits == (1 << count) - 1:
             return self._records, crc32c
         part = self.cut(bits)
         return part, int(google_crc32c.value(part))
 
     def _look_up(self, count: int) -> None:
-        """Find the ends of the first `count` records, each of which is the start of the next one."""
+        """Find the end positions of the first `count` records. Each is also the start of the next record."""
         records, starts = self._records, self._starts
         position = starts[-1]
         while len(starts) <= count and position < len(records):
@@ -66,10 +66,10 @@ class Sliced:
 
 
 def cut(records: bytes, bits: int) -> bytes:
-    """Return what `Sliced.cut` does, of a batch that is cut once."""
+    """Slice a batch once; see `Sliced.cut`."""
     return Sliced(records).cut(bits)
 
 
 def visible(records: bytes, crc32c: int, count: int, bits: int) -> tuple[bytes, int]:
-    """Return what `Sliced.visible` does, of a batch that is cut once."""
+    """Select the visible records of a batch once; see `Sliced.visible`."""
     return Sliced(records).visible(crc32c, count, bits)

@@ -1,4 +1,4 @@
-"""The machine: one entry in, results and effects out. The same everywhere, always."""
+"""The state machine's entry point: deterministically apply one Raft entry and return its results and effects."""
 
 from __future__ import annotations
 
@@ -112,14 +112,17 @@ _METADATA_COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
 
 
 class UnknownCommandError(Exception):
-    """The entry holds a command these rules do not know: the shard must stop, for skipping it would part replicas."""
+    """The entry has a command that this version does not know. The shard must stop, or its replicas would diverge."""
 
 
 def apply(view: View, entry: Entry, *, metadata_shard: bool = True) -> tuple[tuple[Result, ...], tuple[Effect, ...]]:
-    """Return one result for each command of `entry`, in order, and what changes.
+    """Apply the commands of `entry` in order, and return one result per command and the effects.
 
-    Of effects on one key the later one wins. `metadata_shard` is false in shards that must not hold topics or nodes.
-    Raises UnknownCommandError; any other exception is a bug of these rules, and nothing of the entry has happened.
+    If several effects touch one key, the last wins. `metadata_shard` is false for shards that must not hold topics or
+    nodes.
+
+    Raises UnknownCommandError. Any other exception is a bug in the state machine, and no part of the entry takes
+    effect.
     """
     draft = Draft(view, entry.index, entry.stamped_ms, metadata_shard=metadata_shard)
     results: list[Result] = []
@@ -128,7 +131,7 @@ def apply(view: View, entry: Entry, *, metadata_shard: bool = True) -> tuple[tup
         kind = type(command)
         if kind in _FRAMES:
             results.append(_FRAMES[kind](draft, command, batch_next))
-            # Refused batches have their numbers too: they lie in the entry's bodies.
+            # Rejected batches are numbered too, because their bytes are in the entry's body region.
             batch_next += len(command.batches)  # type: ignore[union-attr]
         elif kind in _COMMANDS:
             results.append(_COMMANDS[kind](draft, command))
@@ -136,6 +139,6 @@ def apply(view: View, entry: Entry, *, metadata_shard: bool = True) -> tuple[tup
             rule = _METADATA_COMMANDS[kind] if metadata_shard else _refuse
             results.append(rule(draft, command))
         else:
-            raise UnknownCommandError(f"no rule for {kind.__name__}")
+            raise UnknownCommandError(f"no handler for command {kind.__name__}")
     transaction.append_visible(draft)
     return tuple(results), draft.effects()

@@ -1,7 +1,7 @@
-"""What consumers say of their leases: acknowledge, negative-acknowledge, extend, release.
+"""Consumer commands on leases: acknowledge, negative-acknowledge, extend and release.
 
-Rule 6: only the token that holds a message may speak of it. Saying again what is so already is fine. A range is taken
-whole or refused whole, except by a release: that returns whatever the token still holds of the range.
+Only the token that holds a message can act on it, and repeating an acknowledgement succeeds. A range is accepted or
+rejected as a whole, except that a release returns whatever part of the range the token still holds.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tallymq.txn.model.state import CursorState, DeadState, GroupState, PieceSta
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """Messages of a range that its token still holds: bits `touched` of the piece that ends at `last_offset`."""
+    """Messages that a token still holds: bits `touched` of the in-flight range that ends at `last_offset`."""
 
     last_offset: int
     piece: PieceState
@@ -35,7 +35,7 @@ _Change = Callable[[GroupState, bytes, CursorState, _Held], CursorState]
 
 
 def acknowledge(draft: Draft, command: Acknowledge) -> RangesDone | Refusal:
-    """Messages are done with."""
+    """Acknowledge leased messages."""
 
     def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
         delete_piece(draft, seat, held.last_offset, held.piece)
@@ -49,7 +49,7 @@ def acknowledge(draft: Draft, command: Acknowledge) -> RangesDone | Refusal:
 
 
 def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDone | Refusal:
-    """Messages must come again, or are dead letters: asked for, or because it was the last attempt."""
+    """Schedule leased messages for redelivery, or dead-letter them on request or after their last attempt."""
     due_ms = draft.stamped_ms + command.delay_ms if command.delay_ms else 0
 
     def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
@@ -70,7 +70,7 @@ def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDo
 
 
 def extend(draft: Draft, command: Extend) -> RangesDone | Refusal:
-    """Leases end later (or sooner): `lease_ms` from now."""
+    """Make leases end `lease_ms` from now, which may also shorten them."""
 
     def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
         cut_out(draft, seat, held.last_offset, held.piece, held.touched)
@@ -83,10 +83,10 @@ def extend(draft: Draft, command: Extend) -> RangesDone | Refusal:
 
 
 def release(draft: Draft, command: Release) -> RangesDone | Refusal:
-    """Messages were not handled: refund the attempt and make them due at once.
+    """Return unhandled messages: refund the attempt and make them due at once.
 
-    An earlier range or failure may have taken some messages of a range out of the lease, behind others of their keys.
-    The rest of the range is released all the same.
+    An earlier range or failure may already have revoked some of them, because they follow another message of the same
+    key. The rest of the range is still released.
     """
 
     def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
@@ -116,7 +116,7 @@ def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, 
     held = _held(draft, seat, cursor, leased, partly)
     if held is None:
         return Refusal.LEASE_LOST
-    # From above: what fails takes others of its key, which are behind it, out of their pieces.
+    # Go from the highest offset down, because a failed message revokes later messages of its key from their ranges.
     for part in reversed(held):
         cursor = change(group, seat, cursor, part)
     if held:
@@ -133,9 +133,9 @@ def _was_leased(cursor: CursorState, leased: LeasedRange) -> bool:
 
 
 def _held(draft: Draft, seat: bytes, cursor: CursorState, leased: LeasedRange, partly: bool) -> list[_Held] | None:
-    """Return what of the range the token holds, None if another lease, or none, holds any of it.
+    """Return the parts of the range that the token holds, or None if any part is waiting, dead or in another lease.
 
-    `partly`: None only if the token also holds nothing of it.
+    With `partly`, return None only if the token also holds no part of the range.
     """
     start, end = leased.first_offset, leased.first_offset + leased.count
     held: list[_Held] = []
@@ -158,7 +158,7 @@ def _held(draft: Draft, seat: bytes, cursor: CursorState, leased: LeasedRange, p
 
 
 def _any_dead(draft: Draft, seat: bytes, start: int, end: int) -> bool:
-    """Return whether any offset of [start, end) is a dead letter: it was given up, so saying "done" is too late."""
+    """Return whether any offset in [start, end) is a dead letter, which can no longer be acknowledged."""
     for _, dead in spanning(draft, keys.dead_key(seat, start), end, DeadState):
         low = max(start - dead.first_offset, 0)
         if bits.unpack(dead.outstanding) & (bits.full(end - dead.first_offset) >> low << low):

@@ -1,7 +1,7 @@
-"""Dead letters: what a group gave up is kept for a time, and then goes with what was stored together with it.
+"""Dead-letter expiry. A dead letter pins the bodies of its Raft entry until it is deleted.
 
-Rule 19: the oldest go, from the lowest offset on, once they are as old as the command says. From then on they count as
-done with, like what was acknowledged, also towards whoever still speaks of a lease of theirs.
+Dead letters are deleted from the lowest offset up, once they are as old as the command requires. After that they count
+as acknowledged, even for a consumer that still uses one of their old leases.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tallymq.txn.model.state import CursorState, DeadState
 
 
 def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Refusal:
-    """Let the oldest dead letters of a group on a queue go, those under at most `limit` keys."""
+    """Delete the oldest dead letters of a group on a queue, at most `limit` keys."""
     group = present(draft, command.group)
     if isinstance(group, Refusal):
         return group
@@ -45,7 +45,7 @@ def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Refusal
 
 
 def first_died_ms(draft: Draft, seat: bytes) -> int | None:
-    """Return when the first dead letter of a group on a queue was given up, None where there is none."""
+    """Return when a group's lowest dead letter on a queue was dead-lettered, or None if it has none."""
     start = keys.dead_key(seat, 0)
     first = draft.range(start, keys.end_of(start[:-8]), 1, DeadState)
     return first[0][1].time_ms if first else None

@@ -1,4 +1,4 @@
-"""Consumer groups: their settings, and where each stands on a queue."""
+"""Consumer groups and their settings."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ LEASE_MS_DEFAULT = 30_000
 BACKOFF_MS_MIN_DEFAULT = 1_000
 BACKOFF_MS_MAX_DEFAULT = 300_000
 POLICIES_MAX = 256
-"""Topic policies of one group. They are stored with the group, which every lease command reads."""
+"""The most topic policies per group. They are stored with the group, which every lease command reads."""
 _NONE = GroupState(0, 0, 0, 0, 0)
 
 Settings = TypeVar("Settings", GroupState, GroupInfo)
 
 
 def default_group(name: str) -> PutGroup:
-    """Return the command that makes a group with default settings, unless it is there by the time of the command."""
+    """Return the command that creates a group with default settings, unless it exists when the command is applied."""
     return PutGroup(
         name, ATTEMPTS_MAX_DEFAULT, LEASE_MS_DEFAULT, BACKOFF_MS_MIN_DEFAULT, BACKOFF_MS_MAX_DEFAULT, new_only=True
     )
 
 
 def put_group(draft: Draft, command: PutGroup) -> Done | Refusal:
-    """Make a group, or change its settings. Who has not heard that one was deleted says nothing of its name."""
+    """Create a group or update its settings. A proposer that has not seen the name's last deletion is rejected."""
     key = keys.group_key(command.name)
     known = draft.get(key, GroupState) or _NONE
     if known.number:
@@ -57,7 +57,7 @@ def put_group(draft: Draft, command: PutGroup) -> Done | Refusal:
 
 
 def put_topic_policy(draft: Draft, command: PutTopicPolicy) -> Done | Refusal:
-    """Set or remove a group's policy for one topic. At the limit, policies of topics that do not exist make way."""
+    """Set or remove a group's policy for one topic. At the limit, policies for nonexistent topics are dropped."""
     group = present(draft, command.name)
     if isinstance(group, Refusal):
         return group
@@ -90,7 +90,7 @@ def on_topic(group: Settings, topic: str) -> Settings:
 
 
 def present(draft: Draft, name: str) -> GroupState | Refusal:
-    """Return a group that takes part; a refusal where there is none, or what is left of it is being removed."""
+    """Return an active group, or a rejection if it does not exist or is being deleted."""
     state = draft.get(keys.group_key(name), GroupState)
     if state is None or not state.number:
         return Refusal.UNKNOWN_GROUP
@@ -98,6 +98,6 @@ def present(draft: Draft, name: str) -> GroupState | Refusal:
 
 
 def backoff_ms(group: GroupState, attempt: int) -> int:
-    """Return how long messages wait after their `attempt`-th delivery failed: it doubles each time, to a maximum."""
+    """Return the wait after delivery number `attempt` failed. It doubles with each attempt, up to a maximum."""
     doublings = min(max(attempt - 1, 0), 40)
     return min(group.backoff_ms_min << doublings, max(group.backoff_ms_max, group.backoff_ms_min))

@@ -1,9 +1,9 @@
-"""Deleting a consumer group: nobody holds messages for it any more, and its dead letters go.
+"""Deleting a consumer group, which stops it from holding back retention and deletes its dead letters.
 
-Rule 18: the metadata shard's log says when a group was deleted. On each shard what the group left goes, in pieces, so
-that no command takes long; meanwhile nobody leases for it, and only then is its name free there. What remains is a
-note by which deletion that was, so that whoever has not heard of it does not bring the group back, and a group that is
-made anew under the name is not taken for the old one.
+The metadata shard's log orders the deletion. Each shard then removes the group's state in chunks, so that no command
+runs long. Meanwhile the group cannot lease, and its name is free on a shard only once the removal is complete. A
+tombstone keeps the index of the deletion, so that a stale proposer cannot bring the group back and a new group of the
+same name is not mistaken for the old one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tallymq.txn.model.state import CursorState, GroupState
 
 
 def delete(draft: Draft, command: DeleteGroup) -> Done | Refusal:
-    """Delete a group: from here on every shard lets go of what it holds for it."""
+    """Mark a group as deleted in the metadata shard. Every shard then removes its state for that group."""
     key = keys.group_key(command.name)
     known = draft.get(key, GroupState)
     if known is None or not known.number:
@@ -32,7 +32,7 @@ def delete(draft: Draft, command: DeleteGroup) -> Done | Refusal:
 
 
 def drop(draft: Draft, command: DropGroup) -> GroupDropped:
-    """Remove what a group of before that deletion left here: at most `limit` things, looking at as many cursors."""
+    """Remove the state of a group that predates the deletion: at most `limit` keys, reading at most as many cursors."""
     key = keys.group_key(command.name)
     known = draft.get(key, GroupState)
     if known is None or not known.number or (known.deletion >= command.deletion and not known.leaving):
@@ -48,7 +48,7 @@ def drop(draft: Draft, command: DropGroup) -> GroupDropped:
 
 
 def _leave(draft: Draft, group: GroupState, limit: int) -> bytes:
-    """Take a group from the queues it stands on; return the key to go on from, empty once it stands on none."""
+    """Remove a group's cursors and their state. Return the key to resume from, or b"" when none are left."""
     under_way = b"" if group.left_from[:1] == keys.CURSORS else group.left_from
     start = keys.cursor_key(under_way[1:21]) if under_way else group.left_from or keys.CURSORS
     cursors = draft.range(start, keys.end_of(keys.CURSORS), limit, CursorState)
@@ -57,13 +57,13 @@ def _leave(draft: Draft, group: GroupState, limit: int) -> bytes:
         seat = key[1:]
         if keys.seat_group(seat) != group.number:
             continue
-        # Mostly it is done with all: then nothing is looked for behind what it was ever given.
+        # Usually the group has finished everything, and skipping the scans avoids their tombstones.
         kinds = OF_GROUP if has_pieces(cursor) or cursor.dead_letters else ()
         left_from, left = remove(draft, seat, kinds, under_way if under_way[1:21] == seat else b"", left)
         if left_from:
             return left_from
         draft.delete(key)
-        # Whoever waits there for a group of this name waits for another one: its place is not known yet.
+        # Wake consumers of this name: they now belong to a new group, which has no position here yet.
         draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
         left -= 1
         if left <= 0:

@@ -1,8 +1,8 @@
-"""Pieces: outstanding messages of one group that share an attempt, a lease and a time.
+"""In-flight ranges: unfinished messages of one group that share an attempt, a lease and a due time.
 
-Rule 4: an offset below the cursor is in exactly one place: in a piece (leased or waiting), among the dead letters, or
-acknowledged. Pieces never overlap, so the piece that holds an offset is the first one whose last offset is not below
-it; and the floor, the first offset not done with, is the first offset of the first piece.
+Every offset below the cursor is in exactly one state: in flight (leased or waiting), a dead letter, or acknowledged.
+Ranges never overlap, so the only range that can hold an offset is the first one whose last offset is not below it. The
+ack watermark, the group's lowest unfinished offset, is the first offset of the first range.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from tallymq.txn.model.state import MARK, CursorState, DeadState, PieceState, Qu
 Spanning = TypeVar("Spanning", PieceState, DeadState)
 
 SPAN_MAX = 16_384
-"""Offsets from the first to the last of a piece, and of the dead letters out of one batch."""
+"""The widest span of offsets in one in-flight range, or in the dead letters from one batch."""
 
 _CHUNK = 16
-"""Keys read at once where nobody knows how many will be wanted."""
+"""Keys per read when the number needed is unknown."""
 
 
 def span(first_offset: int, outstanding: int) -> tuple[int, int, int]:
-    """Return first offset, last offset and bits, without the bits below the first."""
+    """Return the first offset, the last offset, and the bits shifted so that bit 0 is the first offset."""
     below = bits.first(outstanding)
     outstanding >>= below
     first_offset += below
@@ -34,15 +34,15 @@ def span(first_offset: int, outstanding: int) -> tuple[int, int, int]:
 
 
 def in_runs(piece: PieceState, outstanding: int) -> Iterator[tuple[PieceState, int]]:
-    """Yield each run of neighbours as a piece of its own, and its bits."""
+    """Yield a separate range, with its bits, for each run of consecutive offsets."""
     for first, count in bits.runs(outstanding):
         yield replace(piece, first_offset=piece.first_offset + first), bits.full(count)
 
 
 def put_piece(draft: Draft, seat: bytes, outstanding: int, piece: PieceState) -> None:
-    """Store a piece with these bits (counted from its first offset), and what wakes it; nothing if there are none.
+    """Store a range with these bits, counted from its first offset, and its timer. An empty set stores nothing.
 
-    What waits and was never leased has no timer: its group was woken when its turn came.
+    A waiting range that was never leased needs no timer, because its group was woken when it got the key lock.
     """
     if outstanding == 0:
         return
@@ -58,7 +58,7 @@ def put_piece(draft: Draft, seat: bytes, outstanding: int, piece: PieceState) ->
 
 
 def delete_piece(draft: Draft, seat: bytes, last_offset: int, piece: PieceState) -> None:
-    """Remove a piece and what wakes it."""
+    """Delete a range together with its timer and waiting key."""
     draft.delete(keys.piece_key(seat, last_offset))
     if piece.due_ms == 0:
         return
@@ -68,18 +68,18 @@ def delete_piece(draft: Draft, seat: bytes, last_offset: int, piece: PieceState)
 
 
 def overlapping(draft: Draft, seat: bytes, start: int, end: int) -> Iterator[tuple[int, PieceState]]:
-    """Return (last offset, piece) of the pieces that span any of the offsets [start, end), from below."""
+    """Yield (last offset, range) for each range that spans any offset in [start, end), in ascending order."""
     return spanning(draft, keys.piece_key(seat, start), end, PieceState)
 
 
 def spanning(draft: Draft, start_key: bytes, end: int, kind: type[Spanning]) -> Iterator[tuple[int, Spanning]]:
-    """Yield (last offset, state) of what spans any offset from that of `start_key` up to `end`, from below.
+    """Yield (last offset, state) for each value that spans any offset from that of `start_key` up to `end`.
 
-    For what is found by its last offset, and does not reach over others of its kind.
+    The values must be keyed by their last offset and must not overlap. They come in ascending order.
     """
     start, line = keys.number_at(start_key, -8), start_key[:-8]
-    # The last one is looked for first: nearly always it is the only one. Not further than it may reach, for where there
-    # is none the next may be millions of deleted keys away.
+    # Read the last value first, because it is nearly always the only one. Bound the scan by the widest span: otherwise,
+    # if there is no such value, it could cross millions of tombstones.
     end_key, reach = line + keys.number_part(end - 1), line + keys.number_part(end - 1 + SPAN_MAX)
     last = draft.range(end_key, reach, 1, kind)
     if not last or last[0][1].first_offset > start:
@@ -92,12 +92,12 @@ def spanning(draft: Draft, start_key: bytes, end: int, kind: type[Spanning]) -> 
 
 
 def has_pieces(cursor: CursorState) -> bool:
-    """Return whether a group has anything outstanding on a queue: mostly it has not, and none need be looked for."""
+    """Return whether a group has any in-flight range on a queue. Usually it has none, which saves a scan."""
     return bool(cursor.leased or cursor.waiting or cursor.behind)
 
 
 def floor_of(draft: Draft, seat: bytes, cursor: CursorState) -> int:
-    """Return the first offset that a group has not done with: that of its first piece, else the next one to lease."""
+    """Return a group's ack watermark: the start of its first in-flight range, or else the next offset to lease."""
     if not has_pieces(cursor):
         return cursor.next_offset
     start = keys.piece_key(seat, 0)
@@ -106,7 +106,7 @@ def floor_of(draft: Draft, seat: bytes, cursor: CursorState) -> int:
 
 
 def within(piece: PieceState, start: int, end: int) -> int:
-    """Return the piece's outstanding bits at offsets [start, end), counted from its first offset."""
+    """Return the range's outstanding bits at offsets [start, end), counted from its first offset."""
     outstanding = bits.unpack(piece.outstanding)
     low = max(start - piece.first_offset, 0)
     high = min(max(end - piece.first_offset, 0), outstanding.bit_length())
@@ -114,9 +114,9 @@ def within(piece: PieceState, start: int, end: int) -> int:
 
 
 def cut_out(draft: Draft, seat: bytes, last_offset: int, piece: PieceState, middle: int) -> None:
-    """Take the bits `middle`, all there are from the first to the last of them, out of a piece.
+    """Remove the bits `middle` from a range. They must include every outstanding bit between their lowest and highest.
 
-    What is left below and above become two pieces, so that a piece made of the middle overlaps neither.
+    The bits below and above become two ranges, so a new range for the middle overlaps neither.
     """
     delete_piece(draft, seat, last_offset, piece)
     outstanding = bits.unpack(piece.outstanding)
@@ -127,7 +127,7 @@ def cut_out(draft: Draft, seat: bytes, last_offset: int, piece: PieceState, midd
 
 
 def entries_at(draft: Draft, place: bytes, offset: int) -> Iterator[QueueEntry]:
-    """Yield the queue entries from the one that holds `offset` on."""
+    """Yield the queue entries, starting with the one that holds `offset`."""
     until = keys.end_of(keys.entry_key(place, 0)[:-8])
     chunk = 2
     while True:

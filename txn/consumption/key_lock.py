@@ -1,11 +1,12 @@
-"""Turns: on a queue that is ordered by key, a group is given the messages of a key one after the other.
+"""Key locks: on a key-ordered queue, a group receives the messages of each key in sequence.
 
-Rule 14: of the messages of a key that a group has come to and not done with, the first alone is leased or waits for its
-next attempt; the lease of its first attempt may hold some that come right behind it, too. The others wait for their
-turn, which comes when those before them are acknowledged or dead letters: a message that is delivered again holds its
-key. Whoever fails takes out of its lease what is behind it, as if that had never been delivered. Other keys go on.
+Of the unfinished messages of a key that the group's cursor has passed, only the first holds the key's lock and can be
+leased or wait for a retry. The lease for its first attempt may also include the messages right after it. The others are
+blocked until those ahead of them are acknowledged or dead letters, so a message that is being retried keeps the lock.
+When a message fails, later messages of its key are revoked from the lease as if they had never been delivered. Other
+keys are unaffected.
 
-What waits for its turn is in a piece of its own kind, without a lease and without a time, so that the floor knows it.
+Blocked messages are stored as in-flight ranges with no lease and no due time, so the ack watermark accounts for them.
 """
 
 from __future__ import annotations
@@ -28,17 +29,18 @@ from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import MARK, CursorState, Mark, PieceState, QueueState
 
 _CHUNK = 16
-"""Turns read at once where nobody knows how many will be wanted."""
+"""Lock queue keys per read when the number needed is unknown."""
 
 SCANNED_MAX = 1_024
-"""Messages that one Lease command comes to. Where few of them may be leased, the group is woken to go on."""
+"""The most messages that one Lease command scans. If too few can be leased, the group is woken to continue."""
 
 
 def first_token(stamped_ms: int) -> int:
-    """Return the token before the first that a group is given on an ordered queue, or that one made anew is given.
+    """Return the initial `lease_last` of a cursor on a key-ordered queue, or of a recreated group or queue.
 
-    By the time, so that tokens also grow where a topic is deleted and made anew under its name, or a cluster is: what a
-    consumer's database keeps of a key's last token holds for the key's name. Nobody leases 65,536 times a millisecond.
+    It derives from the time, so tokens keep increasing even if the topic or the whole cluster is recreated. That
+    matters because consumers store each key's last fencing token in their databases. It assumes fewer than 65,536
+    leases per millisecond.
     """
     return stamped_ms << 16
 
@@ -46,10 +48,10 @@ def first_token(stamped_ms: int) -> int:
 def come_to(
     draft: Draft, seat: bytes, cursor: CursorState, queue: QueueState, records_max: int, key_records_max: int
 ) -> tuple[int, int, list[tuple[int, int]]]:
-    """Look at the next messages of a queue, as far as `records_max` of them may be leased: nothing is changed.
+    """Scan a queue's next messages until `records_max` of them can be leased. This changes nothing.
 
-    Return the first offset, the bits of those that may be, `key_records_max` of each key that is free, and (offset, key
-    hash) of all that were looked at.
+    Return the first offset, the bits of the leasable messages (at most `key_records_max` for each unlocked key), and
+    (offset, key hash) for every message scanned.
     """
     start = max(cursor.next_offset, queue.first_offset)
     end = min(queue.next_offset, start + SCANNED_MAX)
@@ -81,9 +83,9 @@ def queue_up(
     leased: PieceState,
     taken: int,
 ) -> CursorState:
-    """Note the turns of what a group has come to: the bits `taken` are leased, the others wait for their turn.
+    """Add scanned messages to their lock queues. The bits `taken` are leased, and the others are blocked.
 
-    Each run of neighbours is a piece of its own, for pieces must not reach over one another.
+    Each run of consecutive offsets becomes its own range, because ranges must not overlap.
     """
     if not looked_at:
         return cursor
@@ -97,12 +99,12 @@ def queue_up(
 
 
 def _behind(piece: PieceState) -> PieceState:
-    """Return the piece as it is before the turn of its messages comes."""
+    """Return the range in its blocked state."""
     return replace(piece, attempt=0, lease=0, due_ms=0, consumer=0, refund_expired=False)
 
 
 def following(draft: Draft, seat: bytes, offset: int, count: int) -> list[tuple[int, int]]:
-    """Return the messages right behind one of its key, `count` at most, as (first offset, count) of neighbours."""
+    """Return at most `count` messages that follow `offset` in its key's lock queue, as (first offset, count) runs."""
     ((_, key_hash),) = key_hashes_at(draft, seat[:12], offset, 1)
     start = keys.turn_key(seat, key_hash, offset + 1)
     found: list[tuple[int, int]] = []
@@ -118,9 +120,9 @@ def following(draft: Draft, seat: bytes, offset: int, count: int) -> list[tuple[
 def step_back(
     draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, outstanding: int
 ) -> tuple[CursorState, int]:
-    """Leased messages, already cut out of their piece, failed: return the bits of those that are their keys' first.
+    """Handle failed messages, already cut out of their range, and return the bits of those that hold a key lock.
 
-    The others wait for their turn again, and with them all of these keys that are leased behind one that failed.
+    The others are blocked again, as is every leased message that follows a failed one of the same key.
     """
     foremost: dict[int, int] = {}
     for offset, key_hash in key_hashes_at(draft, seat[:12], piece.first_offset, outstanding):
@@ -140,7 +142,7 @@ def step_back(
 def _call_back(
     draft: Draft, seat: bytes, cursor: CursorState, start: bytes, failed: PieceState, outstanding: int
 ) -> CursorState:
-    """Take what is leased of a key, from the turn `start` on, out of its lease, but what has failed itself."""
+    """Revoke a key's leased messages from lock queue key `start` on, except those that failed themselves."""
     for last_offset, piece, members in _leased_behind(draft, seat, start, failed, outstanding):
         delete_piece(draft, seat, last_offset, piece)
         left, behind = bits.unpack(piece.outstanding), replace(_behind(piece), suspect=failed.suspect)
@@ -158,7 +160,7 @@ def _call_back(
 def _leased_behind(
     draft: Draft, seat: bytes, start: bytes, failed: PieceState, outstanding: int
 ) -> Iterator[tuple[int, PieceState, int]]:
-    """Yield what `_call_back` takes out: last offset and state of each piece, and which bits of it."""
+    """Yield what `_revoke` takes back: the last offset, state and affected bits of each range."""
     until, last_offset, piece, members = keys.end_of(start[:-8]), -1, failed, 0
     while True:
         turns = draft.range(start, until, _CHUNK, Mark)
@@ -182,7 +184,7 @@ def _leased_behind(
 
 
 def done(draft: Draft, seat: bytes, cursor: CursorState, first_offset: int, outstanding: int) -> CursorState:
-    """These messages are acknowledged or dead letters: the next of their keys have their turn."""
+    """Pass the key locks of acknowledged or dead-lettered messages on to the next message of each key."""
     freed: dict[int, None] = {}
     for offset, key_hash in key_hashes_at(draft, seat[:12], first_offset, outstanding):
         draft.delete(keys.turn_key(seat, key_hash, offset))
@@ -197,9 +199,9 @@ def done(draft: Draft, seat: bytes, cursor: CursorState, first_offset: int, outs
 def _give_turn(draft: Draft, seat: bytes, cursor: CursorState, offset: int) -> CursorState:
     last_offset, piece = next(overlapping(draft, seat, offset, offset + 1))
     if piece.lease:
-        # With those before it: its turn came with theirs.
+        # It is already leased, together with the messages ahead of it.
         return cursor
-    assert piece.due_ms == 0, "whoever stands behind another waits for nothing else"
+    assert piece.due_ms == 0, "a blocked message has no due time"
     cut_out(draft, seat, last_offset, piece, 1 << (offset - piece.first_offset))
     put_piece(draft, seat, 1, replace(piece, first_offset=offset, due_ms=draft.stamped_ms))
     draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
@@ -207,14 +209,14 @@ def _give_turn(draft: Draft, seat: bytes, cursor: CursorState, offset: int) -> C
 
 
 def _first(draft: Draft, seat: bytes, key_hash: int) -> int | None:
-    """Return the offset of the first message of a key that the group has come to and not done with."""
+    """Return the offset of the message that holds a key's lock, or None if the key is unlocked."""
     start = keys.turn_key(seat, key_hash, 0)
     found = draft.range(start, keys.end_of(start[:-8]), 1, Mark)
     return keys.number_at(found[0][0], -8) if found else None
 
 
 def key_hashes_at(draft: Draft, place: bytes, first_offset: int, outstanding: int) -> Iterator[tuple[int, int]]:
-    """Yield offset and key hash of each message of a set that is not empty, counted from `first_offset`."""
+    """Yield (offset, key hash) for each bit of a non-empty set whose bit 0 is `first_offset`."""
     entries = entries_at(draft, place, first_offset + bits.first(outstanding))
     entry = next(entries)
     for number in bits.numbers(outstanding):

@@ -1,8 +1,9 @@
-"""Leasing: messages of a queue go to one consumer of a group for a time, first what is due again, then what is new.
+"""Leasing: give messages of a queue to one consumer of a group for a limited time, redeliveries first.
 
-Rule 5: a message is leased to one consumer at a time, and every lease of a group on a queue has a token of its own,
-higher than all before it. On a queue that is ordered by key so is a key (`turn`), and the token is one of its attempts.
-Such a lease may hold several messages of a key. A lease that holds a suspect (`retry`) holds nothing else.
+A message is leased to one consumer at a time. Each lease of a group on a queue has a token higher than all earlier
+ones. On a key-ordered queue, a key is also leased to one consumer at a time (`key_lock`), the token serves as the key's
+fencing token, and a lease may hold several messages of one key. A lease that holds a suspect (`retry`) holds nothing
+else.
 """
 
 from __future__ import annotations
@@ -31,21 +32,21 @@ from tallymq.txn.model.outcomes import Done, Leased, LeasedPiece, Refusal
 from tallymq.txn.model.state import CursorState, GroupState, Mark, PieceState, QueueEntry, QueueState
 
 RECORDS_MAX = SPAN_MAX
-"""Of one lease, whatever is asked: it bounds the bits of a piece, and with them the largest value of a group."""
+"""The most records in one lease. It bounds the bit set of an in-flight range, which is a group's largest value."""
 KEY_RECORDS_MAX = 1_024
-"""Messages of a key in one lease, at most, whatever its consumer asks for."""
+"""The most messages of one key in a lease, whatever the consumer asks for."""
 
 COUNTED_ON_SINCE = 8
-"""Rules version since which the leases of any queue are numbered on from those of the one before it."""
+"""From this state machine version on, lease tokens keep increasing when any queue is recreated."""
 
 _CHUNK = 64
-"""Waiting pieces read at once; each holds a message at least, so the records wanted bound them all."""
+"""Waiting ranges per read. Each has at least one message, so the record limit bounds the total."""
 
 
 class Room:
-    """How much a reader still takes. The first record always fits, whatever its size.
+    """How many more records and bytes a reader accepts. The first record always fits, whatever its size.
 
-    `key_records`: of one key, on a queue that is ordered by key.
+    `key_records` is the limit per key on a key-ordered queue.
     """
 
     def __init__(self, records_max: int, record_bytes_max: int, key_records_max: int = 1) -> None:
@@ -55,9 +56,9 @@ class Room:
         self.is_empty = True
 
     def take(self, entry: QueueEntry, count: int) -> int:
-        """Return how many of `count` records of an entry fit, and count them as taken.
+        """Return how many of `count` records of an entry fit, and deduct them.
 
-        Sizes within a batch are not known here; each record counts as an equal part of it.
+        Individual record sizes are unknown here, so each record counts as an equal share of its batch.
         """
         reference = entry.source.reference
         fitting = min(count, self.records)
@@ -75,7 +76,7 @@ class Room:
 def read_pieces(
     draft: Draft, topic: str, place: bytes, piece: PieceState, outstanding: int, room: Room
 ) -> tuple[list[LeasedPiece], int]:
-    """Return what of a piece fits, as runs within one batch each, and the bits of it that were taken."""
+    """Return the part of a range that fits the budget, as runs within one batch each, and the bits that were taken."""
     found: list[LeasedPiece] = []
     taken = 0
     queue = keys.seat_queue(place)
@@ -99,7 +100,7 @@ def read_pieces(
 
 
 def leased_piece(topic: str, queue: int, entry: QueueEntry, offset: int, count: int, piece: PieceState) -> LeasedPiece:
-    """Return `count` records of a queue entry from `offset` on, with the piece's attempt and lease."""
+    """Return `count` records of a queue entry, starting at `offset`, with the range's attempt and lease."""
     source = entry.source
     selected = bits.unpack(entry.selected) if entry.selected else bits.full(source.reference.count)
     return LeasedPiece(
@@ -122,7 +123,7 @@ def leased_piece(topic: str, queue: int, entry: QueueEntry, offset: int, count: 
 
 
 def lease(draft: Draft, command: Lease) -> Leased | Refusal:
-    """Lease what there is, as far as it fits."""
+    """Lease as many available messages as the command's limits allow."""
     group = present(draft, command.group)
     if isinstance(group, Refusal):
         return group
@@ -157,7 +158,7 @@ def lease(draft: Draft, command: Lease) -> Leased | Refusal:
 
 
 def join_group(draft: Draft, command: JoinGroup) -> Done | Refusal:
-    """Give a group a position on each queue where it has none: on all of them, or on none if it is refused."""
+    """Give a group a position on each queue where it has none. A rejection changes no queue."""
     group = present(draft, command.group)
     if isinstance(group, Refusal):
         return group
@@ -196,11 +197,11 @@ def _lease_waiting(
         if room.records == 0:
             break
         piece = draft.get(keys.piece_key(seat, last_offset), PieceState)
-        assert piece is not None, "a waiting key without its piece"
+        assert piece is not None, "a waiting key without its in-flight range"
         outstanding = bits.unpack(piece.outstanding)
         if piece.suspect:
             if found:
-                # It is the longest due now, so the next lease takes it.
+                # The suspect is now the most overdue, so the next lease takes it.
                 break
             room.records = 1
         leased = replace(stamp, first_offset=piece.first_offset, attempt=piece.attempt + 1, suspect=piece.suspect)
@@ -215,7 +216,7 @@ def _lease_waiting(
         count = taken.bit_count()
         cursor = replace(cursor, waiting=cursor.waiting - count, leased=cursor.leased + count)
         found += pieces
-        # What was delivered before comes alone: it may be what its consumers die of.
+        # A redelivered message comes without its key's later messages, because it may be what crashes consumers.
         count = min(room.key_records - 1, room.records) if cursor.behind and piece.attempt == 0 else 0
         if count:
             behind = key_lock.following(draft, seat, piece.first_offset, count)
@@ -227,7 +228,7 @@ def _lease_waiting(
 def _lease_behind(
     draft: Draft, seat: bytes, cursor: CursorState, behind: list[tuple[int, int]], leased: PieceState, room: Room
 ) -> tuple[CursorState, list[LeasedPiece]]:
-    """Lease messages that are behind one of their key that has just been leased, in their order, as far as they fit."""
+    """Lease the messages that follow a just-leased message of the same key, in order, while they fit."""
     found: list[LeasedPiece] = []
     for first, count in behind:
         for last_offset, piece in list(overlapping(draft, seat, first, first + count)):
@@ -248,7 +249,7 @@ def _lease_behind(
 
 
 def _due(draft: Draft, seat: bytes) -> Iterator[int]:
-    """Yield the last offsets of the pieces whose next attempt is due, longest due first."""
+    """Yield the last offset of each range whose next attempt is due, most overdue first."""
     start = keys.waiting_key(seat, 0, 0)
     end = keys.due_before(start[:-16], draft.stamped_ms)
     while True:
@@ -279,12 +280,12 @@ def _lease_new(
 def _lease_new_in_turn(
     draft: Draft, seat: bytes, cursor: CursorState, queue: QueueState, stamp: PieceState, room: Room
 ) -> tuple[CursorState, list[LeasedPiece]]:
-    """Lease new messages whose keys are free; those of the other keys that lie between them wait for their turn."""
+    """Lease new messages whose keys are unlocked, and block the other messages between them."""
     start, free, looked_at = key_lock.come_to(draft, seat, cursor, queue, room.records, room.key_records)
     leased = replace(stamp, first_offset=start)
     pieces, taken = read_pieces(draft, cursor.topic, seat[:12], leased, free, room) if free else ([], 0)
     if taken != free:
-        # No room for the bytes of this one: the group has come as far as that.
+        # The byte budget ran out at this message, so the cursor stops here.
         looked_at = looked_at[: bits.first(free ^ taken)]
     cursor = key_lock.queue_up(draft, seat, cursor, looked_at, leased, taken)
     if looked_at and room.records and taken == free and cursor.next_offset < queue.next_offset:
@@ -294,7 +295,7 @@ def _lease_new_in_turn(
 
 
 def next_due_ms(draft: Draft, seat: bytes, cursor: CursorState) -> int:
-    """Return when the next redelivery to a group is due, 0 if none waits."""
+    """Return when a group's next redelivery is due, or 0 if none is waiting."""
     if cursor.waiting == 0:
         return 0
     start = keys.waiting_key(seat, 0, 0)

@@ -1,8 +1,8 @@
-"""Removing what lies on a queue, or what one group has there, a little at a time.
+"""Incremental removal of a queue's state, or of one group's state on a queue.
 
-Each step goes on behind the last key that the one before it removed: a store passes over what is deleted one by one, so
-beginning anew each time would take longer each time. What can still change meanwhile lies behind that key, or is of a
-kind whose turn comes later: nothing new is leased, and a lease that ends puts its messages back where they were.
+Each step resumes from the last key that the previous step removed. Restarting from the beginning would get slower each
+time, because the store skips tombstones one by one. Resuming misses nothing: no new lease is granted, and a lease that
+ends meanwhile writes only after that key or to a kind of key that is removed later.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tallymq.txn.model.state import (
 
 
 class Kind(NamedTuple):
-    """What keys of one letter hold, and how one of them is removed with all that belongs to it."""
+    """A key prefix, its value type, and the function that removes one such key with everything that depends on it."""
 
     letter: bytes
     state: type[Any]
@@ -68,7 +68,7 @@ DEAD_LETTERS = Kind(keys.DEAD_LETTERS, DeadState, _dead)
 TURNS = Kind(keys.TURNS, Mark, _plain)
 
 OF_GROUP = (PIECES, DEAD_LETTERS, TURNS)
-"""What a group has at its seat on a queue, beside its cursor."""
+"""The state of a group on a queue, apart from its cursor."""
 OF_QUEUE = (
     PIECES,
     Kind(keys.DELAYED, DelayedState, _delayed),
@@ -79,16 +79,16 @@ OF_QUEUE = (
     TURNS,
     Kind(keys.ENTRIES, QueueEntry, _entry),
 )
-"""What lies at a queue's place."""
+"""All state stored under a `queue_id`."""
 
 
 def remove(
     draft: Draft, where: bytes, kinds: tuple[Kind, ...], left_from: bytes, limit: int, first_key: bytes = b""
 ) -> tuple[bytes, int]:
-    """Remove at most `limit` (1 or more) things at a place or a seat, from the key `left_from` on; empty: all of them.
+    """Remove at most `limit` (at least 1) keys under a `queue_id` or `cursor_id`, resuming at `left_from` if set.
 
-    Nothing of the kind of `first_key` lies before it. Return the key to go on from, empty once nothing is left; and how
-    much of the limit is.
+    `first_key` is a lower bound for the keys of its own kind. Return the key to resume from, which is empty once
+    nothing is left, and the unused part of the limit.
     """
     for kind in kinds:
         if left_from and kind.letter != left_from[:1]:

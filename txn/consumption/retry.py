@@ -1,8 +1,9 @@
 """Leases that end without an acknowledgement.
 
-A failed message waits for its next attempt, or is a dead letter after the last. A message that was released, or whose
-lease expired with `refund_expired`, gets its attempt back and is due at once. The latter becomes a suspect: one of the
-lease's messages may have stopped the consumer, so each is leased alone until it is acknowledged or fails explicitly.
+A failed message waits for its next attempt, or becomes a dead letter after the last. A message that was released, or
+whose lease expired with `refund_expired`, gets its attempt back and is due at once. In the second case it also becomes
+a suspect: one of the lease's messages may have crashed the consumer, so each is leased alone until it is acknowledged
+or fails explicitly.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import CursorState, DeadState, GroupState, PieceState
 
 LEASE_ENDED = "lease ended"
-"""The reason of a dead letter whose last consumer said nothing."""
+"""The reason stored with a dead letter if its last consumer gave none."""
 REFUND_DUE_MS = 1
 """One due time for all refunded messages, so that they come again in offset order whenever they were refunded."""
 
@@ -34,7 +35,7 @@ def retry_or_bury(
     reason: str,
     dead_letter: bool,
 ) -> CursorState:
-    """Let leased messages, already cut out of their piece, wait until `due_ms` (0: the group's back-off) or die."""
+    """Retry or dead-letter failed messages, already cut out of their range. `due_ms` 0 means the group's backoff."""
     group = on_topic(group, cursor.topic)
     parts = [(piece, outstanding)]
     if cursor.together and not dead_letter:
@@ -57,7 +58,7 @@ def retry_or_bury(
 
 
 def refund(draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, outstanding: int) -> CursorState:
-    """Make leased messages, already cut out of their piece, due at once with the attempt count they had before."""
+    """Make leased messages, already cut out of their range, due at once with their previous attempt count."""
     parts = [(piece, outstanding)]
     if cursor.together:
         cursor, outstanding, parts = _step_back(draft, seat, cursor, piece, outstanding)
@@ -72,14 +73,14 @@ def refund(draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, ou
 def _step_back(
     draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, outstanding: int
 ) -> tuple[CursorState, int, list[tuple[PieceState, int]]]:
-    """Put messages back behind the first of their key; return the bits of those firsts, and the pieces they form."""
+    """Block failed messages behind their keys' lock holders. Return the holders' bits and the ranges they form."""
     cursor, firsts = key_lock.step_back(draft, seat, cursor, piece, outstanding)
-    # What stepped back lies between the firsts, and pieces must not overlap.
+    # The blocked messages lie between the lock holders, and ranges must not overlap.
     return cursor, firsts, [(piece, firsts)] if firsts == outstanding else list(in_runs(piece, firsts))
 
 
 def bury(draft: Draft, seat: bytes, piece: PieceState, outstanding: int, reason: str) -> None:
-    """Put messages among the dead letters, by reference."""
+    """Store messages as dead letters, by reference."""
     first_offset, last_offset, outstanding = span(piece.first_offset, outstanding)
     for entry in entries_at(draft, seat[:12], first_offset):
         if entry.first_offset > last_offset:

@@ -1,9 +1,11 @@
-"""Owning queues: a shard takes a queue on, and drops it with all that lies on it.
+"""Queue ownership: a shard creates a queue, and later drops it with all its state.
 
-Rule 8: a queue with a transaction in doubt is not dropped. A queue is marked first: it takes nothing new, so nothing of
-it can become in doubt, and it may be opened again with all its offsets. Then it goes, in pieces, so that no command
-takes long. These commands follow the metadata shard: one that was decided by older metadata than one before it is
-refused, so a leader that lags behind neither opens what is being dropped nor makes again what is gone, at offset 0.
+A queue with a transaction in doubt is never dropped. Dropping first closes the queue: it accepts nothing new, so no
+transaction can become in doubt, and it can still be reopened with its offsets intact. Its state is then removed in
+chunks, so that no command runs long.
+
+These commands follow the metadata shard. One based on older metadata than an earlier command is rejected, so a lagging
+leader can neither reopen a queue that is being dropped nor recreate a dropped one at offset 0.
 """
 
 from __future__ import annotations
@@ -20,9 +22,9 @@ from tallymq.txn.model.state import QueueState
 
 
 def ensure(draft: Draft, command: EnsureQueue) -> Done | Refusal:
-    """Own a queue from now on, open it again, or take its topic's settings over.
+    """Create a queue, reopen it, or update it to its topic's settings.
 
-    The queue count never shrinks; on a topic that is ordered by key it stays.
+    The queue count never decreases, and never changes on a key-ordered topic.
     """
     if _is_behind(draft, command):
         return Refusal.METADATA_BEHIND
@@ -45,7 +47,7 @@ def ensure(draft: Draft, command: EnsureQueue) -> Done | Refusal:
         return Refusal.TOPIC_DELETING
     if known.topic_id > command.topic_id:
         return Refusal.TOPIC_EXISTS
-    # Where order by key was promised no key may ever move to another queue.
+    # On a key-ordered topic, a key must never move to another queue.
     queue_count = known.queue_count if known.ordered_by_key else max(known.queue_count, command.queue_count)
     wanted = replace(
         known,
@@ -61,7 +63,7 @@ def ensure(draft: Draft, command: EnsureQueue) -> Done | Refusal:
 
 
 def drop(draft: Draft, command: DropQueue) -> QueueDropped | Refusal:
-    """Mark a queue, or drop as much of it as `limit` allows."""
+    """Close a queue, and remove as much of it as `limit` allows."""
     if _is_behind(draft, command):
         return Refusal.METADATA_BEHIND
     key = keys.queue_key(command.topic, command.queue)
@@ -74,11 +76,11 @@ def drop(draft: Draft, command: DropQueue) -> QueueDropped | Refusal:
     _follow(draft, command)
     append_visible(draft)
     queue = draft.get(key, QueueState)
-    assert queue is not None, "appending does not drop"
+    assert queue is not None, "appending does not remove a queue"
     marked = replace(queue, dropping=True, removing=queue.removing or command.limit > 0)
     if command.limit > 0:
         place = keys.place_of(command.topic_id, command.queue)
-        # Before its first message there may be millions that were trimmed, which a store would pass over.
+        # Start at the first offset, to skip the tombstones of what may be millions of trimmed entries.
         first_key = keys.entry_key(place, queue.first_offset)
         left_from, _ = remove(draft, place, OF_QUEUE, queue.left_from, command.limit, first_key)
         if not left_from:

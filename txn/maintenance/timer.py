@@ -1,6 +1,6 @@
-"""Timers: what falls due is done by a replicated command, so every replica does it at the same place of the log.
+"""Timers. They fire through the replicated Expire command, so every replica fires them at the same log position.
 
-Rule 7: a timer does what is due now, if it still is; done again, it does nothing.
+A timer rechecks that its work is still due, so firing it again has no effect.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tallymq.txn.model.state import CursorState, GroupState, Mark, PieceState
 
 
 def expire(draft: Draft, command: Expire) -> Expired:
-    """Handle the timers that are due, earliest first."""
+    """Fire the timers that are due, earliest first."""
     limit = max(command.limit, 1)
     due = draft.range(keys.TIMERS, keys.due_before(keys.TIMERS, draft.stamped_ms), limit, Mark)
     handled = 0
@@ -30,13 +30,13 @@ def expire(draft: Draft, command: Expire) -> Expired:
 
 
 def next_timer_ms(draft: Draft) -> int:
-    """Return when the earliest timer is due, 0 if there is none."""
+    """Return when the earliest timer is due, or 0 if there is none."""
     first = draft.range(keys.TIMERS, keys.end_of(keys.TIMERS), 1, Mark)
     return keys.number_at(first[0][0], 1) if first else 0
 
 
 def _fire(draft: Draft, key: bytes, limit: int) -> int:
-    """Handle one timer; return how much work that was, at least 1."""
+    """Fire one timer, and return how much of the limit it used (at least 1)."""
     due_ms, timer, rest = keys.timer_parts(key)
     if timer == keys.Timer.HALF:
         forgotten, complete = transaction.forget(draft, rest, limit)
@@ -55,14 +55,14 @@ def _fire(draft: Draft, key: bytes, limit: int) -> int:
     elif timer == keys.Timer.FRAME:
         frame.forget(draft, *keys.half_name(rest))
     else:
-        raise ValueError(f"a timer of unknown kind {timer}")
+        raise ValueError(f"unknown timer kind {timer}")
     return 1
 
 
 def _end_piece(draft: Draft, due_ms: int, rest: bytes) -> int:
-    """End a lease that ran out, or wake the group for messages whose next attempt is due; return how much work it was.
+    """End an expired lease, or wake the group for a redelivery that is due. Return how much of the limit it used.
 
-    Where a lease may hold several messages of a key, each of them is looked up.
+    If a lease may hold several messages of one key, each message is looked up and counts separately.
     """
     seat, last_offset = rest[:20], keys.number_at(rest, -8)
     piece = draft.get(keys.piece_key(seat, last_offset), PieceState)
@@ -73,7 +73,7 @@ def _end_piece(draft: Draft, due_ms: int, rest: bytes) -> int:
         draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
         return 1
     group = draft.get(keys.group_key(cursor.group), GroupState)
-    assert group is not None, "a group stands on a queue, so it is there"
+    assert group is not None, "a cursor without its group"
     delete_piece(draft, seat, last_offset, piece)
     outstanding = bits.unpack(piece.outstanding)
     if piece.refund_expired:

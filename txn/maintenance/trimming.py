@@ -1,8 +1,8 @@
-"""Trimming: the oldest messages of a queue go, as far as every group has done with them.
+"""Retention: remove a queue's oldest messages once every group has finished with them.
 
-Rule 9: a queue's first offset moves by this command alone, upwards, to the beginning of a batch. It never passes the
-floor of a group that stands on the queue: what is outstanding, waiting for its next attempt or not yet leased stays.
-A dead letter keeps what it refers to, wherever its queue begins.
+Only TrimQueue moves a queue's first offset, and only forward, to the start of a queue entry. It never passes the ack
+watermark of a group with a position on the queue, so messages that are leased, waiting for a retry or not yet delivered
+are kept. A dead letter keeps its own reference to its body, whatever the first offset is.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from tallymq.txn.model.outcomes import QueueTrimmed, Refusal
 from tallymq.txn.model.state import CursorState, QueueEntry, QueueState
 
 _CHUNK = 64
-"""Groups read at once; each costs one more look, for its first piece."""
+"""Cursors per read. Each may cost one more read, for its first in-flight range."""
 
 
 def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Refusal:
-    """Let the oldest batches of a queue go, at most `limit` of them."""
+    """Remove at most `limit` of a queue's oldest batches."""
     append_visible(draft)
     queue = find_made(draft, command.topic, command.topic_id, command.queue)
     if isinstance(queue, Refusal):
@@ -49,10 +49,10 @@ def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Refusal:
 
 
 def trim_until(draft: Draft, queue: QueueState, number: int, now_ms: int, limit: int) -> int:
-    """Return where a queue would begin by its topic's settings alone, having looked at no more than `limit` batches.
+    """Return the first offset that the topic's retention settings alone would keep, reading at most `limit` batches.
 
-    A batch goes once all of it is older than `retention_ms`, or while the queue has more than `retention_bytes`; a
-    limit of 0 is none.
+    A batch can go if it is older than `retention_ms`, or while the queue exceeds `retention_bytes`. A setting of 0
+    means no limit.
     """
     place = keys.place_of(queue.topic_id, number)
     until, excess = queue.first_offset, queue.record_bytes - queue.retention_bytes if queue.retention_bytes else 0
@@ -66,7 +66,7 @@ def trim_until(draft: Draft, queue: QueueState, number: int, now_ms: int, limit:
 
 
 def held_from(draft: Draft, place: bytes, queue: QueueState) -> int:
-    """Return the lowest offset that some group on a queue has not done with, the queue's next one if there is none."""
+    """Return the lowest ack watermark of any group on a queue, or the queue's next offset if it has no groups."""
     lowest = queue.next_offset
     for _, floor in floors(draft, place):
         lowest = min(lowest, floor)
@@ -74,9 +74,9 @@ def held_from(draft: Draft, place: bytes, queue: QueueState) -> int:
 
 
 def is_held(draft: Draft, place: bytes, queue: QueueState) -> bool:
-    """Return whether some group has not done with the oldest batch of a queue, so that nothing can go.
+    """Return whether some group has not finished the queue's oldest batch, so that nothing can be trimmed.
 
-    Whoever holds it is looked for no further than the first who does: groups that nobody uses any more may be many.
+    It stops at the first such group, because there may be many abandoned ones.
     """
     oldest = next(entries_at(draft, place, queue.first_offset), None)
     if oldest is None:
@@ -85,7 +85,7 @@ def is_held(draft: Draft, place: bytes, queue: QueueState) -> bool:
 
 
 def floors(draft: Draft, place: bytes) -> Iterator[tuple[str, int]]:
-    """Yield each group that has a place on a queue, with the first offset that it has not done with."""
+    """Yield the name and ack watermark of each group with a position on a queue."""
     start, until = keys.CURSORS + place, keys.end_of(keys.CURSORS + place)
     while True:
         cursors = draft.range(start, until, _CHUNK, CursorState)

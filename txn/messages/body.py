@@ -1,9 +1,8 @@
-"""Bodies: which Raft entries are still needed for the record batches they carry.
+"""Reference counts that tell the log which Raft entries still hold needed record batches.
 
-Rule 10: the bodies of a Raft entry are needed exactly while a queue entry, delayed or held records, a half batch or a
-dead letter refers to them. How many do is counted (`Draft.need_body`), once for each entry that changes it. A half
-batch refers to its body until it is forgotten; what is leased or waits for an attempt has its queue entry, which
-trimming leaves alone.
+An entry's bodies are needed exactly as long as a queue entry, delayed or held records, a half batch or a dead letter
+refers to them (`Draft.need_body`). A half batch keeps its reference until its record expires. In-flight messages need
+no reference of their own, because trimming never removes their queue entries.
 """
 
 from __future__ import annotations
@@ -23,9 +22,9 @@ _INDEX_MAX = (1 << 64) - 1
 
 
 def needed_bodies(view: View, after_index: int, limit: int, until_index: int = _INDEX_MAX) -> list[int]:
-    """Return at most `limit` Raft indexes above `after_index` whose bodies are needed, ascending, up to `until_index`.
+    """Return at most `limit` indexes in (`after_index`, `until_index`] whose bodies are needed, in ascending order.
 
-    The bound of indexes bounds the work: a store passes over every count that was deleted.
+    `until_index` bounds the work, because the store must skip the tombstone of every deleted count.
     """
     start = keys.body_key(after_index + 1)
     end = keys.body_key(until_index + 1) if until_index < _INDEX_MAX else keys.end_of(keys.BODIES)
@@ -33,15 +32,12 @@ def needed_bodies(view: View, after_index: int, limit: int, until_index: int = _
 
 
 def is_body_needed(view: View, index: int) -> bool:
-    """Return whether something refers to the bodies of a Raft entry."""
+    """Return whether any state refers to the bodies of a Raft entry."""
     return view.get(keys.body_key(index)) is not None
 
 
 def count_all(view: View) -> list[tuple[bytes, bytes]]:
-    """Return key and value of every count, worked out from all that refers to bodies: for a state that has none yet.
-
-    It is what counting along would have left. Reads the whole state, so it is for a start only.
-    """
+    """Recompute the key and value of every reference count from scratch. This reads the whole state."""
     counts: Counter[int] = Counter()
     counts.update(entry.source.reference.index for entry in _all(view, keys.ENTRIES, QueueEntry))
     counts.update(delayed.source.reference.index for delayed in _all(view, keys.DELAYED, DelayedState))

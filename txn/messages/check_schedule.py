@@ -1,10 +1,12 @@
-"""Asking: when a half batch in doubt is asked about next, and what is kept of the checks about it.
+"""The check schedule: when each half batch in doubt is checked next, and its check history.
 
-Rule 12: a half batch with something in doubt stands in exactly one line, that of the group and principal that prepared
-it, at the time of its next check; it leaves the line with the last decision and in no other way. Of its checks there
-is kept how many there were, the first and the last time, whom the last one went to, how many in a row nobody answered
-and how many answers left it in doubt: a fixed size, however long it goes on. A participant (rule 16) stands in the line
-of its coordinator's shard instead; a half batch that follows another in its frame in none, for it is decided with it.
+A half batch with transactions in doubt is in exactly one check queue, that of the producer group and principal that
+prepared it, ordered by the time of its next check. Only its last decision removes it. A participant is in the inquiry
+queue for its coordinator's shard instead. A coordinator sibling is in neither, because it is decided with its
+coordinator.
+
+The history has a fixed size: the number of checks, the first and last check time, the last recipient, the number of
+consecutive unanswered checks, and the number of answers that left the batch in doubt.
 """
 
 from __future__ import annotations
@@ -19,13 +21,13 @@ from tallymq.txn.model.state import MARK, HalfState
 from tallymq.txn.model.types import Role, View
 
 UNANSWERED_MAX = 15
-"""After so many checks in a row that nobody answered somebody is to be told: about an hour, with the usual waits."""
+"""After this many consecutive unanswered checks, a half batch is reported to operators. That takes about an hour."""
 
 _CHUNK = 1_000
 
 
 def schedule(draft: Draft, half: HalfState) -> None:
-    """Let a half batch stand in its line, at the time of its next check; what follows another one stands in none."""
+    """Put a half batch in its check or inquiry queue at its next check time. A coordinator sibling is not queued."""
     if half.role is Role.FOLLOWER:
         return
     draft.put(_key(half), MARK)
@@ -36,7 +38,7 @@ def schedule(draft: Draft, half: HalfState) -> None:
 
 
 def end(draft: Draft, half: HalfState) -> None:
-    """Ask no more: nothing of it is in doubt."""
+    """Stop checking a half batch that has nothing left in doubt."""
     if half.role is Role.FOLLOWER:
         return
     draft.delete(_key(half))
@@ -45,13 +47,13 @@ def end(draft: Draft, half: HalfState) -> None:
 
 
 def decided(draft: Draft, half: HalfState, count: int) -> None:
-    """Count off so many transactions that were decided, if they had been counted as unanswered."""
+    """Subtract `count` decided transactions from the unanswered total, if they were counted in it."""
     if half.unanswered >= UNANSWERED_MAX:
         _count(draft, -count)
 
 
 def record_checks(draft: Draft, command: RecordChecks) -> Done:
-    """Move checks to their next time. A half batch that was decided meanwhile is left alone."""
+    """Record and reschedule checks, ignoring half batches that were decided in the meantime."""
     for check in command.checks:
         half = draft.get(keys.half_key(check.index, check.batch), HalfState)
         if half is None or half.next_check_ms == 0 or half.role is Role.FOLLOWER:
@@ -82,7 +84,7 @@ def _checked(half: HalfState, check: CheckSent, now_ms: int) -> HalfState:
 
 
 def _mark(draft: Draft, before: HalfState, after: HalfState) -> None:
-    """List it, or list it no more, as the checks in a row that nobody answered have become many, or few again."""
+    """Add or remove the unanswered mark when the count of consecutive unanswered checks crosses the threshold."""
     was, now = before.unanswered >= UNANSWERED_MAX, after.unanswered >= UNANSWERED_MAX
     if now and not was:
         draft.put(_unanswered_key(after), MARK)
@@ -115,9 +117,9 @@ def _unanswered_key(half: HalfState) -> bytes:
 
 
 def lines_of(view: View) -> list[tuple[bytes, bytes | None]]:
-    """Return what brings a state of format 2 to format 3: the checks in a line for each group, the old ones gone.
+    """Return the changes that migrate state format 2 to 3, which has one check queue per producer group.
 
-    A value of None: the key goes. Reads all half batches, so it is for a start only.
+    A value of None deletes the key. This reads every half batch in doubt, so it is for startup only.
     """
     changes: list[tuple[bytes, bytes | None]] = []
     start = keys.CHECKS_UNTIL_2
@@ -125,7 +127,7 @@ def lines_of(view: View) -> list[tuple[bytes, bytes | None]]:
         for key, _ in pairs:
             stored = view.get(keys.half_key(*keys.half_name(key)))
             if stored is not None:
-                # First: whoever is cut short in between finds the old key, and does it again.
+                # Write the new key first, so that an interrupted migration still finds the old one and repeats.
                 changes.append((_key(decode(stored, HalfState)), encode(MARK)))
             changes.append((key, None))
         start = pairs[-1][0] + b"\0"

@@ -1,10 +1,11 @@
-"""Coordinators: a transaction over several half batches is decided at one of them, and the others are told.
+"""The coordinator side of a cross-shard transaction, which is decided at one half batch and sent to the others.
 
-Rule 15: a half batch on another shard, a participant, names its coordinator, and is stored before it; the coordinator
-lists it. What is decided there holds for all that is listed, and is kept until each of them has confirmed that it is
-decided so. Whoever asks and is not listed is rolled back, and so is who asks about a coordinator that is not stored:
-that one is fenced, and not stored any more. The fence stands as long as the coordinator might come. A participant on
-the coordinator's own shard was stored before it, so it is decided before it, in the same entry; nobody has to tell it.
+A participant names its coordinator and is stored before it, and the coordinator lists its participants. The
+coordinator's decision applies to all of them and is kept until each has confirmed it.
+
+A participant that asks and is not listed is rolled back. So is one that asks about a coordinator that is not stored:
+that coordinator is then fenced until its deadline, so it can never be stored. A participant on the coordinator's own
+shard is decided in the same entry, just before the coordinator, and needs no RPC.
 """
 
 from __future__ import annotations
@@ -22,18 +23,18 @@ from tallymq.txn.model.state import MARK, CoordinatorState, FenceState, FrameSta
 from tallymq.txn.model.types import Participant, Role, TransactionState
 
 FIRST = 1
-"""The bits of a coordinator's half batch that stand for the transaction: its first record's."""
+"""The bit of a coordinator's half batch that represents the whole transaction: that of its first record."""
 DECIDED_BY = "coordinator"
-"""Who decides participants, on whatever shard."""
+"""The `decided_by` value recorded for participants."""
 
 
 def refusal(draft: Draft, command: PrepareCoordinator | PrepareParticipant) -> Refusal | None:
-    """Return why a frame of one transaction is not stored."""
+    """Return why a coordinator or participant frame cannot be stored, or None if it can."""
     if not all(batch.count for batch in command.batches):
-        # There would be nothing to decide it by.
+        # An empty batch has no bit to decide.
         return Refusal.EMPTY_BATCH
     if isinstance(command, PrepareParticipant):
-        # A fence stands until this: it must not stand for ever.
+        # A fence lasts until this deadline, so the deadline must be bounded.
         too_far = command.coordinator.deadline_ms > draft.stamped_ms + DEADLINE_AHEAD_MS_MAX
         return Refusal.DEADLINE_TOO_FAR if too_far else None
     identity = command.identity
@@ -42,29 +43,30 @@ def refusal(draft: Draft, command: PrepareCoordinator | PrepareParticipant) -> R
 
 
 def store(draft: Draft, command: PrepareCoordinator, first: HalfState) -> None:
-    """Keep what the coordinator lists, with its first half batch."""
+    """Store the participant list under the coordinator's first half batch."""
     reference = first.source.reference
     state = CoordinatorState(tuple(dict.fromkeys(command.participants)), 0)
     draft.put(keys.coordinator_key(reference.index, reference.batch), state)
 
 
 def followers(draft: Draft, half: HalfState) -> list[HalfState]:
-    """Return the other half batches of a coordinator's frame."""
+    """Return the coordinator's siblings: the other half batches of its frame."""
     frame = draft.get(keys.frame_key(half.source.instance, half.source.sequence), FrameState)
     assert frame is not None, "a frame outlives its half batches"
     found = []
     for batch in frame.batches[1:]:
         reference = batch.source.reference
         follower = draft.get(keys.half_key(reference.index, reference.batch), HalfState)
-        assert follower is not None, "it is in doubt as long as the first one is"
+        assert follower is not None, "a sibling exists while its coordinator is in doubt"
         found.append(follower)
     return found
 
 
 def neighbours(draft: Draft, half: HalfState) -> dict[Participant, HalfState]:
-    """Return the participants in doubt that lie on the coordinator's own shard, as they were stored.
+    """Return the participants in doubt on the coordinator's own shard, in storage order.
 
-    A shard does not know its number, but they do: it is the one that they name.
+    A shard does not know its own number. A listed participant is local if the half batch at its index and batch names
+    this coordinator on the participant's shard.
     """
     state = _state(draft, half.source.reference.index, half.source.reference.batch)
     listed = () if state is None else state.participants
@@ -78,9 +80,9 @@ def neighbours(draft: Draft, half: HalfState) -> dict[Participant, HalfState]:
 
 
 def is_part_of(half: HalfState, name: tuple[int, int, int], owner: tuple[str, str]) -> bool:
-    """Return whether a half batch is a participant of the coordinator of this name, and of the same producers.
+    """Return whether a half batch is a participant of the named coordinator and has the same owner.
 
-    `name` is shard, instance and sequence, `owner` group and principal.
+    `name` is (shard, instance, sequence), and `owner` is (producer group, principal).
     """
     named = half.coordinator
     if named is None or (half.producer_group, half.principal) != owner:
@@ -89,7 +91,7 @@ def is_part_of(half: HalfState, name: tuple[int, int, int], owner: tuple[str, st
 
 
 def carry(draft: Draft, half: HalfState, decided: Container[Participant]) -> None:
-    """The transaction was decided: every participant is to be told but those `decided` with it."""
+    """Queue the decision for delivery to every participant except those already `decided` in this entry."""
     index, batch = half.source.reference.index, half.source.reference.batch
     state = _state(draft, index, batch)
     waiting = [] if state is None else [one for one in state.participants if one not in decided]
@@ -106,7 +108,7 @@ def _state(draft: Draft, index: int, batch: int) -> CoordinatorState | None:
 
 
 def confirm(draft: Draft, command: Confirm) -> Done:
-    """Note that participants are decided; with the last of them the decision may be forgotten in its time."""
+    """Record that participants have applied the decision. It can expire once the last one has confirmed."""
     for one in command.confirmations:
         listed = one.participant
         key = keys.carried_key(listed.shard, one.index, one.batch, listed.index, listed.batch)
@@ -114,19 +116,19 @@ def confirm(draft: Draft, command: Confirm) -> Done:
             continue
         draft.delete(key)
         state = _state(draft, one.index, one.batch)
-        assert state is not None, "kept until everybody confirmed"
+        assert state is not None, "a coordinator is kept until every participant confirms"
         draft.put(keys.coordinator_key(one.index, one.batch), replace(state, unconfirmed=state.unconfirmed - 1))
     return Done()
 
 
 def is_needed(draft: Draft, half: HalfState) -> bool:
-    """Return whether somebody has still to be told, so that the decision must not be forgotten."""
+    """Return whether the decision must be kept because some participant has not confirmed it."""
     state = _state(draft, half.source.reference.index, half.source.reference.batch)
     return state is not None and state.unconfirmed > 0
 
 
 def inquire(draft: Draft, command: Inquire) -> Answers:
-    """Answer participants; what is not known here is rolled back, for ever."""
+    """Answer participants. A transaction that is unknown here is permanently rolled back."""
     return Answers(tuple([_answer(draft, question) for question in command.questions]))
 
 
@@ -139,7 +141,7 @@ def _answer(draft: Draft, question: Question) -> TransactionState:
     if half is None or half.role is not Role.COORDINATOR or (half.producer_group, half.principal) != owner:
         _fence(draft, question)
         return TransactionState.ROLLED_BACK
-    assert first is not None, "there is a half batch of it"
+    assert first is not None, "the half batch was found through this reference"
     state = _state(draft, first.index, first.batch)
     if state is None or question.participant not in state.participants:
         return TransactionState.ROLLED_BACK
@@ -147,14 +149,14 @@ def _answer(draft: Draft, question: Question) -> TransactionState:
 
 
 def outcome(half: HalfState) -> TransactionState:
-    """Return what became of a coordinator's transaction."""
+    """Return the state of a half batch that is decided as a whole."""
     if half.committed:
         return TransactionState.COMMITTED
     return TransactionState.ROLLED_BACK if half.rolled_back else TransactionState.IN_DOUBT
 
 
 def _fence(draft: Draft, question: Question) -> None:
-    """Keep a coordinator away for as long as it may be stored."""
+    """Keep a coordinator from being stored until its deadline has passed."""
     name = question.coordinator
     if draft.stamped_ms > name.deadline_ms:
         return
@@ -167,7 +169,7 @@ def _fence(draft: Draft, question: Question) -> None:
 
 
 def forget_fence(draft: Draft, part: bytes) -> None:
-    """Take a fence down whose deadline is over: from now on the deadline itself keeps the coordinator away."""
+    """Delete a fence whose deadline has passed. From then on, the deadline itself rejects the coordinator."""
     key = keys.FENCES + part
     fence = draft.get(key, FenceState)
     if fence is not None and draft.stamped_ms > fence.deadline_ms:

@@ -1,4 +1,4 @@
-"""Delayed records: what waits for its delivery time has no offset, and stands in no line."""
+"""Delayed records. Until its delivery time, a record has no offset and is in no hold queue."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from tallymq.txn.model.state import DelayedState, Source
 
 
 def due_later(times: bytes, selected: int, now_ms: int) -> dict[int, int]:
-    """Return the bits of `selected` whose delivery time is still to come, by that time.
+    """Return the bits of `selected` that are not due yet, grouped by delivery time.
 
-    `times` is eight bytes a record, big-endian.
+    `times` has eight big-endian bytes per record.
     """
     later: dict[int, int] = {}
     while selected:
@@ -27,9 +27,9 @@ def due_later(times: bytes, selected: int, now_ms: int) -> dict[int, int]:
 
 
 def delay(draft: Draft, topic: str, number: int, source: Source, later: dict[int, int], key_hashes: bytes) -> int:
-    """Keep records back until their delivery times; return all their bits.
+    """Store records until their delivery times, and return their bits.
 
-    `key_hashes`: of all records of the batch, packed, on a queue that is ordered by key, else empty.
+    `key_hashes` has the packed hashes of the whole batch on a key-ordered queue, and is empty otherwise.
     """
     if not later:
         return 0
@@ -53,9 +53,9 @@ def delay(draft: Draft, topic: str, number: int, source: Source, later: dict[int
 
 
 def _merged(packed: bytes, known: int, more: int, key_hashes: bytes) -> bytes:
-    """Return the key hashes of the records `known`, which are `packed`, with those of `more` records among them.
+    """Merge the key hashes of the records `more` into `packed`, the hashes of the records `known`.
 
-    `key_hashes` as in `delay`. Where a batch is decided one by one each costs no look at the others.
+    `key_hashes` is as in `delay`. Nothing is unpacked, so deciding a batch record by record stays cheap.
     """
     if not key_hashes:
         return b""
@@ -69,7 +69,7 @@ def _merged(packed: bytes, known: int, more: int, key_hashes: bytes) -> bytes:
 
 
 def release(draft: Draft, due_ms: int, rest: bytes) -> None:
-    """Give delayed records their offsets, or their places in the lines of their keys: their time has come."""
+    """Append delayed records that are now due, or put them in their hold queues on a key-ordered queue."""
     place, (index, batch) = rest[:12], keys.half_name(rest)
     key = keys.delayed_key(place, due_ms, index, batch)
     delayed = draft.get(key, DelayedState)
@@ -80,7 +80,7 @@ def release(draft: Draft, due_ms: int, rest: bytes) -> None:
     number = int.from_bytes(place[8:], "big")
     selected = bits.unpack(delayed.selected)
     if delayed.key_hashes:
-        # In the order of the due times, however many timers one entry handles.
+        # Flush before and after, so that offsets follow due times when one entry fires several timers.
         hold_queue.append_freed(draft)
         records = dict(zip(bits.numbers(selected), hold_queue.unpack(delayed.key_hashes), strict=True))
         hold_queue.settle(draft, delayed.topic, number, delayed.source, due=records, gone={})

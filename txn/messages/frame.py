@@ -1,9 +1,9 @@
-"""Frames: each is stored once, however often it is sent, and never after its deadline.
+"""Frame deduplication: a frame is stored at most once, however often it is sent, and never after its deadline.
 
-Rule 1: a stored frame answers a repetition as it answered the first time. Another frame with its identity is refused. A
-frame not stored is refused after its deadline; until then what was stored is remembered. So a client that sends a
-frame again until the deadline has it stored once at most. A refusal speaks of one sending: the frame of an earlier one
-that was not answered may be stored, and forgotten since.
+A duplicate of a stored frame gets the original reply, and a different frame with the same identity is rejected. A
+stored frame is remembered until its deadline, and an unknown frame is rejected after it, so a client can safely retry
+until the deadline. A rejection covers only one attempt: an earlier attempt that went unanswered may have been stored
+and since forgotten.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from tallymq.txn.model.state import FrameBatch, FrameState, QueueState, Source
 from tallymq.txn.model.types import Batch, Participant, Reference, Struct
 
 DEADLINE_AHEAD_MS_MAX = 15 * 60 * 1000
-"""A frame is remembered until its deadline; without a bound one client could make the shard remember for ever."""
+"""A frame is remembered until its deadline, so this bounds how long a client can make the shard remember it."""
 
 DELIVERY_AHEAD_MS_MAX = 40 * 24 * 60 * 60 * 1000
-"""A delayed message pins its batch in the log; 40 days is what delayed queues elsewhere offer at most."""
+"""A delayed message pins its batch in the log. 40 days matches the longest delay that other brokers offer."""
 
 
 def known(draft: Draft, frame: Publish | Prepare) -> FrameState | Refusal | None:
-    """Return what is stored under the frame's identity, a refusal if it must not be stored, None if it may be."""
+    """Return the stored frame if this is a duplicate, a rejection if it must not be stored, or None if it may be."""
     identity = frame.identity
     stored = draft.get(keys.frame_key(identity.instance, identity.sequence), FrameState)
     if stored is not None:
@@ -41,7 +41,7 @@ def known(draft: Draft, frame: Publish | Prepare) -> FrameState | Refusal | None
 
 
 def _remember_longer(draft: Draft, stored: FrameState, frame: Publish | Prepare) -> FrameState:
-    """Remember a frame that was sent again with a later deadline until that one."""
+    """Extend the deduplication record of a frame that was resent with a later deadline."""
     identity = frame.identity
     deadline_ms = min(identity.deadline_ms, draft.stamped_ms + DEADLINE_AHEAD_MS_MAX)
     if deadline_ms <= stored.deadline_ms:
@@ -52,14 +52,14 @@ def _remember_longer(draft: Draft, stored: FrameState, frame: Publish | Prepare)
 
 
 def _store(draft: Draft, instance: int, sequence: int, state: FrameState) -> None:
-    """Store a frame, and when to forget it, unless half batches of its own are still remembered."""
+    """Store a frame's record, and set its expiry timer unless it still has half batches."""
     draft.put(keys.frame_key(instance, sequence), state)
     if state.halves_left == 0:
         draft.put_timer(state.deadline_ms + 1, keys.Timer.FRAME, keys.half_part(instance, sequence))
 
 
 def forget_half(draft: Draft, source: Source) -> None:
-    """One half batch of a frame is forgotten: with the last one the frame goes, but never before its deadline."""
+    """Note that one half batch of a frame has expired. The frame expires with the last, but not before its deadline."""
     key = keys.frame_key(source.instance, source.sequence)
     state = draft.get(key, FrameState)
     assert state is not None, "a frame outlives its half batches"
@@ -71,7 +71,7 @@ def forget_half(draft: Draft, source: Source) -> None:
 
 
 def forget(draft: Draft, instance: int, sequence: int) -> None:
-    """Forget a frame whose deadline is over; one that was sent again with a later deadline stays."""
+    """Delete a frame's record if its deadline has passed. A retry may have extended the deadline."""
     key = keys.frame_key(instance, sequence)
     state = draft.get(key, FrameState)
     if state is not None and state.halves_left == 0 and draft.stamped_ms > state.deadline_ms:
@@ -106,7 +106,7 @@ class _Listed(Struct, frozen=True):
 
 
 def joint_crc32(frame: Publish | Prepare) -> int:
-    """Return the checksum of what a frame says of a transaction over several half batches; 0 if it says nothing."""
+    """Return the checksum of a frame's coordinator or participant list, or 0 if it has neither."""
     if isinstance(frame, PrepareCoordinator):
         return crc32(encode(_Listed(frame.participants)), 1) or 1
     if isinstance(frame, PrepareParticipant):
@@ -115,17 +115,17 @@ def joint_crc32(frame: Publish | Prepare) -> int:
 
 
 def times_crc32(batch: Batch) -> int:
-    """Return the checksum of a batch's delivery times, 0 if it has none."""
+    """Return the checksum of a batch's delivery times, or 0 if it has none."""
     return crc32(pack_times(batch)) if batch.delivery_times_ms else 0
 
 
 def pack_times(batch: Batch) -> bytes:
-    """Return eight bytes for each record: its delivery time, 0 for what is in the past anyway."""
+    """Pack a batch's delivery times as eight bytes per record. Negative times become 0."""
     return b"".join(max(time_ms, 0).to_bytes(8, "big") for time_ms in batch.delivery_times_ms)
 
 
 def queues_for(draft: Draft, frame: Publish | Prepare) -> list[QueueState] | Refusal:
-    """Return the queue of each batch, or why the frame as a whole is refused."""
+    """Return the queue of each batch, or a rejection of the whole frame."""
     queues: list[QueueState] = []
     seen: set[tuple[str, int]] = set()
     for batch in frame.batches:
@@ -142,7 +142,7 @@ def queues_for(draft: Draft, frame: Publish | Prepare) -> list[QueueState] | Ref
 
 
 def sources(draft: Draft, frame: Publish | Prepare, batch_first: int) -> list[Source]:
-    """Return where each batch of the frame is; `batch_first` is the number of its first batch within the entry."""
+    """Return the source of each batch; `batch_first` is the number of the frame's first batch within the entry."""
     made: list[Source] = []
     position = 0
     identity = frame.identity
@@ -154,7 +154,7 @@ def sources(draft: Draft, frame: Publish | Prepare, batch_first: int) -> list[So
 
 
 def remember(draft: Draft, frame: Publish | Prepare, batches: list[FrameBatch]) -> FrameState:
-    """Store the frame: until its deadline, a prepare frame at least as long as its half batches."""
+    """Record a frame until its deadline. A prepare frame is also kept as long as any of its half batches."""
     identity = frame.identity
     prepared = isinstance(frame, Prepare)
     state = FrameState(
@@ -171,14 +171,14 @@ def remember(draft: Draft, frame: Publish | Prepare, batches: list[FrameBatch]) 
 
 
 def stored_reply(state: FrameState, *, repeated: bool) -> Stored:
-    """Return the answer to a publish frame."""
+    """Return the result for a publish frame."""
     return Stored(
         tuple([StoredBatch(batch.queue, batch.first_offset, batch.visible_count) for batch in state.batches]), repeated
     )
 
 
 def prepared_reply(state: FrameState, *, repeated: bool) -> Prepared:
-    """Return the answer to a prepare frame."""
+    """Return the result for a prepare frame."""
     halves = []
     for batch in state.batches:
         reference = batch.source.reference

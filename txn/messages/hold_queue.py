@@ -1,11 +1,12 @@
-"""Lines: on a queue that is ordered by key, messages of one key become visible in the order they were stored in.
+"""Per-key hold queues: on a key-ordered queue, messages with the same key become visible in storage order.
 
-Rule 13: a message takes its place in the line of its key when it is prepared or published. It gets its offset once it
-is decided, due, and nobody who stands before it is in doubt; one that is rolled back leaves, and those behind it go on.
-It waits for decisions alone, never for what becomes of messages that have their offsets, so nobody waits for himself.
-What is not due yet stands in no line; once it is, it has the place at which it was stored.
+A message enters its key's hold queue when it is prepared or published. It gets an offset once it is decided and due and
+no message ahead of it is in doubt. A rolled-back message leaves the queue and unblocks those behind it. A message waits
+only for decisions, never for the consumption of visible messages, so a consumer that also produces cannot deadlock. A
+delayed message enters only when it is due, and then takes its original position.
 
-Only keys with something in doubt have a line. It is a range of keys in the store: its length costs nobody anything.
+Only keys with a message in doubt have a hold queue. It is a key range in the store, so its length affects no other
+command.
 """
 
 from __future__ import annotations
@@ -22,41 +23,41 @@ from tallymq.txn.model.draft import Draft, Freed
 from tallymq.txn.model.state import HeldState, LineState, Source
 
 FREED_MAX = 4_096
-"""Messages that one entry lets go on behind those it decides; a timer lets the others go, so no entry takes long."""
+"""How many blocked messages one entry releases. A timer releases the rest, which keeps every entry short."""
 
 _CHUNK_MAX = 256
 _IN_DOUBT = LineState(held=False)
 _HELD = LineState(held=True)
 
 KeyHashes = Mapping[int, int]
-"""Key hash of each record, by its number within the batch, ascending."""
+"""Maps record numbers within a batch, in ascending order, to key hashes."""
 
 
 def pack(key_hashes: Iterable[int]) -> bytes:
-    """Return key hashes as they are stored: eight bytes each, big-endian."""
+    """Pack key hashes for storage, as eight big-endian bytes each."""
     values = tuple(key_hashes)
     return struct.pack(f">{len(values)}Q", *values)
 
 
 def unpack(packed: bytes) -> tuple[int, ...]:
-    """Return the key hashes that `pack` stored."""
+    """Decode the result of `pack`."""
     return struct.unpack(f">{len(packed) >> 3}Q", packed)
 
 
 def hashes_of(selected: int, packed: bytes) -> KeyHashes:
-    """Return the key hashes of the `selected` records of a batch; `packed` has those of all its records."""
+    """Return the key hashes of the `selected` records; `packed` has the hashes of the whole batch."""
     return {record: keys.number_at(packed, record << 3) for record in bits.numbers(selected)}
 
 
 def stand(draft: Draft, place: bytes, source: Source, stored: KeyHashes) -> None:
-    """Take the places of half messages."""
+    """Add half messages to their hold queues."""
     reference = source.reference
     for record, key_hash in stored.items():
         draft.put(keys.line_key(place, key_hash, reference.index, reference.batch, record), _IN_DOUBT)
 
 
 def hold_back(draft: Draft, topic: str, number: int, source: Source, published: KeyHashes) -> int:
-    """Put published messages whose keys have lines behind them; return their bits. The others are visible now."""
+    """Hold the published messages whose keys have a hold queue, and return their bits. The others are visible now."""
     state = queue.load(draft, topic, number)
     if not state.in_doubt and not state.held:
         return 0
@@ -75,9 +76,9 @@ def hold_back(draft: Draft, topic: str, number: int, source: Source, published: 
 
 
 def settle(draft: Draft, topic: str, number: int, source: Source, *, due: KeyHashes, gone: KeyHashes) -> None:
-    """Let decided messages that are `due` go on in their lines, and those that are `gone` leave them.
+    """Mark the `due` messages as decided, remove the `gone` ones, and advance their hold queues.
 
-    What may become visible is appended by `append_freed`: it has its place from here on.
+    Messages that become visible are collected in the draft, and `append_freed` gives them their offsets.
     """
     place, reference = keys.place_of(queue.load(draft, topic, number).topic_id, number), source.reference
     for record, key_hash in gone.items():
@@ -89,19 +90,19 @@ def settle(draft: Draft, topic: str, number: int, source: Source, *, due: KeyHas
 
 
 def go_on(draft: Draft, rest: bytes) -> None:
-    """Let go what an entry before this one had no room for: `rest` names the line."""
+    """Continue releasing a hold queue at which an earlier entry reached `FREED_MAX`. `rest` identifies the queue."""
     place, key_hash = rest[:12], keys.number_at(rest, 12)
     start = keys.line_start(place, key_hash)
     front = draft.range(start, keys.end_of(start), 1, LineState)
     if not front or not front[0][1].held:
         return
     held = draft.get(keys.held_key(place, *keys.line_message(front[0][0])[:2]), HeldState)
-    assert held is not None, "a message is held in a line and nowhere else"
+    assert held is not None, "a held message without its HeldState"
     _advance(draft, held.topic, int.from_bytes(place[8:], "big"), [key_hash])
 
 
 def append_freed(draft: Draft) -> None:
-    """Give what nobody stands before any more its offsets: one queue entry for each batch, as they were stored."""
+    """Give released messages their offsets, as one queue entry per batch, in storage order."""
     freed, draft.freed = draft.freed, {}
     for name in sorted(freed):
         batch = freed[name]
@@ -124,20 +125,20 @@ def _hold(draft: Draft, topic: str, number: int, source: Source, selected: int) 
 
 
 def _advance(draft: Draft, topic: str, number: int, key_hashes: Iterable[int]) -> None:
-    """Take what is held at the front of lines out of them: nobody stands before it."""
+    """Release the decided messages at the front of these keys' hold queues."""
     state = queue.load(draft, topic, number)
     place = keys.place_of(state.topic_id, number)
     freed: dict[tuple[int, int], dict[int, int]] = {}
     count = 0
     fronts = ((key_hash, message) for key_hash in key_hashes for message in _front(draft, place, key_hash))
-    # Mostly only what was just decided was held: then nothing is looked for behind it.
+    # Stop once every held message is released, which usually avoids a further range read.
     for key_hash, (index, batch, record) in islice(fronts, state.held):
         freed.setdefault((index, batch), {})[record] = key_hash
         count += 1
     for name, records in freed.items():
         key = keys.held_key(place, *name)
         held = draft.get(key, HeldState)
-        assert held is not None, "a message is held in a line and nowhere else"
+        assert held is not None, "a held message without its HeldState"
         left = bits.unpack(held.selected) ^ bits.of(records)
         if left:
             draft.put(key, replace(held, selected=bits.pack(left)))
@@ -151,10 +152,10 @@ def _advance(draft: Draft, topic: str, number: int, key_hashes: Iterable[int]) -
 
 
 def _front(draft: Draft, place: bytes, key_hash: int) -> Iterator[tuple[int, int, int]]:
-    """Yield index, batch and record of each held message up to the first in doubt, taking it out of the line."""
+    """Remove and yield (index, batch, record) of each held message ahead of the first one in doubt."""
     start = keys.line_start(place, key_hash)
     end = keys.end_of(start)
-    # One at first: where that is in doubt, the next may stand behind many that were rolled back.
+    # Read one key first: if it is in doubt, reading on might scan the tombstones of many rolled-back messages.
     chunk, is_first = 1, True
     while True:
         found = draft.range(start, end, chunk, LineState)

@@ -1,7 +1,7 @@
-"""Participants: half batches that are decided as their coordinator is, on whatever shard that one is.
+"""The participant side of a cross-shard transaction.
 
-Rule 16: only the decision of the coordinator it names takes a participant out of doubt. Until then it asks: it stands
-in one line, that of its coordinator's shard, at the time of its next question.
+Only the decision of the coordinator that it names can resolve a participant. Until then the participant polls: it is in
+the inquiry queue for its coordinator's shard, ordered by the time of its next inquiry.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tallymq.txn.model.types import TransactionState
 
 
 def resolve(draft: Draft, command: Resolve) -> Resolved:
-    """Decide participants as their coordinators were; saying it again is fine."""
+    """Apply coordinators' decisions to their participants. This is idempotent."""
     return Resolved(tuple([_resolve_one(draft, resolution) for resolution in command.resolutions]))
 
 

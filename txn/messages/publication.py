@@ -1,4 +1,4 @@
-"""Publishing: a frame of messages visible at once, or each at its delivery time. All of a frame, or nothing."""
+"""Publishing: store a frame atomically, with each message visible at once or at its delivery time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Refusa
     if isinstance(queues, Refusal):
         return queues
     if any(state.ordered_by_key for state in queues):
-        # What this entry decided before has its place before these.
+        # Messages committed earlier in this entry must get their offsets first.
         append_visible(draft)
     stored: list[FrameBatch] = []
     for batch, source, state in zip(command.batches, frame.sources(draft, command, batch_first), queues, strict=True):

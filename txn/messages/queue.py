@@ -1,7 +1,7 @@
-"""Queues: ordered logs of references with dense offsets.
+"""Queues: ordered logs of batch references with dense offsets.
 
-Rule 3: an offset is given when a record becomes visible, in the order of the log, and never given again. What waits for
-its delivery time (`delayed`), or in the line of its key (`line`), has no offset.
+A record gets its offset when it becomes visible, in log order, and offsets are never reused. A record that waits for
+its delivery time (`delayed`) or behind another of its key (`hold_queue`) has no offset yet.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tallymq.txn.model.types import Batch
 
 
 def find_for_frame(draft: Draft, batch: Batch) -> QueueState | Refusal:
-    """Return the queue a batch is for, or why the batch cannot be stored."""
+    """Return the queue that a batch is addressed to, or why the batch cannot be stored."""
     queue = draft.get(keys.queue_key(batch.topic, batch.queue), QueueState)
     if queue is None:
         return Refusal.UNKNOWN_QUEUE
@@ -33,7 +33,7 @@ def find_for_frame(draft: Draft, batch: Batch) -> QueueState | Refusal:
 
 
 def find_made(draft: Draft, topic: str, topic_id: int, number: int) -> QueueState | Refusal:
-    """Return a queue of just this topic, not of one made anew under its name, or why there is none."""
+    """Return a queue of the topic with this id, or a rejection. A recreated topic of the same name does not match."""
     queue = draft.get(keys.queue_key(topic, number), QueueState)
     if queue is None or queue.topic_id != topic_id:
         return Refusal.UNKNOWN_QUEUE
@@ -41,16 +41,16 @@ def find_made(draft: Draft, topic: str, topic_id: int, number: int) -> QueueStat
 
 
 def load(draft: Draft, topic: str, number: int) -> QueueState:
-    """Return a queue that must be there, because something of it is."""
+    """Return a queue that must exist because other state refers to it."""
     queue = draft.get(keys.queue_key(topic, number), QueueState)
-    assert queue is not None, "a queue went before what lies on it"
+    assert queue is not None, "a queue was removed before the state that refers to it"
     return queue
 
 
 def append(draft: Draft, topic: str, number: int, source: Source, selected: int, key_hashes: bytes = b"") -> int:
-    """Give the `selected` records of a batch the next offsets; return the first. The queue must be there.
+    """Give the `selected` records of a batch the next offsets of an existing queue, and return the first offset.
 
-    `key_hashes`: of these records, packed, on a queue that is ordered by key.
+    On a key-ordered queue, `key_hashes` has the packed hashes of those records.
     """
     queue = load(draft, topic, number)
     count = selected.bit_count()
@@ -73,6 +73,6 @@ def append(draft: Draft, topic: str, number: int, source: Source, selected: int,
 
 
 def bytes_of(entry: QueueEntry) -> int:
-    """Return the share of its batch's bytes that a queue entry stands for."""
+    """Return a queue entry's proportional share of its batch's bytes."""
     reference = entry.source.reference
     return reference.length * entry.count // reference.count

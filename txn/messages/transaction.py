@@ -1,7 +1,7 @@
-"""Transactions: a half batch of N records is N transactions, and a transaction is a bit.
+"""Transactions: a half batch of N records is N transactions, each represented by one bit.
 
-Rule 2: the first decision wins. The same decision again is fine, the opposite one changes nothing and is told so. What
-is in doubt stays until somebody decides; what is decided is remembered for `DECIDED_KEPT_MS`, then forgotten.
+The first decision wins. Repeating it succeeds; the opposite decision changes nothing and is reported to the caller. A
+transaction stays in doubt until it is decided. A fully decided batch is kept for `DECIDED_KEPT_MS`, then expires.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tallymq.txn.model.types import Coordinator, Role, TransactionState
 
 
 class Wish(IntEnum):
-    """What a decision asks for."""
+    """The outcome that a decision requests."""
 
     COMMIT = 1
     ROLL_BACK = 2
@@ -34,10 +34,10 @@ TRANSITIONS: dict[TransactionState, dict[Wish, TransactionState]] = {
     TransactionState.COMMITTED: {Wish.COMMIT: TransactionState.COMMITTED},
     TransactionState.ROLLED_BACK: {Wish.ROLL_BACK: TransactionState.ROLLED_BACK},
 }
-"""What a decision makes of a transaction. What is not in the table is refused and changes nothing."""
+"""The state transitions of a transaction. A decision that is not listed is rejected and changes nothing."""
 
 DECIDED_KEPT_MS = 60 * 60 * 1000
-"""A decision whose answer was lost is asked again within seconds, by a check within minutes: an hour is ample."""
+"""A decision whose reply was lost is retried within seconds, or checked within minutes, so an hour is ample."""
 
 _REFUSED = {refusal: DecisionOutcome(0, 0, refusal) for refusal in Refusal}
 _AS_ASKED = DecisionOutcome(0, 0)
@@ -93,7 +93,7 @@ def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Refu
 
 
 def _roles(command: Prepare) -> tuple[list[Role], Coordinator | None]:
-    """Return the role of each half batch of a frame, and whom they name."""
+    """Return the role of each half batch of a frame, and their coordinator if they are participants."""
     count = len(command.batches)
     if isinstance(command, PrepareParticipant):
         return [Role.PARTICIPANT] * count, command.coordinator
@@ -106,7 +106,7 @@ def _store_in_doubt(draft: Draft, half: HalfState) -> None:
     index, batch = half.source.reference.index, half.source.reference.batch
     draft.need_body(index)
     if half.source.reference.count == 0:
-        # Nothing to decide, so nothing to ask about: as if the last decision had been made.
+        # An empty batch needs no checks, so treat it as fully decided.
         draft.put(keys.half_key(index, batch), replace(half, next_check_ms=0))
         draft.put_timer(draft.stamped_ms + DECIDED_KEPT_MS, keys.Timer.HALF, keys.half_part(index, batch))
         return
@@ -116,7 +116,7 @@ def _store_in_doubt(draft: Draft, half: HalfState) -> None:
 
 
 def decide(draft: Draft, command: Decide) -> Decided:
-    """Decide transactions; each decision of the command has an outcome of its own."""
+    """Apply the decisions of a command, each with its own outcome."""
     both = contradicted(command.decisions)
     return Decided(tuple([_decide_one(draft, command, decision, both) for decision in command.decisions]))
 
@@ -145,10 +145,10 @@ def _decide_one(draft: Draft, command: Decide, decision: Decision, both: dict[tu
 
 
 def _decide_each(draft: Draft, half: HalfState, decided_by: str, decision: Decision) -> DecisionOutcome:
-    """Decide records of which each is a transaction of its own."""
+    """Decide records that are separate transactions."""
     wanted = decision.commit | decision.roll_back
     if wanted and not wanted & _decided(half):
-        # All of it is in doubt, as nearly always: it becomes what is asked for, without a look at the table.
+        # Fast path: every named record is in doubt, so the transition table is not needed.
         _move(draft, half, decided_by, decision.commit, decision.roll_back)
         return _AS_ASKED
     states = states_of(half)
@@ -170,11 +170,11 @@ def _decide_each(draft: Draft, half: HalfState, decided_by: str, decision: Decis
 
 
 def _decide_all(draft: Draft, half: HalfState, decided_by: str, decision: Decision) -> DecisionOutcome:
-    """Decide a transaction of several half batches, by the bit that stands for it."""
+    """Decide a transaction of several half batches through its coordinator's first bit."""
     if half.role is not Role.COORDINATOR:
         return _REFUSED[Refusal.NOT_COORDINATOR]
     if (decision.commit | decision.roll_back) & ~coordinator.FIRST:
-        # One of its own records, and no more what decides it than a follower's.
+        # Only the first bit decides; the coordinator's other records follow it, like those of a sibling.
         return _REFUSED[Refusal.NOT_COORDINATOR]
     found = coordinator.outcome(half)
     if found is TransactionState.COMMITTED:
@@ -191,7 +191,7 @@ def _decide_all(draft: Draft, half: HalfState, decided_by: str, decision: Decisi
 
 
 def refusal(half: HalfState, command: Decide, decision: Decision, both: dict[tuple[int, int], int]) -> Refusal | None:
-    """Return why a decision is none about this half batch; `both`: as `contradicted` says of its command."""
+    """Return why a decision cannot apply to this half batch, or None. `both` is the result of `contradicted`."""
     source = half.source
     if source.instance != decision.instance or source.sequence != decision.sequence:
         return Refusal.WRONG_HANDLE
@@ -221,13 +221,13 @@ def states_of(half: HalfState) -> dict[TransactionState, int]:
 
 
 def move_all(draft: Draft, half: HalfState, decided_by: str, *, commit: bool) -> None:
-    """Decide a half batch in doubt as a whole."""
+    """Decide every record of a half batch that is entirely in doubt."""
     every = bits.full(half.source.reference.count)
     _move(draft, half, decided_by, *((every, 0) if commit else (0, every)))
 
 
 def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back: int) -> None:
-    """Take bits out of doubt: keep who decided, let the committed ones become visible, settle what is complete."""
+    """Decide bits in doubt: record who decided, make committed records visible, and finish a fully decided batch."""
     reference = half.source.reference
     index, batch = reference.index, reference.batch
     moved = commit | roll_back
@@ -266,7 +266,7 @@ def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back
 
 
 def _due_when_prepared(draft: Draft, half: HalfState, selected: int) -> int:
-    """Return which of these records stand in line from when they were prepared: those that were due then."""
+    """Return the `selected` records that were already due at prepare time, and so entered their hold queues then."""
     if not half.delayed:
         return selected
     return selected ^ sum(delayed.due_later(_times(draft, half), selected, half.prepared_ms).values())
@@ -280,34 +280,34 @@ def _times(draft: Draft, half: HalfState) -> bytes:
 
 
 def _key_hashes(draft: Draft, half: HalfState) -> bytes:
-    """Return the key hashes of a half batch, packed; none unless its queue is ordered by key."""
+    """Return the packed key hashes of a half batch, or b"" unless its queue is key-ordered."""
     if not half.ordered_by_key:
         return b""
     reference = half.source.reference
     stored = draft.get(keys.key_hashes_key(reference.index, reference.batch), KeyHashesState)
-    assert stored is not None, "a half batch that is ordered by key without its key hashes"
+    assert stored is not None, "a key-ordered half batch without its key hashes"
     return stored.packed
 
 
 def append_visible(draft: Draft) -> None:
-    """Append what decisions made visible: one queue entry for each half batch, in the order of its first decision.
+    """Append the records committed so far in this entry, as one queue entry per half batch.
 
-    On queues that are ordered by key, in the order in which the batches were stored. Done before any command of the
-    entry that reads queues, and at its end.
+    Batches are appended in the order of their first decision, or in storage order on key-ordered queues. This runs
+    before any command that reads queues, and at the end of the entry.
     """
     waiting, draft.visible = draft.visible, {}
     for key, selected in waiting.items():
         half = draft.get(key, HalfState)
-        assert half is not None, "decided in this entry, so it is there"
+        assert half is not None, "a half batch decided in this entry still exists"
         queue.append(draft, half.topic, half.queue, half.source, selected)
     if draft.freed:
         hold_queue.append_freed(draft)
 
 
 def forget(draft: Draft, rest: bytes, limit: int) -> tuple[int, bool]:
-    """Forget a decided half batch whose window is over, and its frame with the last one.
+    """Delete a decided half batch whose retention has passed, and its frame if this was the last one.
 
-    Return how many keys went and whether all did; at most `limit` of its decision keys go at once.
+    It deletes at most `limit` decision keys per call. Return the number deleted and whether the timer is finished.
     """
     index, batch = keys.half_name(rest)
     half = draft.get(keys.half_key(index, batch), HalfState)
@@ -336,7 +336,7 @@ def _decision_keys(draft: Draft, half: HalfState, limit: int) -> list[bytes]:
     reference = half.source.reference
     start = keys.decision_key(reference.index, reference.batch, 0)
     if half.decisions <= 1:
-        # As of nearly all, and as many are forgotten as are stored: no search for each.
+        # The common case needs no range scan.
         return [start] * half.decisions
     end = keys.decision_key(reference.index, reference.batch, half.decisions)
     return [key for key, _ in draft.range(start, end, limit, DecisionState)]

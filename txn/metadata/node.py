@@ -1,21 +1,20 @@
-"""The registry of nodes, known to the metadata shard only: which are to hold copies, and where each is reached.
+"""The node registry in the metadata shard: which nodes should hold replicas, and their addresses.
 
-Rule 11: what is replicated is a wish. The nodes that JOINED are those that are to hold copies; each shard's leader
-brings its own members there step by step. So nothing here waits for a shard, and what is half done needs no undoing of
-its own: whoever leads next reads the same wish. Only nodes of the operation that runs are WAITING or LEAVING.
+The registry is a desired state. JOINED nodes should hold replicas, and each shard's leader converges its own membership
+on that, step by step. So no command here waits for a shard, and a half-finished change needs no rollback: the next
+leader reads the same desired state. Only nodes of the running operation are WAITING or LEAVING.
 
-| from    | by                                         | to      |
+| from    | command                                    | to      |
 |---------|--------------------------------------------|---------|
 | none    | PutNode, before the first operation        | JOINED  |
-| none    | BeginAdd, BeginReplace (the new one)       | WAITING |
-| JOINED  | BeginReplace by the same name              | WAITING |
+| none    | BeginAdd, BeginReplace (the new node)      | WAITING |
+| JOINED  | BeginReplace with the same name            | WAITING |
 | WAITING | Join                                       | JOINED  |
-| JOINED  | BeginRemove, Join of the one in its place  | LEAVING |
+| JOINED  | BeginRemove, or Join of its replacement    | LEAVING |
 | LEAVING | EndOperation                               | REMOVED |
 
-and the way back when an operation is cancelled or its token ends: see `operation.py`. A REMOVED node may be added
-again.
-A token's secret is never here: only its digest is, and the digest of the key that redeemed it.
+`operation` has the reverse transitions, for a cancelled operation or an expired token. A REMOVED node can be added
+again. A join token's secret is never stored, only its digest and the digest of the key that redeemed it.
 """
 
 from __future__ import annotations
@@ -40,11 +39,11 @@ from tallymq.txn.model.state import NewestOperation, NodeState
 from tallymq.txn.model.types import NodeStage
 
 RECORDS_MAX = 500
-"""Of nodes, with those that were removed: behind it the one that was removed first is forgotten."""
+"""The most node records, including removed nodes. At the limit, the record of the earliest removed node is deleted."""
 
 
 def put(draft: Draft, command: PutNode) -> Done | Refusal:
-    """Make a founding node, or change where a node is reached."""
+    """Register a bootstrap member, or update a node's addresses."""
     known = draft.get(keys.node_key(command.name), NodeState)
     if known is None or known.stage is NodeStage.REMOVED:
         if draft.get(keys.NEWEST_OPERATION, NewestOperation) is not None:
@@ -56,9 +55,9 @@ def put(draft: Draft, command: PutNode) -> Done | Refusal:
 
 
 def take_place(draft: Draft, command: PutNode | BeginAdd) -> bool:
-    """Return whether there may be another node; where more than five may, it is kept that all members know of that.
+    """Return whether the node limit allows another node. A limit above five also raises the recorded version.
 
-    Whoever does not stops at this very entry, so nobody needs to be asked again.
+    A member that does not support that version stops at this entry, so there is no need to poll the members again.
     """
     if len(present(draft)) >= (command.nodes_max or NODES_MAX_UNSAID):
         return False
@@ -68,12 +67,12 @@ def take_place(draft: Draft, command: PutNode | BeginAdd) -> bool:
 
 
 def present(draft: Draft) -> frozenset[str]:
-    """Return the names of the nodes that hold copies or are to. Only what operators ask looks at all nodes."""
+    """Return the names of all nodes that are not REMOVED. This scans the registry, so only node operations use it."""
     return frozenset(name for name, node in _all(draft).items() if node.stage is not NodeStage.REMOVED)
 
 
 def move(draft: Draft, name: str, stage: NodeStage) -> None:
-    """Set the stage of a node that is there."""
+    """Set the stage of an existing node."""
     known = draft.get(keys.node_key(name), NodeState)
     assert known is not None, "the nodes of an operation are kept while it runs"
     draft.put(keys.node_key(name), replace(known, stage=stage, changed=draft.index))
@@ -81,7 +80,7 @@ def move(draft: Draft, name: str, stage: NodeStage) -> None:
 
 
 def reach(draft: Draft, name: str, node: NodeState, command: PutNode | Join) -> Done:
-    """Keep a node, with where it is reached."""
+    """Store a node with the addresses in `command`."""
     key = keys.node_key(name)
     wanted = replace(
         node, client_address=command.client_address, peer_host=command.peer_host, peer_port=command.peer_port
@@ -93,7 +92,7 @@ def reach(draft: Draft, name: str, node: NodeState, command: PutNode | Join) -> 
 
 
 def await_join(draft: Draft, name: str, command: BeginAdd | BeginReplace) -> None:
-    """Keep the token of a node that is to join; of one that lost its disk, also what was known of it."""
+    """Store the join token of a node that is about to join. A node that lost its disk keeps its other details."""
     key = keys.node_key(name)
     known = draft.get(key, NodeState)
     if known is None:

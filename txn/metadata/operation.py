@@ -1,18 +1,18 @@
-"""Operations: what operators ask of the nodes, one at a time, and how each ends.
+"""Node operations: add, remove and replace. One runs at a time.
 
-An operation ends when its proposer saw all shards as it wants them (`goal_of`); until then it is RUNNING, or CANCELLING
-once an operator wants it undone and shards may have changed for it. Whatever needs nothing of the shards is undone at
+An operation ends when its proposer has seen every shard reach its goal (`goal_of`). Until then it is RUNNING, or
+CANCELLING if an operator cancelled it after shards may have changed. If no shard can have changed, it is undone at
 once.
 
-| operation                        | CancelOperation                        | EndOperation                          |
-|----------------------------------|----------------------------------------|---------------------------------------|
-| add, replace: nobody joined yet  | at once: as before                     | FAILED once the token ended: as before |
-| add, replace: joined             | CANCELLING: the new node is taken out  | DONE: the node replaced is REMOVED    |
-| add, replace: CANCELLING         | nothing more                           | CANCELLED: the new node is REMOVED    |
-| remove                           | CANCELLING: the node is to stay        | DONE: REMOVED                         |
-| remove: CANCELLING               | nothing more                           | CANCELLED: the node has stayed        |
+| operation                    | CancelOperation                  | EndOperation                               |
+|------------------------------|----------------------------------|--------------------------------------------|
+| add, replace: not joined yet | undone at once                   | FAILED after the token expires, and undone |
+| add, replace: joined         | CANCELLING: the new node leaves  | DONE: a replaced node is REMOVED           |
+| add, replace: CANCELLING     | no change                        | CANCELLED: the new node is REMOVED         |
+| remove                       | CANCELLING: the node is restored | DONE: the node is REMOVED                  |
+| remove: CANCELLING           | no change                        | CANCELLED: the node stays                  |
 
-Each phase has one outcome of its own, so an end that was proposed for what the operation was before is refused.
+Each phase has exactly one outcome, so an EndOperation that was proposed for an earlier phase is rejected.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ from tallymq.txn.model.state import NewestOperation, NodeState, OperationState
 from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
 
 RECORDS_MAX = 500
-"""Of operations: behind it the first one is forgotten."""
+"""The most operation records. At the limit, the oldest is deleted."""
 
 UNENDED = (OperationStage.RUNNING, OperationStage.CANCELLING)
 
 
 class Goal(NamedTuple):
-    """Complete once every shard has a copy on `wants` and none on `unwanted`; "" asks for nothing.
+    """An operation is complete once the shards have a replica on `wants` and none on `unwanted`.
 
-    `waits_for`: the node that must join first; "" when none.
+    "" sets no condition. `waits_for` is the node that must join first, or "".
     """
 
     wants: str = ""
@@ -47,13 +47,13 @@ class Goal(NamedTuple):
 
 
 def running(draft: Draft) -> tuple[int, OperationState] | None:
-    """Return the operation that has not ended, with its number. It is the newest one, for only one runs at a time."""
+    """Return the number and state of the unfinished operation, if any. Only the newest can be unfinished."""
     newest = _newest(draft)
     return newest if newest is not None and newest[1].stage in UNENDED else None
 
 
 def begin_add(draft: Draft, command: BeginAdd) -> OperationBegun | Refusal:
-    """Let a new node join."""
+    """Allow a new node to join."""
     if _is_busy(draft):
         return Refusal.OPERATION_IN_PROGRESS
     if command.node in present(draft):
@@ -65,7 +65,7 @@ def begin_add(draft: Draft, command: BeginAdd) -> OperationBegun | Refusal:
 
 
 def begin_remove(draft: Draft, command: BeginRemove) -> OperationBegun | Refusal:
-    """Take a node's copies away."""
+    """Start removing a node's replicas."""
     if _is_busy(draft):
         return Refusal.OPERATION_IN_PROGRESS
     there = present(draft)
@@ -78,7 +78,7 @@ def begin_remove(draft: Draft, command: BeginRemove) -> OperationBegun | Refusal
 
 
 def begin_replace(draft: Draft, command: BeginReplace) -> OperationBegun | Refusal:
-    """Let a new node join in the place of another, which is to stay until then unless both have one name."""
+    """Allow a new node to join in place of another, which stays until then unless they have the same name."""
     if _is_busy(draft):
         return Refusal.OPERATION_IN_PROGRESS
     there = present(draft)
@@ -93,7 +93,7 @@ def begin_replace(draft: Draft, command: BeginReplace) -> OperationBegun | Refus
 
 
 def join(draft: Draft, command: Join) -> Done | Refusal:
-    """Redeem a token; the same key may say it again, for its answer may have been lost."""
+    """Redeem a join token. The same key may repeat the request, in case the reply was lost."""
     known = draft.get(keys.node_key(command.node), NodeState)
     if known is None or not known.digest or known.digest != command.digest:
         return Refusal.TOKEN_UNKNOWN
@@ -113,7 +113,7 @@ def join(draft: Draft, command: Join) -> Done | Refusal:
 
 
 def cancel(draft: Draft, command: CancelOperation) -> Done | Refusal:
-    """Undo an operation, at once or step by step."""
+    """Undo an operation, either at once or by making it CANCELLING."""
     state = draft.get(keys.operation_key(command.operation), OperationState)
     if state is None:
         return Refusal.UNKNOWN_OPERATION
@@ -123,7 +123,7 @@ def cancel(draft: Draft, command: CancelOperation) -> Done | Refusal:
         return Refusal.OPERATION_ENDED
     text = f"cancelled by {command.principal}" if command.principal else "cancelled"
     if state.kind is OperationKind.REMOVE:
-        # Shards may have let it go already: it has stayed only once all of them have it again.
+        # Some shards may have removed the node already, so the cancellation ends only when they all have it again.
         move(draft, state.node, NodeStage.JOINED)
         _take_back(draft, command.operation, state, text)
     elif goal_of(draft, state).waits_for:
@@ -138,7 +138,7 @@ def cancel(draft: Draft, command: CancelOperation) -> Done | Refusal:
 
 
 def end(draft: Draft, command: EndOperation) -> Done | Refusal:
-    """End an operation in the one way it can end now; saying it again is fine."""
+    """End an operation with the only outcome that its current phase allows. This is idempotent."""
     state = draft.get(keys.operation_key(command.operation), OperationState)
     if state is None:
         return Refusal.UNKNOWN_OPERATION
@@ -158,7 +158,7 @@ def end(draft: Draft, command: EndOperation) -> Done | Refusal:
 
 
 def goal_of(draft: Draft, state: OperationState) -> Goal:
-    """Return what an operation wants of the shards; nothing once it ended."""
+    """Return the state that an operation needs the shards to reach. The goal is empty once it has ended."""
     if state.stage is OperationStage.CANCELLING:
         is_removal = state.kind is OperationKind.REMOVE
         return Goal(wants=state.node) if is_removal else Goal(unwanted=_newcomer(state))
@@ -191,7 +191,7 @@ def _newcomer(state: OperationState) -> str:
 
 
 def _forget_waiting(draft: Draft, state: OperationState) -> None:
-    """Bring back what was before a node was waited for: nothing, or a node whose disk may be lost."""
+    """Restore a WAITING node's earlier stage: JOINED if it was replacing its own disk, otherwise REMOVED."""
     move(draft, _newcomer(state), NodeStage.JOINED if state.by == state.node else NodeStage.REMOVED)
 
 
@@ -203,7 +203,7 @@ def _newest(draft: Draft) -> tuple[int, OperationState] | None:
 
 def _is_busy(draft: Draft) -> bool:
     newest = _newest(draft)
-    # Two operations of one entry would have one number.
+    # An operation is numbered by its entry's index, so one entry can begin only one.
     return newest is not None and (newest[1].stage in UNENDED or newest[0] == draft.index)
 
 

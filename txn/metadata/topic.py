@@ -1,10 +1,9 @@
-"""Topics, known to the metadata shard only: the machine refuses these commands elsewhere.
+"""Topics, which only the metadata shard stores. Other shards reject these commands.
 
-A topic's number is never used again, nor is anything stored under it.
-
-Rule 8: a name is free only when every queue of the topic before it is dropped. A deletion is in two phases, ordered by
-this shard's log: while its queues are being marked it may be taken back; once all of them are it is confirmed, which is
-final, and only then do queues go. So no queue is gone when another turns out to hold a transaction in doubt.
+A topic id is never reused, and a name becomes free only when every queue of the old topic has been dropped. Deletion
+has two phases, ordered by this shard's log. While the queues are being closed, it can be undone. Once all are closed it
+is confirmed, which is final, and only then are queues dropped. So no queue is lost if another turns out to have a
+transaction in doubt.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from tallymq.txn.model.state import TopicState
 
 
 def create(draft: Draft, command: CreateTopic) -> TopicMade | Refusal:
-    """Make a topic; making it again with as many queues and the same order changes nothing."""
+    """Create a topic. Creating it again with the same queue count and ordering changes nothing."""
     key = keys.topic_key(command.name)
     known = draft.get(key, TopicState)
     if known is not None:
@@ -58,7 +57,7 @@ def delete(draft: Draft, command: DeleteTopic) -> Done | Refusal:
 
 
 def undelete(draft: Draft, command: UndeleteTopic) -> Done | Refusal:
-    """Take a deletion back, unless it is confirmed."""
+    """Undo a deletion, unless it is confirmed."""
     key = keys.topic_key(command.name)
     known = draft.get(key, TopicState)
     if known is None or known.topic_id != command.topic_id:
@@ -72,7 +71,7 @@ def undelete(draft: Draft, command: UndeleteTopic) -> Done | Refusal:
 
 
 def confirm(draft: Draft, command: ConfirmDelete) -> Done | Refusal:
-    """Make a deletion final. One that was taken back, even if another began since, is not confirmed."""
+    """Make a deletion final. A deletion that was undone is rejected, even if another has begun since."""
     key = keys.topic_key(command.name)
     known = draft.get(key, TopicState)
     if known is None or known.topic_id != command.topic_id:
@@ -86,7 +85,7 @@ def confirm(draft: Draft, command: ConfirmDelete) -> Done | Refusal:
 
 
 def remove(draft: Draft, command: RemoveTopic) -> Done | Refusal:
-    """Free the name of a topic whose deletion is confirmed; if that topic is gone already, it is so."""
+    """Free the name of a topic whose deletion is confirmed. It succeeds if that topic is already gone."""
     key = keys.topic_key(command.name)
     known = draft.get(key, TopicState)
     if known is None or known.topic_id != command.topic_id:

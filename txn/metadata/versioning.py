@@ -1,8 +1,8 @@
-"""Which rules all members of a shard know, once it was found out: kept, so that who is away later holds nobody up.
+"""The state machine version that all members of a shard support, stored so that an offline member blocks nothing.
 
-Rule 17: the version is raised by an entry and never goes back. Whoever comes to the shard afterwards, and does not know
-that version, stops at that entry, as at any that it does not know. A command that lets the cluster have more than five
-nodes raises it itself (`node.take_place`).
+An entry raises the version, and it never decreases. A member that joins later without supporting it stops at that
+entry, as at any entry that is too new. A command that allows more than five nodes raises the version itself
+(`node.admit`).
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from tallymq.txn.model.state import RulesState
 
 
 def raise_rules(draft: Draft, command: RaiseRules) -> Done:
-    """Keep the version, unless a later one is kept."""
+    """Record the version, unless a higher one is already recorded."""
     if command.version > known(draft):
         draft.put(keys.RULES, RulesState(command.version))
     return Done()
 
 
 def known(draft: Draft) -> int:
-    """Return the rules version that every member is known to know; 0: nobody has found out."""
+    """Return the state machine version that every member is known to support, or 0 if none is recorded."""
     state = draft.get(keys.RULES, RulesState)
     return 0 if state is None else state.version

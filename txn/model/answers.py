@@ -1,6 +1,6 @@
-"""What queries answer. Offsets, counts and times as everywhere; bit sets are integers.
+"""The results of queries. Bit sets are integers.
 
-Nodes tell each other some of it by position: new fields come last, with a default.
+Nodes exchange some of these structs in positional form, so a new field goes at the end and has a default.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ from tallymq.txn.model.types import (
 
 
 class TopicInfo(Struct, frozen=True):
-    """A topic, from the metadata shard. `deletion` names the present deletion (0: none), `confirmed`: it is final.
+    """A topic, as stored in the metadata shard.
 
-    `ordered_by_key`: messages of one key become visible in the order they were stored in.
+    `deletion` is the index of the deletion in progress (0: none), and `confirmed` means that it is final. With
+    `ordered_by_key`, messages with the same key become visible in the order they were stored.
     """
 
     name: str
@@ -50,10 +51,10 @@ class GroupInfo(Struct, frozen=True, repr_omit_defaults=True):
 
 
 class GroupCopy(Struct, frozen=True):
-    """What a shard knows of a name of groups: the settings of the group there is, None where it was deleted.
+    """One shard's record of a group name. `info` holds the group's settings, or None if it was deleted.
 
-    `deletion`: index of the metadata shard at which one was last deleted, 0 if none was. `leaving`: what is left of it
-    here is being removed.
+    `deletion` is the metadata shard index of the name's last deletion (0: none). `leaving` means that the deleted
+    group's state is still being removed from this shard.
     """
 
     name: str
@@ -63,7 +64,7 @@ class GroupCopy(Struct, frozen=True):
 
 
 class QueueInfo(Struct, frozen=True):
-    """A queue of this shard. Offsets [first_offset, next_offset) are visible; `held`: how many wait in lines."""
+    """A queue of this shard. Offsets [first_offset, next_offset) are visible; `held` counts messages in hold queues."""
 
     topic: str
     queue: int
@@ -82,9 +83,10 @@ class QueueInfo(Struct, frozen=True):
 
 
 class GroupQueueInfo(Struct, frozen=True):
-    """A group on a queue: below `floor_offset` all is acknowledged or dead, from `next_offset` nothing was leased.
+    """A group's position on a queue.
 
-    `behind`: wait for another message of their key, on a queue that is ordered by key.
+    `floor_offset` is the ack watermark: every offset below it is acknowledged or a dead letter. Offsets from
+    `next_offset` on were never leased. `behind` counts messages that wait for a key lock on a key-ordered queue.
     """
 
     group: str
@@ -99,7 +101,7 @@ class GroupQueueInfo(Struct, frozen=True):
 
 
 class Seat(Struct, frozen=True):
-    """A group's place on a queue."""
+    """Identifies a group's position on one queue."""
 
     group: str
     topic: str
@@ -108,7 +110,7 @@ class Seat(Struct, frozen=True):
 
 
 class DeadLetterInfo(Struct, frozen=True):
-    """A message given up. `record` is its number within the batch at `reference`, `position` within its frame."""
+    """A dead letter. `record` is its number within the batch at `reference`, and `position` within its frame."""
 
     topic: str
     queue: int
@@ -124,7 +126,7 @@ class DeadLetterInfo(Struct, frozen=True):
 
 
 class DecisionInfo(Struct, frozen=True):
-    """How which transactions of a half batch were decided, when; `answered_by`: who answered, if it was a check."""
+    """One decision on the `bits` of a half batch. `answered_by` names the producer if a check decided them."""
 
     decided_by: str
     time_ms: int
@@ -133,7 +135,7 @@ class DecisionInfo(Struct, frozen=True):
 
 
 class CheckLine(Struct, frozen=True):
-    """What waits for checks that the producers of one group and principal may answer: when the next is due."""
+    """The check queue of one producer group and principal, and the due time of its next check."""
 
     producer_group: str
     principal: str
@@ -141,25 +143,25 @@ class CheckLine(Struct, frozen=True):
 
 
 class Telling(Struct, frozen=True):
-    """What one participant is to be told, and what is to be confirmed once it is decided so."""
+    """A decision to send to one participant, and the confirmation to propose once it has been applied there."""
 
     confirmation: Confirmation
     resolution: Resolution
 
 
 class InquiryLine(Struct, frozen=True):
-    """What waits to ask coordinators on one shard: when the next is due."""
+    """The queue of participants whose coordinators are on `shard`, and the due time of its next inquiry."""
 
     shard: int
     next_ms: int
 
 
 class HalfInfo(Struct, frozen=True):
-    """A half batch. `next_check_ms` is 0 once nothing is in doubt. `decisions` is empty in `line_due`.
+    """A half batch. `next_check_ms` is 0 once nothing is in doubt. Some queries leave `decisions` empty.
 
-    `asked`: whom the last check went to, "" if there was nobody; `unanswered`: checks since the last answer; `unknown`:
-    answers that left something in doubt. The times of the checks are 0 before the first. `role`: whose decision it
-    waits for; `coordinator`: of a participant.
+    `asked` is the recipient of the last check, or "" if no producer was connected. `unanswered` counts checks since the
+    last answer, and `unknown` counts answers that left transactions in doubt. The check times are 0 before the first
+    check. `coordinator` is set for a participant.
     """
 
     index: int
@@ -189,18 +191,18 @@ class HalfInfo(Struct, frozen=True):
 
     @property
     def transactions(self) -> int:
-        """The bits that stand for a transaction each: of one over several records the first, where it begins."""
+        """One bit per transaction. A transaction of several records is represented by its first record."""
         if self.role is Role.ALONE:
             return full(self.reference.count)
         return 0 if self.role is Role.FOLLOWER else 1
 
     @property
     def transactions_in_doubt(self) -> int:
-        """Those of them that nobody has decided."""
+        """The bits of `transactions` that are undecided."""
         return self.in_doubt & self.transactions
 
     def state(self, bit: int) -> TransactionState:
-        """Return what became of one transaction of the batch."""
+        """Return the state of one transaction of the batch."""
         if self.committed >> bit & 1:
             return TransactionState.COMMITTED
         if self.rolled_back >> bit & 1:
@@ -209,7 +211,7 @@ class HalfInfo(Struct, frozen=True):
 
 
 class MessageInfo(Struct, frozen=True):
-    """Where a message is: record `record` of the batch at `reference`; `half` if it was prepared."""
+    """A message's location: record `record` of the batch at `reference`. `half` is set if it was prepared."""
 
     topic: str
     queue: int
@@ -222,7 +224,10 @@ class MessageInfo(Struct, frozen=True):
 
 
 class GroupStanding(Struct, frozen=True):
-    """Where a message stands with a group. `time_ms`: end of the lease, next attempt, or when it was given up."""
+    """A message's delivery status for a group.
+
+    `time_ms` is the end of the lease, the time of the next attempt, or the time it became a dead letter.
+    """
 
     group: str
     stage: StandingStage
@@ -232,7 +237,7 @@ class GroupStanding(Struct, frozen=True):
 
 
 class MessageStanding(Struct, frozen=True):
-    """A visible message, and where it stands with each group that has a place on its queue (at most 64)."""
+    """A visible message and its delivery status for each group with a position on its queue (at most 64)."""
 
     offset: int
     visible_ms: int
@@ -240,9 +245,10 @@ class MessageStanding(Struct, frozen=True):
 
 
 class NodeInfo(Struct, frozen=True):
-    """A node of the registry; addresses are empty and 0 until it joined. `changed`: index of its last change of stage.
+    """A node in the registry. Its addresses are empty until it joins.
 
-    `expires_ms` is when its newest token ends (0: it had none), `key_digest` SHA-256 of the key it joined with.
+    `changed` is the index of its last stage change. `expires_ms` is the expiry of its newest join token (0: it had
+    none), and `key_digest` is the SHA-256 of the key that it joined with.
     """
 
     name: str
@@ -257,10 +263,10 @@ class NodeInfo(Struct, frozen=True):
 
 
 class OperationInfo(Struct, frozen=True):
-    """An operation. `by` is the new node of a replacement, else empty; `ended_ms` is 0 until it ended.
+    """A node operation. `by` is the new node of a replacement, else empty. `ended_ms` is 0 until it ends.
 
-    It is complete once every shard holds a copy on `wants` and none on `unwanted` ("" where it wants nothing of that
-    kind); `waits_for`: the node whose token must be redeemed first ("" when none).
+    It is complete once the shards have a replica on `wants` and none on `unwanted`; "" sets no such condition.
+    `waits_for` is the node that must redeem its join token first, or "".
     """
 
     operation: int

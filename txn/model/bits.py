@@ -1,4 +1,4 @@
-"""Bit sets: Python integers, bit p for record p. In state they are bytes, little-endian, without the zeros below."""
+"""Bit sets as Python integers, where bit p stands for record p, and their compact stored form."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ def full(count: int) -> int:
 
 
 def pack(bits: int) -> bytes:
-    """Return `bits` as stored: two bytes that count the zero bytes left out, then the rest, little-endian.
+    """Encode a bit set: two bytes that count the omitted low zero bytes, then the remaining bytes, little-endian.
 
-    One bit of a batch of 16,384 takes three bytes this way and not two thousand, so a batch decided record by record
-    costs no more than its records. The empty set is empty.
+    One bit of a 16,384-record batch takes three bytes instead of two thousand, so deciding a batch record by record
+    needs only linear space. The empty set is encoded as b"".
     """
     if bits == 0:
         return b""
@@ -24,24 +24,24 @@ def pack(bits: int) -> bytes:
 
 
 def unpack(stored: bytes) -> int:
-    """Return the set that `pack` stored."""
+    """Decode the result of `pack`."""
     if not stored:
         return 0
     return int.from_bytes(stored[2:], "little") << (int.from_bytes(stored[:2], "little") << 3)
 
 
 def add(stored: bytes, more: int) -> bytes:
-    """Return `stored` with more bits."""
+    """Return the packed set `stored` with the bits of `more` added."""
     return pack(unpack(stored) | more) if more else stored
 
 
 def first(bits: int) -> int:
-    """Return the number of the lowest bit of a set that is not empty."""
+    """Return the position of the lowest bit of a non-empty set."""
     return (bits & -bits).bit_length() - 1
 
 
 def find(bits: int, rank: int) -> int:
-    """Return the number of the bit that has exactly `rank` others of the set below it."""
+    """Return the position of the set bit that has exactly `rank` set bits below it."""
     low, high = 0, bits.bit_length()
     while high - low > 1:
         middle = (low + high) >> 1
@@ -53,7 +53,7 @@ def find(bits: int, rank: int) -> int:
 
 
 def pick(bits: int, skip: int, take: int) -> int:
-    """Return `take` bits of the set, counted from below, after the first `skip` of them."""
+    """Return the lowest `take` set bits after skipping the lowest `skip`."""
     if skip == 0 and take >= bits.bit_count():
         return bits
     start = find(bits, skip)
@@ -62,13 +62,13 @@ def pick(bits: int, skip: int, take: int) -> int:
 
 
 def numbers(bits: int) -> Iterator[int]:
-    """Yield the number of each bit of the set, from below."""
+    """Yield the position of each set bit, in ascending order."""
     for start, count in runs(bits):
         yield from range(start, start + count)
 
 
 def of(members: Iterable[int]) -> int:
-    """Return the set of these bits."""
+    """Return the set with these positions."""
     bits = 0
     for number in members:
         bits |= 1 << number
@@ -76,7 +76,7 @@ def of(members: Iterable[int]) -> int:
 
 
 def runs(bits: int) -> Iterator[tuple[int, int]]:
-    """Yield (first, count) of each run of neighbouring bits, from below."""
+    """Yield (first, count) for each run of consecutive set bits, in ascending order."""
     base = 0
     while bits:
         gap = first(bits)

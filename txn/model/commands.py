@@ -1,6 +1,7 @@
-"""What can be asked of the rules. Every command is replicated before it is applied.
+"""The commands of the state machine. Every command is replicated before it is applied.
 
-A command never fails: `machine.apply` answers it with a result or with a named refusal (`outcomes.py`).
+Applying a command never fails: `machine.apply` returns a result or a named rejection (see `outcomes`). The codec
+derives protobuf names from the class and field names here, so they must not change.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from typing import ClassVar
 from tallymq.txn.model.types import REFUNDS_VERSION, Batch, Coordinator, Identity, Participant, Struct, TopicPolicy
 
 NODES_MAX_UNSAID = 5
-"""Nodes that hold copies or are to, where a command does not say how many there may be. One that says more needs rules
-version 9: those before would pass over what it says, and refuse what the others do."""
+"""The node limit if a command states none. A higher limit needs state machine version 9, because older versions would
+ignore it and reject a command that the other replicas accept."""
 OPERATOR = "operator"
 """The prefix of `Decide.decided_by` for an operator's decision. It is stored in logs, so it cannot change."""
 
@@ -30,17 +31,17 @@ class BaseCommand(Struct, frozen=True):
 
 
 class Barrier(BaseCommand, frozen=True, tag=0):
-    """Changes nothing; its answer proves that the leader was still leader, so a read after it is linearizable."""
+    """A no-op. Its result proves that the proposer was still the leader, so a read after it is linearizable."""
 
 
 class RaiseRules(BaseCommand, frozen=True, tag=31):
-    """Every member of the shard knows the rules of this version; who comes later must know them, too."""
+    """Record that every member of the shard supports this state machine version. Later members must support it too."""
 
     version: int
 
 
 class Expire(BaseCommand, frozen=True, tag=9):
-    """Handle at most `limit` timers that are due at the entry's stamped time."""
+    """Fire at most `limit` timers that are due at the entry's timestamp."""
 
     limit: int
 
@@ -49,7 +50,7 @@ class Expire(BaseCommand, frozen=True, tag=9):
 
 
 class Publish(BaseCommand, frozen=True, tag=1):
-    """A frame of messages visible at once (or at their delivery time)."""
+    """Store a frame of messages that are visible at once, or at their delivery times."""
 
     identity: Identity
     producer_group: str
@@ -61,7 +62,7 @@ class Publish(BaseCommand, frozen=True, tag=1):
 
 
 class Prepare(BaseCommand, frozen=True, tag=2):
-    """A frame of half messages: every record is a transaction of its own."""
+    """Store a frame of half messages. Each record is a separate transaction."""
 
     identity: Identity
     producer_group: str
@@ -74,7 +75,7 @@ class Prepare(BaseCommand, frozen=True, tag=2):
 
 
 class Decision(Struct, frozen=True):
-    """Bits of one half batch to commit and to roll back; instance and sequence must match what is stored."""
+    """The bits of one half batch to commit and to roll back. `instance` and `sequence` must match the stored batch."""
 
     index: int
     batch: int
@@ -85,10 +86,10 @@ class Decision(Struct, frozen=True):
 
 
 class Decide(BaseCommand, frozen=True, tag=3):
-    """Decisions for half batches of this shard.
+    """Commit or roll back transactions of this shard.
 
-    `producer_group` must be the one that prepared (empty: an operator). `decided_by` is "call", "check", "check WHO"
-    (who answered it) or "operator NAME: REASON".
+    `producer_group` must be the group that prepared them, or empty for an operator. `decided_by` is "call", "check",
+    "check WHO" (naming the producer that answered) or "operator NAME: REASON".
     """
 
     producer_group: str
@@ -105,10 +106,10 @@ class Decide(BaseCommand, frozen=True, tag=3):
 
 
 class CheckSent(Struct, frozen=True):
-    """A half batch was asked about; ask again at `next_check_ms`.
+    """A check of one half batch, and the time of its next check.
 
-    `counted`: it was a check, though `asked` is "" where there was nobody to ask. `answered`: it is no check but the
-    answer to one, which left something in doubt.
+    `counted` means that it counts as a check; `asked` is the recipient, or "" if no producer was connected. `answered`
+    means that this records an answer that left transactions in doubt, rather than a check.
     """
 
     index: int
@@ -120,7 +121,7 @@ class CheckSent(Struct, frozen=True):
 
 
 class RecordChecks(BaseCommand, frozen=True, tag=4):
-    """What the check scheduler did. `counted` false moves the time without counting (an operator's "check now")."""
+    """Record what the check scheduler did. An operator's "check now" reschedules with `counted` false."""
 
     checks: tuple[CheckSent, ...]
 
@@ -129,9 +130,9 @@ class RecordChecks(BaseCommand, frozen=True, tag=4):
 
 
 class PrepareCoordinator(Prepare, frozen=True, tag=26):
-    """A frame of half messages that is one transaction, with `participants`: half batches stored before it.
+    """Store a frame that forms one transaction together with `participants`, half batches stored before it.
 
-    It is decided, by call or check, as the first record of its first batch is; all else of it follows.
+    The decision on the first record of the first batch, by call or by check, applies to the whole transaction.
     """
 
     participants: tuple[Participant, ...]
@@ -140,7 +141,7 @@ class PrepareCoordinator(Prepare, frozen=True, tag=26):
 
 
 class PrepareParticipant(Prepare, frozen=True, tag=27):
-    """A frame of half messages that are decided as `coordinator` is; that one is stored later, and lists them."""
+    """Store a frame of half messages that are decided with `coordinator`, which is stored later and lists them."""
 
     coordinator: Coordinator
 
@@ -148,7 +149,7 @@ class PrepareParticipant(Prepare, frozen=True, tag=27):
 
 
 class Question(Struct, frozen=True):
-    """What became of the transaction that a half batch in doubt belongs to, as its own shard has it stored."""
+    """A participant's request for its transaction's outcome, with the details stored on the participant's shard."""
 
     participant: Participant
     coordinator: Coordinator
@@ -157,13 +158,13 @@ class Question(Struct, frozen=True):
 
 
 class Inquire(BaseCommand, frozen=True, tag=28):
-    """At the coordinator's shard: answer participants. A coordinator that is not there cannot be stored any more."""
+    """On the coordinator's shard: answer participants. A coordinator that is not stored yet is fenced."""
 
     questions: tuple[Question, ...]
 
 
 class Resolution(Struct, frozen=True):
-    """How a participant is decided; the rest must be as it was prepared."""
+    """The decision for one participant. The other fields must match what was prepared."""
 
     index: int
     batch: int
@@ -174,13 +175,13 @@ class Resolution(Struct, frozen=True):
 
 
 class Resolve(BaseCommand, frozen=True, tag=29):
-    """At a participant's shard: its coordinator was decided so."""
+    """On a participant's shard: apply the decisions of its coordinators."""
 
     resolutions: tuple[Resolution, ...]
 
 
 class Confirmation(Struct, frozen=True):
-    """The decision of the coordinator's half batch `index`, `batch` is applied at a participant."""
+    """A participant has applied the decision of the coordinator at `index` and `batch`."""
 
     index: int
     batch: int
@@ -188,7 +189,7 @@ class Confirmation(Struct, frozen=True):
 
 
 class Confirm(BaseCommand, frozen=True, tag=30):
-    """At the coordinator's shard: these participants need not be told any more."""
+    """On the coordinator's shard: stop sending the decision to these participants."""
 
     confirmations: tuple[Confirmation, ...]
 
@@ -207,10 +208,10 @@ class JoinGroup(BaseCommand, frozen=True, tag=37):
 
 
 class Lease(BaseCommand, frozen=True, tag=5):
-    """Lease messages of a queue to a consumer: first what is due again, then what was never delivered.
+    """Lease messages of a queue to a consumer: first due redeliveries, then messages that were never delivered.
 
-    `key_records_max`: of one key, on a topic that is ordered by key; 0 is one (rule 14). `refund_expired`: if the lease
-    expires, it uses no attempt and its messages become suspects.
+    `key_records_max` limits the messages per key on a key-ordered topic; 0 means 1. With `refund_expired`, an expiry of
+    the lease uses no attempt and marks its messages as suspects.
     """
 
     group: str
@@ -238,7 +239,7 @@ class LeasedRange(Struct, frozen=True):
 
 
 class Acknowledge(BaseCommand, frozen=True, tag=6):
-    """These are done."""
+    """Acknowledge leased messages."""
 
     group: str
     ranges: tuple[LeasedRange, ...]
@@ -248,7 +249,7 @@ class Acknowledge(BaseCommand, frozen=True, tag=6):
 
 
 class NegativeAcknowledge(BaseCommand, frozen=True, tag=7):
-    """These must come again after `delay_ms` (0: the group's back-off), or are dead letters."""
+    """Redeliver leased messages after `delay_ms` (0: the group's backoff), or make them dead letters."""
 
     group: str
     ranges: tuple[LeasedRange, ...]
@@ -258,7 +259,7 @@ class NegativeAcknowledge(BaseCommand, frozen=True, tag=7):
 
 
 class Extend(BaseCommand, frozen=True, tag=8):
-    """These leases end `lease_ms` from now. `begin_attempt`: from now on their expiry uses an attempt."""
+    """Make leases end `lease_ms` from now. With `begin_attempt`, their expiry uses an attempt from now on."""
 
     group: str
     ranges: tuple[LeasedRange, ...]
@@ -267,7 +268,7 @@ class Extend(BaseCommand, frozen=True, tag=8):
 
 
 class Release(BaseCommand, frozen=True, tag=35):
-    """These were not handled: the attempt is refunded and they are due at once."""
+    """Return unhandled messages: the attempt is refunded and they are due at once."""
 
     group: str
     ranges: tuple[LeasedRange, ...]
@@ -277,11 +278,11 @@ class Release(BaseCommand, frozen=True, tag=35):
 
 
 class PutGroup(BaseCommand, frozen=True, tag=16):
-    """Any shard: a consumer group with these settings. The metadata shard holds the true copy.
+    """Any shard: create a consumer group or update its settings. The metadata shard is the authority.
 
-    `new_only`: a group that is there already keeps its settings, whoever gave it those meanwhile. `deletion`: the last
-    one of a group of this name that the proposer knew of; a group that is older than that must go first. The group
-    keeps its topic policies, unless `sets_policies` replaces them with `policies`.
+    With `new_only`, an existing group keeps its settings. `deletion` is the index of the last deletion of this name
+    that the proposer knew of; a group from before that deletion must be removed first. The group keeps its topic
+    policies, unless `sets_policies` replaces them with `policies`.
     """
 
     name: str
@@ -308,7 +309,7 @@ class PutTopicPolicy(BaseCommand, frozen=True, tag=36):
 
 
 class DeleteGroup(BaseCommand, frozen=True, tag=32):
-    """Metadata shard: there is no such group any more; every shard lets go of what it holds for it."""
+    """Metadata shard: delete a group. Every shard then removes its state for that group."""
 
     name: str
 
@@ -316,9 +317,9 @@ class DeleteGroup(BaseCommand, frozen=True, tag=32):
 
 
 class DropGroup(BaseCommand, frozen=True, tag=33):
-    """Any shard: remove what a group left that was deleted at that index of the metadata shard.
+    """Any shard: remove the state of a group that was deleted at index `deletion` of the metadata shard.
 
-    Handles about `limit` keys; the result says whether it is complete, otherwise ask again.
+    It handles about `limit` keys. Repeat it until the result is complete.
     """
 
     name: str
@@ -329,10 +330,10 @@ class DropGroup(BaseCommand, frozen=True, tag=33):
 
 
 class DropDeadLetters(BaseCommand, frozen=True, tag=34):
-    """Any shard: the dead letters of a group on a queue that were given up by `until_ms` may go.
+    """Any shard: delete a group's dead letters on a queue that were dead-lettered by `until_ms`.
 
-    From the lowest offset on, up to the first that is younger. Those out of one queue entry lie under one key and go
-    together, at most `limit` keys at once; the result says whether it is complete, otherwise ask again.
+    It starts at the lowest offset and stops at the first younger one. Dead letters from one queue entry share a key and
+    are deleted together, at most `limit` keys per command. Repeat it until the result is complete.
     """
 
     group: str
@@ -349,9 +350,9 @@ class DropDeadLetters(BaseCommand, frozen=True, tag=34):
 
 
 class CreateTopic(BaseCommand, frozen=True, tag=10):
-    """Metadata shard: a topic with one queue for each item of `queue_shards`.
+    """Metadata shard: create a topic with one queue for each item of `queue_shards`.
 
-    `ordered_by_key`: messages of one key become visible in the order they were stored in (rule 13).
+    With `ordered_by_key`, messages with the same key become visible in the order they were stored.
     """
 
     name: str
@@ -364,7 +365,7 @@ class CreateTopic(BaseCommand, frozen=True, tag=10):
 
 
 class DeleteTopic(BaseCommand, frozen=True, tag=11):
-    """Metadata shard: the topic is being deleted. Its queues take nothing new; none goes before ConfirmDelete."""
+    """Metadata shard: start deleting a topic. Its queues are closed, but none is dropped before ConfirmDelete."""
 
     name: str
 
@@ -372,7 +373,7 @@ class DeleteTopic(BaseCommand, frozen=True, tag=11):
 
 
 class UndeleteTopic(BaseCommand, frozen=True, tag=12):
-    """Metadata shard: a deletion that a shard refused is taken back; not once it is confirmed."""
+    """Metadata shard: undo a deletion that a shard rejected. A confirmed deletion cannot be undone."""
 
     name: str
     topic_id: int
@@ -381,9 +382,9 @@ class UndeleteTopic(BaseCommand, frozen=True, tag=12):
 
 
 class ConfirmDelete(BaseCommand, frozen=True, tag=17):
-    """Metadata shard: every queue is marked, so nothing of the topic can be in doubt; from now on its queues go.
+    """Metadata shard: make a deletion final. Every queue is closed with nothing in doubt, and can now be dropped.
 
-    `deletion` names the deletion that is confirmed: the index its DeleteTopic was applied at.
+    `deletion` is the index of the DeleteTopic that it confirms.
     """
 
     name: str
@@ -394,7 +395,7 @@ class ConfirmDelete(BaseCommand, frozen=True, tag=17):
 
 
 class RemoveTopic(BaseCommand, frozen=True, tag=13):
-    """Metadata shard: all queues are dropped, the name is free again."""
+    """Metadata shard: free a topic's name after all its queues have been dropped."""
 
     name: str
     topic_id: int
@@ -403,9 +404,9 @@ class RemoveTopic(BaseCommand, frozen=True, tag=13):
 
 
 class EnsureQueue(BaseCommand, frozen=True, tag=14):
-    """Any shard: it owns this queue from now on. Repeating it changes the settings, and opens a marked queue again.
+    """Any shard: create a queue here. If it exists, update its settings and reopen it if it was closed.
 
-    `metadata_index`: up to which index of the metadata shard the proposer had applied when it decided this.
+    `metadata_index` is the proposer's applied index in the metadata shard when it built this command.
     """
 
     topic: str
@@ -421,10 +422,10 @@ class EnsureQueue(BaseCommand, frozen=True, tag=14):
 
 
 class DropQueue(BaseCommand, frozen=True, tag=15):
-    """Any shard: the queue and all its state go; refused while a transaction on it is in doubt.
+    """Any shard: remove a queue and all its state. It is rejected while a transaction on the queue is in doubt.
 
-    Handles at most `limit` keys; the result says whether it is complete, otherwise ask again. With limit 0 the queue
-    is only marked: it takes nothing new, and keeps all it has. `metadata_index` as in EnsureQueue.
+    It handles at most `limit` keys; repeat it until the result is complete. A limit of 0 only closes the queue, which
+    then accepts nothing new and keeps its data. `metadata_index` is as in EnsureQueue.
     """
 
     topic: str
@@ -437,9 +438,9 @@ class DropQueue(BaseCommand, frozen=True, tag=15):
 
 
 class TrimQueue(BaseCommand, frozen=True, tag=18):
-    """Any shard: messages below `first_offset` may go; the only way a queue's first offset moves.
+    """Any shard: remove messages below `first_offset`. This is the only way that a queue's first offset moves.
 
-    At most `limit` batches go at once. What a group has not acknowledged stays, and all that lies behind it.
+    It removes at most `limit` batches, and stops at the first message that some group has not finished with.
     """
 
     topic: str
@@ -455,10 +456,10 @@ class TrimQueue(BaseCommand, frozen=True, tag=18):
 
 
 class PutNode(BaseCommand, frozen=True, tag=19):
-    """Metadata shard: a founding node, or new addresses of a node that is there.
+    """Metadata shard: register a bootstrap member, or update the addresses of a known node.
 
-    Founding ends with the first operation: a node that was removed does not come back by some node's settings.
-    `nodes_max`: how many the cluster may have, 0 for `NODES_MAX_UNSAID`.
+    Bootstrap ends with the first node operation, so a stale configuration cannot bring a removed node back. `nodes_max`
+    is the cluster's node limit; 0 means `NODES_MAX_DEFAULT`.
     """
 
     name: str
@@ -472,9 +473,10 @@ class PutNode(BaseCommand, frozen=True, tag=19):
 
 
 class BeginAdd(BaseCommand, frozen=True, tag=20):
-    """Metadata shard: let a new node join. `digest`: SHA-256 of the secret in its token, which ends at `expires_ms`.
+    """Metadata shard: allow a new node to join.
 
-    `nodes_max` as in PutNode.
+    `digest` is the SHA-256 of the secret in its join token, which expires at `expires_ms`. `nodes_max` is as in
+    PutNode.
     """
 
     node: str
@@ -488,7 +490,7 @@ class BeginAdd(BaseCommand, frozen=True, tag=20):
 
 
 class Join(BaseCommand, frozen=True, tag=21):
-    """Metadata shard: a new node redeems its token. `key_digest`: SHA-256 of the public key it will be known by."""
+    """Metadata shard: redeem a join token. `key_digest` is the SHA-256 of the public key that identifies the node."""
 
     node: str
     digest: bytes
@@ -501,7 +503,7 @@ class Join(BaseCommand, frozen=True, tag=21):
 
 
 class BeginRemove(BaseCommand, frozen=True, tag=22):
-    """Metadata shard: a node is to hold no copies any more."""
+    """Metadata shard: start removing a node's replicas."""
 
     node: str
     principal: str
@@ -510,7 +512,7 @@ class BeginRemove(BaseCommand, frozen=True, tag=22):
 
 
 class BeginReplace(BaseCommand, frozen=True, tag=23):
-    """Metadata shard: `by` is to take the place of `node` once it joined; the same name: it lost its disk."""
+    """Metadata shard: `by` replaces `node` once it has joined. Equal names mean that the node lost its disk."""
 
     node: str
     by: str
@@ -523,7 +525,7 @@ class BeginReplace(BaseCommand, frozen=True, tag=23):
 
 
 class CancelOperation(BaseCommand, frozen=True, tag=24):
-    """Metadata shard: undo an operation. `operation`: the index its Begin was applied at."""
+    """Metadata shard: undo an operation. `operation` is the index of the entry that began it."""
 
     operation: int
     principal: str
@@ -532,10 +534,10 @@ class CancelOperation(BaseCommand, frozen=True, tag=24):
 
 
 class EndOperation(BaseCommand, frozen=True, tag=25):
-    """Metadata shard: the shards are as the operation wants them, or its token ended without being redeemed.
+    """Metadata shard: end an operation, because the shards reached its goal or its join token expired.
 
-    `outcome` (an OperationStage) says what the proposer saw: DONE, CANCELLED (the undoing is done), FAILED (the token
-    ended). It is refused unless the operation is still one that can end so.
+    `outcome` is the OperationStage that the proposer observed: DONE, CANCELLED (the undo finished) or FAILED (the token
+    expired). The command is rejected unless the operation can still end that way.
     """
 
     operation: int
@@ -588,7 +590,7 @@ Command = (
 
 
 class Entry(Struct, frozen=True):
-    """What is applied as one: the commands of one round, at one stamped time, under one Raft index."""
+    """A decoded Raft entry: commands that are applied atomically, with one timestamp and one index."""
 
     index: int
     stamped_ms: int
@@ -627,23 +629,23 @@ _SINCE: dict[type[Struct], int] = {
     PutTopicPolicy: REFUNDS_VERSION,
     JoinGroup: REFUNDS_VERSION,
 }
-"""Rules version that brought a command; the others are of the first, but for what `_version` says of their fields."""
+"""The version that introduced each command. The rest date from version 1, except for the fields that `_version`
+checks."""
 
 
 def needs_more_nodes(command: Struct) -> bool:
-    """Return whether a command says that there may be more nodes than those rules know that are before version 9."""
-    # Asked of each command of the metadata shard: isinstance would make a union of the two each time.
+    """Return whether a command sets a node limit above what versions before 9 support."""
+    # This runs for every metadata command, and isinstance would build a union of the two types each time.
     return (type(command) is PutNode or type(command) is BeginAdd) and command.nodes_max > NODES_MAX_UNSAID
 
 
 def rules_version(joined: Iterable[Command]) -> int:
-    """Return the least version of the rules that can apply all of these commands."""
+    """Return the lowest state machine version that can apply all of these commands."""
     return max((_version(command) for command in joined), default=1)
 
 
 def _version(command: Command) -> int:
-    # Not isinstance: the kinds of Prepare that are part of one transaction came with a later version. And it would make
-    # a union of two types anew for each command.
+    # Compare exact types: the subclasses of Prepare need a later version, and isinstance would build a union each time.
     if type(command) is Publish or type(command) is Prepare:
         return 5 if any(batch.key_hashes for batch in command.batches) else 1
     if isinstance(command, RaiseRules):
@@ -661,5 +663,5 @@ def _version(command: Command) -> int:
     if (isinstance(command, Lease) and command.key_records_max) or (isinstance(command, PutGroup) and command.deletion):
         return 7
     since = _SINCE.get(type(command), 1)
-    # Only commands that came with 3 say how many nodes there may be: all others are spared the question.
+    # Only commands from version 3 carry a node limit, so the others skip the call.
     return 9 if since == 3 and needs_more_nodes(command) else since

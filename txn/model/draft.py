@@ -1,4 +1,4 @@
-"""The shard as the commands of one entry leave it: reads see what earlier commands of the entry wrote."""
+"""The write buffer for one entry. Reads through it see what the entry's earlier commands wrote."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class _Decoders(dict[type[Struct], msgspec.msgpack.Decoder[Any]]):
-    """One for each kind, made when it is first needed."""
+    """A decoder per struct type, created on first use."""
 
     def __missing__(self, kind: type[Struct]) -> msgspec.msgpack.Decoder[Any]:
         decoder = self[kind] = msgspec.msgpack.Decoder(cast("type[Any]", kind))
@@ -44,19 +44,19 @@ _INSERTED_MAX = 64
 
 
 def decode(stored: bytes, kind: type[S]) -> S:
-    """Return what `stored` holds; an exception if it is not a `kind`: then the store is not ours."""
+    """Decode a stored value. Raise if it is not a `kind`, which means that the store is damaged or not TallyMQ's."""
     value: S = _decoders[kind].decode(stored)
     return value
 
 
 def encode(value: Struct) -> bytes:
-    """Return what `decode` reads."""
+    """Encode a value for storage."""
     return _encoder.encode(value)
 
 
 @dataclass(frozen=True, slots=True)
 class Freed:
-    """Records of one batch that came to the front of the lines of their keys, each with its key's hash."""
+    """Records of one batch that reached the front of their hold queues, each with its key hash."""
 
     topic: str
     queue: int
@@ -65,10 +65,11 @@ class Freed:
 
 
 class Draft:
-    """A view with changes on top. Values are decoded at most once and encoded once, at the end of the entry.
+    """A view with buffered writes on top. `get` decodes a value at most once, and `effects` encodes it once.
 
-    `visible` collects what decisions made visible, by half batch key, until it is appended as one queue entry each;
-    `freed` the same for queues that are ordered by key, by index and batch. `freed_count`: as in `line.FREED_MAX`.
+    `visible` collects newly committed records by half batch key, until each batch is appended as one queue entry.
+    `freed` does the same for key-ordered queues, by index and batch. `freed_count` is limited by
+    `hold_queue.FREED_MAX`.
     """
 
     def __init__(self, view: View, index: int, stamped_ms: int, *, metadata_shard: bool) -> None:
@@ -80,12 +81,12 @@ class Draft:
         self.freed_count = 0
         self._view = view
         self._values: dict[bytes, Any] = {}
-        # What was written, and whether it is there now; what was written since somebody asked for a range comes later.
+        # Written keys, each with whether it now exists. Keys written since the last range read are still in `_fresh`.
         self._written: dict[bytes, bool] = {}
         self._fresh: dict[bytes, None] = {}
-        # By key, of those that are there.
+        # The keys of `_written` that exist, sorted.
         self._present: list[bytes] = []
-        # From where a range begins to where the view has the first key that was not written.
+        # Maps the start of a range to the view's first unwritten key in it, so later reads skip the overwritten keys.
         self._passed: dict[bytes, bytes] = {}
         self._in_doubt: int | None = None
         self._bodies: dict[int, int] = {}
@@ -104,15 +105,15 @@ class Draft:
         return value
 
     def counts(self) -> Counts:
-        """Return the numbers of the whole shard, also of one that has none yet."""
+        """Return the shard-wide counters, or their initial values if none are stored."""
         return self.get(keys.COUNTS, Counts) or Counts()
 
     def put_counts(self, counts: Counts) -> None:
-        """Set the numbers of the whole shard."""
+        """Set the shard-wide counters."""
         self.put(keys.COUNTS, counts)
 
     def count_in_doubt(self, change: int) -> None:
-        """Note that so many more transactions are in doubt; `counts` says so after the entry."""
+        """Adjust the number of transactions in doubt. `counts` reflects the change only after this entry."""
         self._in_doubt = (self._in_doubt or 0) + change
 
     def put(self, key: bytes, value: Struct) -> None:
@@ -121,12 +122,12 @@ class Draft:
         self._fresh[key] = None
 
     def delete(self, key: bytes) -> None:
-        """Remove `key`, whether it is there or not."""
+        """Delete `key` if it exists."""
         self._values[key] = None
         self._fresh[key] = None
 
     def _order(self) -> None:
-        """Put what was written since the last time among the others."""
+        """Merge the keys in `_fresh` into `_written` and `_present`."""
         values, written, present = self._values, self._written, self._present
         come: list[bytes] = []
         for key in self._fresh:
@@ -138,7 +139,7 @@ class Draft:
                 come.append(key)
         self._fresh = {}
         if len(come) > _INSERTED_MAX:
-            # One after the other each would move all that are behind it.
+            # Sort once, because each single insertion would shift every key after it.
             present.extend(come)
             present.sort()
         else:
@@ -146,9 +147,9 @@ class Draft:
                 insort(present, key)
 
     def range(self, start: bytes, end: bytes, limit: int, kind: type[S]) -> list[tuple[bytes, S]]:
-        """Return at most `limit` pairs with start <= key < end, by ascending key.
+        """Return at most `limit` pairs with start <= key < end, in ascending key order.
 
-        It costs as much as what it returns, however much of the range the entry has written or removed before.
+        The cost is proportional to the result, however much of the range this entry has written or deleted.
         """
         if self._fresh:
             self._order()
@@ -165,7 +166,7 @@ class Draft:
         return [(key, decode(theirs[key], kind) if key in theirs else values[key]) for key in found]
 
     def _unwritten(self, start: bytes, end: bytes, limit: int) -> dict[bytes, bytes]:
-        """Return what the view has there and this entry did not write, as far as it may be among the first `limit`."""
+        """Return the view's pairs that this entry did not write and that may be among the first `limit`."""
         written = self._written
         found: dict[bytes, bytes] = {}
         left = chunk = limit
@@ -184,24 +185,24 @@ class Draft:
         return found
 
     def need_body(self, index: int) -> None:
-        """Note that one more thing refers to the bodies of the Raft entry `index`."""
+        """Add a reference to the bodies of Raft entry `index`."""
         self._bodies[index] = self._bodies.get(index, 0) + 1
 
     def release_body(self, index: int) -> None:
-        """Note that one thing less refers to the bodies of the Raft entry `index`."""
+        """Drop a reference to the bodies of Raft entry `index`."""
         self._bodies[index] = self._bodies.get(index, 0) - 1
 
     def _count_bodies(self) -> None:
-        """Bring the counts up to date: once for the entry, whatever happened to a body within it."""
+        """Write the net change of each reference count, once per applied entry."""
         changes, self._bodies = self._bodies, {}
         for index, change in changes.items():
             if change == 0:
                 continue
             key = keys.body_key(index)
-            # Nothing can have referred to this very entry before it.
+            # The entry being applied cannot have a stored count yet.
             known = None if index == self.index else self.get(key, BodyState)
             count = change + (known.count if known is not None else 0)
-            assert count >= 0, "more went than had been there"
+            assert count >= 0, "negative body reference count"
             if count:
                 self.put(key, BodyState(count))
             else:
@@ -216,21 +217,21 @@ class Draft:
         self._metadata_changed = self._metadata_changed or self._metadata_shard
 
     def check_set(self, due_ms: int, producer_group: str, principal: str) -> None:
-        """Note that a check of this group was set for `due_ms`."""
+        """Note that a check for this producer group was scheduled for `due_ms`."""
         who = (producer_group, principal)
         self._checks_ms[who] = min(self._checks_ms.get(who, due_ms), due_ms)
 
     def joint_set(self, due_ms: int) -> None:
-        """Note that something is to be said to another shard from `due_ms` on."""
+        """Note that a resolve or inquire RPC to another shard is due at `due_ms`."""
         self._joint_ms = min(self._joint_ms or due_ms, due_ms)
 
     def put_timer(self, due_ms: int, timer: keys.Timer, rest: bytes) -> None:
-        """Let Expire look at `rest` once `due_ms` is reached."""
+        """Set a timer that Expire fires at `due_ms`; `rest` identifies its target."""
         self.put(keys.timer_key(due_ms, timer, rest), MARK)
         self._timer_ms = min(self._timer_ms or due_ms, due_ms)
 
     def effects(self) -> tuple[Effect, ...]:
-        """Return all changes, by key, then the notices: of several due times only the earliest of each group."""
+        """Return the writes in key order, then the notifications, keeping only the earliest due time for each."""
         self._count_bodies()
         if self._in_doubt is not None:
             counts = self.counts()
@@ -252,5 +253,5 @@ class Draft:
 
 
 def reading(view: View) -> Draft:
-    """Return a draft for questions that change nothing."""
+    """Return a draft for read-only queries."""
     return Draft(view, 0, 0, metadata_shard=False)

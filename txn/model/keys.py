@@ -1,7 +1,7 @@
-"""Where everything of a shard lies: a letter, then parts of fixed width, big-endian, so that order is by number.
+"""The key layout of a shard: a one-letter prefix, then fixed-width big-endian parts, so keys sort numerically.
 
-A name stands only at the end of a key, or behind its length, so no name is the beginning of another's range.
-`place` is a queue of one topic (12 bytes), `seat` a group's place on that queue (20 bytes).
+A name appears only at the end of a key or after its length, so no name is a prefix of another name's range. A
+`queue_id` (12 bytes) identifies a queue of a topic, and a `cursor_id` (20 bytes) a group on that queue.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _SHARD = struct.Struct(">I")
 _CARRIED = struct.Struct(">IQIQI")
 
 NUMBER_MAX = (1 << 64) - 1
-"""The greatest number a part of eight bytes holds."""
+"""The largest number that fits an eight-byte key part."""
 
 _LAST = b"\xff" * 64
 
@@ -44,7 +44,7 @@ DECISIONS = b"R"
 BODIES = b"B"
 IN_DOUBT = b"U"
 CHECKS_UNTIL_2 = b"K"
-"""Checks in states of formats 1 and 2: by due time alone."""
+"""The check keys of state formats 1 and 2, which were ordered by due time only."""
 CHECKS = b"J"
 UNANSWERED = b"A"
 TIMERS = b"X"
@@ -55,22 +55,21 @@ LINES = b"I"
 HELD = b"S"
 TURNS = b"M"
 KEY_HASHES = b"h"
-"""In lower case, as those below: the capital letters are all given out."""
 COORDINATORS = b"c"
 CARRIED = b"d"
 INQUIRIES = b"i"
 FENCES = b"f"
 RULES = b"r"
-"""One pair: the rules version that all members know."""
+"""A single key: the state machine version that all members support."""
 
 SEARCHED = frozenset(TIMERS + CHECKS + HALVES + IN_DOUBT + UNANSWERED + CARRIED + INQUIRIES + BODIES).union(
     PIECES + WAITING + DEAD_LETTERS + TURNS + LINES
 )
-"""First bytes of the keys that come and go, and of which somebody looks for the next one: most of them are deleted."""
+"""The prefixes of short-lived keys that are read by range scans, which therefore run into many tombstones."""
 
 
 class Timer(IntEnum):
-    """What a timer is for."""
+    """The kind of a timer."""
 
     PIECE = 1
     DELAYED = 2
@@ -81,17 +80,18 @@ class Timer(IntEnum):
 
 
 def end_of(prefix: bytes) -> bytes:
-    """Return a key behind all keys of this room that begin with `prefix`: no part of a key is longer than 64 bytes.
+    """Return an upper bound for all keys that start with `prefix`.
 
-    Names are UTF-8, where the byte 255 never stands; numbers of 64 bytes there are none.
+    No key continues with 64 bytes of 0xff: names are UTF-8, which never contains that byte, and numbers are shorter.
     """
     return prefix + _LAST
 
 
 def section_end(key: bytes) -> bytes:
-    """Return where the section of a key ends, where somebody asks which sections there are; else b"".
+    """Return the end of the section that contains `key`, or b"" if its prefix has no sections.
 
-    So it is with checks, which stand by group, and with what is said to other shards.
+    Checks have a section per producer group and principal, and cross-shard keys one per remote shard. Queries enumerate
+    these sections.
     """
     if key[:1] == CHECKS:
         return end_of(key[: 5 + int.from_bytes(key[1:5], "big")])
@@ -99,22 +99,22 @@ def section_end(key: bytes) -> bytes:
 
 
 def topic_key(name: str) -> bytes:
-    """Metadata: a topic by its name."""
+    """Return the key of a topic in the metadata shard."""
     return TOPICS + name.encode()
 
 
 def group_key(name: str) -> bytes:
-    """Return the key of a consumer group by its name."""
+    """Return the key of a consumer group."""
     return GROUPS + name.encode()
 
 
 def node_key(name: str) -> bytes:
-    """Metadata: a node by its name."""
+    """Return the key of a node in the metadata shard."""
     return NODES + name.encode()
 
 
 def operation_key(operation: int) -> bytes:
-    """Metadata: an operation by the index its Begin was applied at."""
+    """Return the key of a node operation, which is numbered by the index of the entry that began it."""
     return OPERATIONS + _DUE.pack(operation)
 
 
@@ -126,78 +126,78 @@ def queue_key(topic: str, queue: int) -> bytes:
 
 
 def queue_name(key: bytes) -> tuple[str, int]:
-    """Return topic and number of a queue from its key."""
+    """Return the topic and queue number of a queue key."""
     return key[5:-4].decode(), int.from_bytes(key[-4:], "big")
 
 
 def place_of(topic_id: int, queue: int) -> bytes:
-    """Return the part of keys that names a queue."""
+    """Return the key part that identifies a queue."""
     return _PLACE.pack(topic_id, queue)
 
 
 def seat_of(topic_id: int, queue: int, group_number: int) -> bytes:
-    """Return the part of keys that names a group's place on a queue."""
+    """Return the key part that identifies a group on a queue."""
     return _SEAT.pack(topic_id, queue, group_number)
 
 
 def entry_key(place: bytes, last_offset: int) -> bytes:
-    """Queue entry by its last offset: the first key at or above an offset is the entry that holds it."""
+    """Return the key of a queue entry. It uses the last offset, so a seek to any offset finds its entry."""
     return ENTRIES + place + _DUE.pack(last_offset)
 
 
 def delayed_key(place: bytes, due_ms: int, index: int, batch: int) -> bytes:
-    """Records of one batch that become visible at one time."""
+    """Return the key of the records of one batch that share a delivery time."""
     return DELAYED + place + _DELAYED.pack(due_ms, index, batch)
 
 
 def line_key(place: bytes, key_hash: int, index: int, batch: int, record: int) -> bytes:
-    """Return the place of a message in the line of its key, by the order in which messages were stored."""
+    """Return the key of a message in its key's hold queue, which is sorted in storage order."""
     return LINES + place + _LINE.pack(key_hash, index, batch, record)
 
 
 def line_start(place: bytes, key_hash: int) -> bytes:
-    """Return what all places in the line of a key begin with."""
+    """Return the prefix of one key's hold queue."""
     return LINES + place + _DUE.pack(key_hash)
 
 
 def line_message(key: bytes) -> tuple[int, int, int]:
-    """Return index, batch and record of the message that stands at a place in a line."""
+    """Return the index, batch and record of a hold queue key."""
     _, index, batch, record = _LINE.unpack(key[13:])
     return index, batch, record
 
 
 def held_key(place: bytes, index: int, batch: int) -> bytes:
-    """Records of one batch that are decided, and wait for others of their keys."""
+    """Return the key of the decided records of one batch that wait in hold queues."""
     return HELD + place + _HALF.pack(index, batch)
 
 
 def key_hashes_key(index: int, batch: int) -> bytes:
-    """Key hashes of a half batch; apart, because they never change and may be long."""
+    """Return the key of a half batch's key hashes, stored separately because they are immutable and may be large."""
     return KEY_HASHES + _HALF.pack(index, batch)
 
 
 def cursor_key(seat: bytes) -> bytes:
-    """Where a group stands on a queue."""
+    """Return the key of a group's cursor on a queue."""
     return CURSORS + seat
 
 
 def piece_key(seat: bytes, last_offset: int) -> bytes:
-    """Outstanding messages of a group, by the last offset of the piece."""
+    """Return the key of an in-flight range, by its last offset."""
     return PIECES + seat + _DUE.pack(last_offset)
 
 
 def waiting_key(seat: bytes, due_ms: int, last_offset: int) -> bytes:
-    """A piece that waits for its next attempt, by the time it is due."""
+    """Return the key that indexes a waiting range by the due time of its next attempt."""
     return WAITING + seat + _WAITING.pack(due_ms, last_offset)
 
 
 def turn_key(seat: bytes, key_hash: int, offset: int) -> bytes:
-    """A message that a group has come to and not done with, by its key, on a queue that is ordered by key."""
+    """Return the key of an unfinished message in a group's key lock queue, on a key-ordered queue."""
     return TURNS + seat + _WAITING.pack(key_hash, offset)
 
 
 def dead_key(seat: bytes, last_offset: int) -> bytes:
-    """Dead letters of a group out of one batch, by the last offset."""
+    """Return the key of a group's dead letters from one batch, by their last offset."""
     return DEAD_LETTERS + seat + _DUE.pack(last_offset)
 
 
@@ -207,23 +207,23 @@ def half_key(index: int, batch: int) -> bytes:
 
 
 def half_name(key: bytes) -> tuple[int, int]:
-    """Return index and batch from the end of a key that ends with them."""
+    """Return the index and batch at the end of a key."""
     index, batch = _HALF.unpack(key[-12:])
     return index, batch
 
 
 def in_doubt_key(index: int, batch: int) -> bytes:
-    """Mark of a half batch with transactions in doubt, so that these can be listed without the decided ones."""
+    """Return the key that marks a half batch as in doubt, so that listings can skip the decided ones."""
     return IN_DOUBT + _HALF.pack(index, batch)
 
 
 def times_key(index: int, batch: int) -> bytes:
-    """Delivery times of a half batch; apart, because they never change and may be long."""
+    """Return the key of a half batch's delivery times, stored separately for the same reason as key hashes."""
     return TIMES + _HALF.pack(index, batch)
 
 
 def decision_key(index: int, batch: int, number: int) -> bytes:
-    """Who decided what of a half batch, in order; apart, because a batch may be decided record by record."""
+    """Return the key of one decision on a half batch, stored separately because there may be one per record."""
     return DECISIONS + _DECISION.pack(index, batch, number)
 
 
@@ -233,125 +233,129 @@ def frame_key(instance: int, sequence: int) -> bytes:
 
 
 def body_key(index: int) -> bytes:
-    """How many things refer to the bodies of one Raft entry."""
+    """Return the key of the reference count of one Raft entry's bodies."""
     return BODIES + _DUE.pack(index)
 
 
 def unanswered_key(index: int, batch: int) -> bytes:
-    """Mark of a half batch in doubt about which many checks were not answered."""
+    """Return the key that marks a half batch in doubt as having many unanswered checks."""
     return UNANSWERED + _HALF.pack(index, batch)
 
 
 def coordinator_key(index: int, batch: int) -> bytes:
-    """Participants of a coordinator's half batch; apart, because they never change and may be many."""
+    """Return the key of a coordinator's participant list, stored separately because it may be large."""
     return COORDINATORS + _HALF.pack(index, batch)
 
 
 def carried_to(shard: int) -> bytes:
-    """Return the beginning of the keys of what participants on a shard are still to be told."""
+    """Return the prefix of the decisions that are still undelivered to participants on `shard`."""
     return CARRIED + _SHARD.pack(shard)
 
 
 def carried_key(shard: int, index: int, batch: int, own_index: int, own_batch: int) -> bytes:
-    """What the participant `own_index`, `own_batch` on a shard is to be told: how that half batch here was decided."""
+    """Return the key of an undelivered decision.
+
+    `index` and `batch` identify the coordinator on this shard, and `own_index` and `own_batch` the participant on
+    `shard`.
+    """
     return CARRIED + _CARRIED.pack(shard, index, batch, own_index, own_batch)
 
 
 def carried(key: bytes) -> tuple[int, int, int, int, int]:
-    """Return the parts of a `carried_key`, in its order."""
+    """Return the arguments that `undelivered_key` was called with."""
     shard, index, batch, own_index, own_batch = _CARRIED.unpack(key[1:])
     return shard, index, batch, own_index, own_batch
 
 
 def inquiries_at(shard: int) -> bytes:
-    """Return the beginning of the keys of participants here whose coordinator is on that shard."""
+    """Return the prefix of the inquiry queue for coordinators on `shard`."""
     return INQUIRIES + _SHARD.pack(shard)
 
 
 def inquiry_key(shard: int, due_ms: int, index: int, batch: int) -> bytes:
-    """When the coordinator of a half batch here, on that shard, is asked next."""
+    """Return the key that schedules a participant's next inquiry to its coordinator on `shard`."""
     return inquiries_at(shard) + _DELAYED.pack(due_ms, index, batch)
 
 
 def shard_in(key: bytes) -> int:
-    """Return the other shard from the key of what is carried, or asked."""
+    """Return the remote shard of an undelivered decision key or an inquiry key."""
     return int.from_bytes(key[1:5], "big")
 
 
 def fence_part(instance: int, sequence: int, principal: str) -> bytes:
-    """Return the part of keys that names a frame of a principal."""
+    """Return the key part that identifies one principal's frame."""
     return _HALF.pack(instance, sequence) + principal.encode()
 
 
 def fence_key(instance: int, sequence: int, principal: str) -> bytes:
-    """A frame of a principal that may not be stored any more."""
+    """Return the key of a fence, which keeps a principal's coordinator frame from being stored."""
     return FENCES + fence_part(instance, sequence, principal)
 
 
 @lru_cache(maxsize=4096)
 def checks_of(group: str, principal: str) -> bytes:
-    """Return the beginning of the keys of checks that the producers of one group and principal may answer.
+    """Return the prefix of the check queue of one producer group and principal.
 
-    Each has a line of its own, so that whose producers are busy or away is passed over and holds up nobody else.
+    Each has its own queue, so a group whose producers are busy or disconnected does not delay the others.
     """
-    # Neither holds a zero: a group's name is letters, digits and a few signs, so the first one divides them.
+    # A group name cannot contain a zero byte, so the first one separates it from the principal.
     name = f"{group}\0{principal}".encode()
     return b"%b%b%b" % (CHECKS, len(name).to_bytes(4, "big"), name)
 
 
 def checked_by(key: bytes) -> tuple[str, str]:
-    """Return group and principal from the key of a check."""
+    """Return the producer group and principal of a check key."""
     group, _, principal = key[5:-20].decode().partition("\0")
     return group, principal
 
 
 def check_key(checks: bytes, due_ms: int, index: int, batch: int) -> bytes:
-    """When a half batch is to be checked next, in the line that `checks_of` begins."""
+    """Return the key that schedules a half batch's next check; `checks` is the prefix from `checks_of`."""
     return checks + _DELAYED.pack(due_ms, index, batch)
 
 
 def check_due_ms(key: bytes) -> int:
-    """Return the time from the key of a check."""
+    """Return the due time of a check key or an inquiry key."""
     return number_at(key, -20)
 
 
 def timer_key(due_ms: int, timer: Timer, rest: bytes) -> bytes:
-    """Something to be done by Expire once `due_ms` is reached."""
+    """Return the key of a timer that Expire fires at `due_ms`."""
     return TIMERS + _TIMER.pack(due_ms, timer) + rest
 
 
 def timer_parts(key: bytes) -> tuple[int, int, bytes]:
-    """Return due time, kind and rest of a timer's key."""
+    """Return the due time, kind and target of a timer key."""
     due_ms, timer = _TIMER.unpack(key[1:10])
     return due_ms, timer, key[10:]
 
 
 def number_at(key: bytes, start: int) -> int:
-    """Return the number of eight bytes that stands at `start` of a key; below zero, from its end."""
+    """Return the eight-byte number at position `start` of a key. A negative position counts from the end."""
     number: int = _DUE.unpack_from(key, start)[0]
     return number
 
 
 def number_part(number: int) -> bytes:
-    """Return the part of keys that holds one number."""
+    """Return a number as an eight-byte key part."""
     return _DUE.pack(number)
 
 
 def seat_queue(seat: bytes) -> int:
-    """Return the queue's number from a seat."""
+    """Return the queue number of a `cursor_id` or `queue_id`."""
     return int.from_bytes(seat[8:12], "big")
 
 
 def due_before(prefix: bytes, due_ms: int) -> bytes:
-    """Return the end of the range of keys `prefix` + due times up to and including `due_ms`."""
+    """Return the exclusive end of the keys under `prefix` that are due at or before `due_ms`."""
     return prefix + _DUE.pack(due_ms + 1)
 
 
 def seat_group(seat: bytes) -> int:
-    """Return the group's number from a seat."""
+    """Return the group number of a `cursor_id`."""
     return number_at(seat, 12)
 
 
 def half_part(index: int, batch: int) -> bytes:
-    """Return the part of keys that names a half batch, or a frame by instance and sequence."""
+    """Return the key part that identifies a half batch, or a frame by its instance and sequence."""
     return _HALF.pack(index, batch)

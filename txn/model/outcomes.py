@@ -1,4 +1,4 @@
-"""What the rules answer. A refusal is a value with a name; an exception in the rules is our bug."""
+"""The results of commands. A rejection is an ordinary result; the state machine raises only on a bug."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tallymq.txn.model.types import Reference, Struct, TransactionState
 
 
 class Refusal(Enum):
-    """Why a command changed nothing. Every one is definite: it certainly did not happen."""
+    """Why a command was rejected. Every rejection is definite: the command changed nothing."""
 
     UNKNOWN_TOPIC = "UNKNOWN_TOPIC"
     UNKNOWN_QUEUE = "UNKNOWN_QUEUE"
@@ -16,26 +16,26 @@ class Refusal(Enum):
     QUEUE_COUNT_CHANGED = "QUEUE_COUNT_CHANGED"
     QUEUE_TWICE = "QUEUE_TWICE"
     WRONG_QUEUE = "WRONG_QUEUE"
-    """On a topic that is ordered by key, a record's key belongs to another queue."""
+    """On a key-ordered topic, a record's key belongs to another queue."""
     TOPIC_ORDER_CHANGED = "TOPIC_ORDER_CHANGED"
-    """The topic was made anew, ordered by key: the proposer knew the one before."""
+    """The topic was recreated as key-ordered, and the proposer still had the old settings."""
     DEADLINE_PASSED = "DEADLINE_PASSED"
     DEADLINE_TOO_FAR = "DEADLINE_TOO_FAR"
     FRAME_DIFFERS = "FRAME_DIFFERS"
-    """Another frame with the same instance and sequence is stored."""
+    """A different frame with the same instance and sequence is already stored."""
     DELIVERY_TIME_TOO_FAR = "DELIVERY_TIME_TOO_FAR"
     HANDLE_EXPIRED = "HANDLE_EXPIRED"
-    """Decided earlier and forgotten, or never prepared: this call changed nothing, the outcome is not known here."""
+    """The transaction was never prepared, or was decided and its record has expired. The outcome is unknown here."""
     WRONG_HANDLE = "WRONG_HANDLE"
     FOREIGN_HANDLE = "FOREIGN_HANDLE"
     CONTRADICTION = "CONTRADICTION"
-    """One decision asks to commit and to roll back the same transaction."""
+    """The command both commits and rolls back the same transaction."""
     NOT_COORDINATOR = "NOT_COORDINATOR"
-    """Part of a transaction that is decided elsewhere, by its coordinator."""
+    """The record belongs to a transaction that only its coordinator can decide."""
     FENCED = "FENCED"
-    """A participant asked about this frame before it was stored, and was told that it is rolled back."""
+    """A participant asked about this frame before it was stored, and was told to roll back."""
     EMPTY_BATCH = "EMPTY_BATCH"
-    """A frame of one transaction has a batch without records."""
+    """A frame that forms one transaction has a batch with no records."""
     LEASE_LOST = "LEASE_LOST"
     TOPIC_EXISTS = "TOPIC_EXISTS"
     TOPIC_DELETING = "TOPIC_DELETING"
@@ -44,29 +44,29 @@ class Refusal(Enum):
     TOO_MANY_POLICIES = "TOO_MANY_POLICIES"
     NOT_METADATA_SHARD = "NOT_METADATA_SHARD"
     METADATA_BEHIND = "METADATA_BEHIND"
-    """The proposer knew less of the metadata shard than whoever decided about this shard's queues before it."""
+    """The proposer's metadata is older than the metadata that this shard has already acted on."""
     NODE_EXISTS = "NODE_EXISTS"
     NOT_A_MEMBER = "NOT_A_MEMBER"
-    """The node neither holds copies nor is to."""
+    """The node is not in the registry, or was removed."""
     TOO_MANY_NODES = "TOO_MANY_NODES"
     LAST_NODE = "LAST_NODE"
     OPERATION_IN_PROGRESS = "OPERATION_IN_PROGRESS"
     UNKNOWN_OPERATION = "UNKNOWN_OPERATION"
     OPERATION_ENDED = "OPERATION_ENDED"
     OPERATION_CHANGED = "OPERATION_CHANGED"
-    """It cannot end in the way its proposer saw: somebody joined or cancelled meanwhile."""
+    """The operation can no longer end as its proposer observed: a node joined, or it was cancelled."""
     TOKEN_UNKNOWN = "TOKEN_UNKNOWN"  # noqa: S105 - a name
-    """No such node, or not its token: one answer, so that it tells nobody which nodes there are."""
+    """The node is unknown or the token is wrong. One error covers both, so that it does not reveal node names."""
     TOKEN_USED = "TOKEN_USED"  # noqa: S105
     TOKEN_EXPIRED = "TOKEN_EXPIRED"  # noqa: S105
 
 
 class Done(Struct, frozen=True):
-    """It is so."""
+    """The command succeeded."""
 
 
 class StoredBatch(Struct, frozen=True):
-    """Where a published batch is: offsets [first_offset, first_offset + visible_count), the rest delayed."""
+    """A published batch. Offsets [first_offset, first_offset + visible_count) are visible; the rest come later."""
 
     queue: int
     first_offset: int
@@ -74,14 +74,14 @@ class StoredBatch(Struct, frozen=True):
 
 
 class Stored(Struct, frozen=True):
-    """A publish frame is stored; `repeated` if an earlier entry had stored it."""
+    """A publish frame is stored. `repeated` means that this command was a duplicate."""
 
     batches: tuple[StoredBatch, ...]
     repeated: bool
 
 
 class HalfBatchStored(Struct, frozen=True):
-    """A half batch: with the shard's number this is the handle."""
+    """A stored half batch. Together with the shard number, this is its handle."""
 
     index: int
     batch: int
@@ -91,14 +91,14 @@ class HalfBatchStored(Struct, frozen=True):
 
 
 class Prepared(Struct, frozen=True):
-    """A prepare frame is stored; `repeated` if an earlier entry had stored it."""
+    """A prepare frame is stored. `repeated` means that this command was a duplicate."""
 
     batches: tuple[HalfBatchStored, ...]
     repeated: bool
 
 
 class DecisionOutcome(Struct, frozen=True):
-    """Bits that had been decided the other way, and changed nothing; or a refusal of the whole decision."""
+    """The bits that were already decided the other way and did not change, or a rejection of the whole decision."""
 
     already_committed: int
     already_rolled_back: int
@@ -112,10 +112,10 @@ class Decided(Struct, frozen=True):
 
 
 class LeasedPiece(Struct, frozen=True):
-    """Consecutive offsets leased together, all of one batch.
+    """A run of consecutive offsets from one batch, leased together.
 
-    `selected` has a bit for each record of the batch that is in the piece; position of the first record of the batch
-    within its frame is `first_position`. `suspect` is set only for a consumer that asked for refunds.
+    `selected` has a bit for each record of the batch that is in the run. `first_position` is the position of the
+    batch's first record within its frame. `suspect` is set only for a consumer that asked for refunds.
     """
 
     topic: str
@@ -136,9 +136,9 @@ class LeasedPiece(Struct, frozen=True):
 
 
 class Leased(Struct, frozen=True):
-    """What was leased; empty if there is nothing. `next_due_ms` (0: none) is when a redelivery becomes due.
+    """The leased messages, if any. `next_due_ms` is the time of the next redelivery, or 0 if none is waiting.
 
-    `ordered_by_key`: no two unexpired leases have messages of one key, so the lease's number is a token of its keys.
+    With `ordered_by_key`, no two unexpired leases share a key, so the lease token is also a fencing token for its keys.
     """
 
     pieces: tuple[LeasedPiece, ...]
@@ -147,41 +147,41 @@ class Leased(Struct, frozen=True):
 
 
 class RangesDone(Struct, frozen=True):
-    """One refusal (LEASE_LOST, UNKNOWN_QUEUE) or None for each range, in order."""
+    """One rejection (LEASE_LOST or UNKNOWN_QUEUE) or None for each range, in order."""
 
     results: tuple[Refusal | None, ...]
 
 
 class Expired(Struct, frozen=True):
-    """How many timers were handled, and when the next one is due (0: none)."""
+    """How much timer work was done, and when the next timer is due (0: none)."""
 
     handled: int
     next_due_ms: int
 
 
 class TopicMade(Struct, frozen=True):
-    """The topic's number; `repeated` if it existed with the same queues."""
+    """The topic's id. `repeated` means that it already existed with the same queue count and ordering."""
 
     topic_id: int
     repeated: bool
 
 
 class QueueDropped(Struct, frozen=True):
-    """Whether nothing of the queue is left."""
+    """Whether the queue is completely removed."""
 
     complete: bool
 
 
 class GroupDropped(Struct, frozen=True):
-    """Whether nothing of the group is left."""
+    """Whether the group's state is completely removed."""
 
     complete: bool
 
 
 class DeadLettersDropped(Struct, frozen=True):
-    """How many messages went from the dead letters of a group on a queue, and how many are left there.
+    """How many of a group's dead letters on a queue were deleted, and how many are left.
 
-    `complete`: no other may go as yet.
+    `complete` means that no more are old enough to delete.
     """
 
     dropped: int
@@ -190,9 +190,9 @@ class DeadLettersDropped(Struct, frozen=True):
 
 
 class QueueTrimmed(Struct, frozen=True):
-    """Where the queue begins now, and how many batches went.
+    """The queue's new first offset, and the number of batches removed.
 
-    `held_offset`: the lowest offset that a group has not done with (the queue's next offset if there is none).
+    `held_offset` is the lowest ack watermark of any group, or the queue's next offset if it has no groups.
     """
 
     first_offset: int
@@ -201,16 +201,16 @@ class QueueTrimmed(Struct, frozen=True):
 
 
 class Answers(Struct, frozen=True):
-    """What became of the transaction of each question, in order."""
+    """The state of the transaction for each question, in order."""
 
     states: tuple[TransactionState, ...]
 
 
 class Resolved(Struct, frozen=True):
-    """None, or why it is not decided so, for each resolution, in order.
+    """One rejection or None for each resolution, in order.
 
-    HANDLE_EXPIRED: decided and forgotten. WRONG_HANDLE: no participant of that coordinator. CONTRADICTION: decided the
-    other way.
+    HANDLE_EXPIRED: it was decided and its record has expired. WRONG_HANDLE: it is not a participant of that
+    coordinator. CONTRADICTION: it was decided the other way.
     """
 
     results: tuple[Refusal | None, ...]

@@ -1,4 +1,4 @@
-"""What a shard remembers, one shape for each kind of key. Bit sets are packed bytes (`bits.pack`)."""
+"""The stored values of a shard, one struct per kind of key. Bit sets are packed with `bits.pack`."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from tallymq.txn.model.types import (
 
 
 class Mark(Struct, frozen=True):
-    """The key says all."""
+    """The empty value of a key whose existence is all that matters."""
 
 
 MARK = Mark()
 
 
 class Counts(Struct, frozen=True):
-    """Numbers of the whole shard. The next numbers only grow: what they name is never confused with what was.
+    """Shard-wide counters. The id counters only increase, so an id is never reused.
 
-    `metadata_index`: the greatest index of the metadata shard that a command about owning queues was decided by.
-    `unanswered`: those in doubt about which `UNANSWERED_MAX` checks in a row were not answered.
+    `metadata_index` is the highest metadata shard index seen in an EnsureQueue or DropQueue. `unanswered` counts the
+    transactions in doubt with at least `UNANSWERED_MAX` consecutive unanswered checks.
     """
 
     in_doubt: int = 0
@@ -37,13 +37,13 @@ class Counts(Struct, frozen=True):
 
 
 class BodyState(Struct, frozen=True):
-    """How many queue entries, delayed records, half batches and dead letters refer to the bodies of one Raft entry."""
+    """The reference count of one Raft entry's bodies; see `messages.body`."""
 
     count: int
 
 
 class TopicState(Struct, frozen=True):
-    """Metadata shard: a topic. `deletion`: index at which the present deletion began; `confirmed`: it is final."""
+    """Metadata shard: a topic. `deletion` is the index of the deletion in progress; `confirmed` makes it final."""
 
     topic_id: int
     queue_shards: tuple[int, ...]
@@ -56,11 +56,11 @@ class TopicState(Struct, frozen=True):
 
 
 class GroupState(Struct, frozen=True):
-    """A consumer group's settings and its number in this shard; number 0: it was deleted, and there is none.
+    """A consumer group's settings and its number in this shard. Number 0 is the tombstone of a deleted group.
 
-    `deletion`: index of the metadata shard at which a group of this name was last deleted, as far as this shard knows.
-    `leaving`: this one is deleted, and what it left is being removed, from the key `left_from` on.
-    `policies`: its settings on single topics, sorted by topic.
+    `deletion` is the metadata shard index of this name's last deletion, as far as this shard knows. `leaving` means
+    that the group is deleted and its state is being removed, resuming at key `left_from`. `policies` holds its
+    per-topic settings, sorted by topic.
     """
 
     number: int
@@ -77,9 +77,9 @@ class GroupState(Struct, frozen=True):
 class QueueState(Struct, frozen=True):
     """A queue. Offsets [first_offset, next_offset) are visible.
 
-    `dropping`: it takes nothing new; `removing`: part of what lay on it is gone, so it cannot be opened again, and the
-    rest goes from the key `left_from` on.
-    `held`: decided messages that wait in the lines of their keys; 0 unless it is ordered by key.
+    `dropping` means that it is closed to new messages. `removing` means that part of its data is gone, so it cannot be
+    reopened; removal resumes at key `left_from`. `held` counts decided messages in hold queues, and is 0 unless the
+    queue is key-ordered.
     """
 
     topic_id: int
@@ -99,7 +99,7 @@ class QueueState(Struct, frozen=True):
 
 
 class Source(Struct, frozen=True):
-    """Where a batch came from: its bytes, and who sent it as which part of which frame."""
+    """The origin of a batch: the location of its bytes, its frame's identity, and its position in that frame."""
 
     reference: Reference
     instance: int
@@ -108,9 +108,9 @@ class Source(Struct, frozen=True):
 
 
 class QueueEntry(Struct, frozen=True):
-    """Offsets [first_offset, first_offset + count): the records `selected` of one batch. Empty `selected`: all.
+    """Maps offsets [first_offset, first_offset + count) to the `selected` records of one batch (empty: all).
 
-    `key_hashes`: on a queue that is ordered by key, eight bytes for each of them, big-endian; else empty.
+    On a key-ordered queue, `key_hashes` has eight big-endian bytes for each of those records. Otherwise it is empty.
     """
 
     first_offset: int
@@ -122,7 +122,7 @@ class QueueEntry(Struct, frozen=True):
 
 
 class DelayedState(Struct, frozen=True):
-    """Records of one batch that wait for one delivery time; `key_hashes` as in QueueEntry."""
+    """Records of one batch that wait for the same delivery time. `key_hashes` is as in QueueEntry."""
 
     topic: str
     selected: bytes
@@ -131,13 +131,13 @@ class DelayedState(Struct, frozen=True):
 
 
 class LineState(Struct, frozen=True):
-    """A message in the line of its key: in doubt, or decided and `held` by one that is."""
+    """A message in its key's hold queue: either in doubt, or decided and `held` behind one that is in doubt."""
 
     held: bool
 
 
 class HeldState(Struct, frozen=True):
-    """Records of one batch that are decided, and wait in the lines of their keys."""
+    """Decided records of one batch that wait in hold queues."""
 
     topic: str
     selected: bytes
@@ -145,12 +145,12 @@ class HeldState(Struct, frozen=True):
 
 
 class HalfState(Struct, frozen=True):
-    """A half batch: a transaction for each record. What is neither committed nor rolled back is in doubt.
+    """A half batch. A record that is neither committed nor rolled back is in doubt.
 
-    `decisions` counts the decision keys; `next_check_ms` is 0 once nothing is in doubt; `delayed`: it has times.
-    `asked`: whom the last of its `checks` went to, "" if there was nobody; `unanswered`: checks since the last answer;
-    `unknown`: answers that left it in doubt. `ordered_by_key`: it has key hashes. `role`: whose decision it waits for;
-    `coordinator`: whom a participant asks, at `next_check_ms`.
+    `decisions` counts its decision keys, and `next_check_ms` is 0 once nothing is in doubt. `delayed` and
+    `ordered_by_key` mean that delivery times and key hashes are stored for it. `asked` is the recipient of the last
+    check, or "" if no producer was connected. `unanswered` counts checks since the last answer, and `unknown` counts
+    answers that left it in doubt. A participant asks its `coordinator` at `next_check_ms`.
     """
 
     source: Source
@@ -176,38 +176,38 @@ class HalfState(Struct, frozen=True):
 
 
 class CoordinatorState(Struct, frozen=True):
-    """What a coordinator's half batch lists; `unconfirmed`: how many of them have not said that it is decided there."""
+    """A coordinator's participants, and how many of them have not confirmed the decision yet."""
 
     participants: tuple[Participant, ...]
     unconfirmed: int
 
 
 class RulesState(Struct, frozen=True):
-    """What every member of the shard knows."""
+    """The state machine version that every member of the shard supports."""
 
     version: int
 
 
 class FenceState(Struct, frozen=True):
-    """A frame that may not be stored any more by this principal: somebody was told that it is rolled back."""
+    """A frame that this principal can no longer store, because a participant was told that it is rolled back."""
 
     deadline_ms: int
 
 
 class TimesState(Struct, frozen=True):
-    """Delivery times of a half batch: eight bytes a record, big-endian, 0 = at once."""
+    """The delivery times of a half batch: eight big-endian bytes per record, 0 for immediate delivery."""
 
     packed: bytes
 
 
 class KeyHashesState(Struct, frozen=True):
-    """Key hashes of a half batch: eight bytes a record, big-endian."""
+    """The key hashes of a half batch: eight big-endian bytes per record."""
 
     packed: bytes
 
 
 class DecisionState(Struct, frozen=True):
-    """Who decided what, when."""
+    """Who decided the `selected` records, and when."""
 
     decided_by: str
     time_ms: int
@@ -215,7 +215,7 @@ class DecisionState(Struct, frozen=True):
 
 
 class FrameBatch(Struct, frozen=True):
-    """A batch of a stored frame: what tells it from another one, and what was answered."""
+    """A batch of a stored frame: the fields that identify a duplicate, and the reply to repeat."""
 
     topic: str
     queue: int
@@ -226,9 +226,9 @@ class FrameBatch(Struct, frozen=True):
 
 
 class FrameState(Struct, frozen=True):
-    """A stored frame. `halves_left` counts its half batches not yet forgotten (0 for a publish frame).
+    """The deduplication record of a frame. `halves_left` counts its unexpired half batches (0 for a publish).
 
-    `joint_crc32`: of what it says of a transaction over several half batches, 0 if it says nothing.
+    `cross_shard_crc32` is the checksum of its coordinator or participant list, or 0 if it has neither.
     """
 
     prepared: bool
@@ -241,11 +241,11 @@ class FrameState(Struct, frozen=True):
 
 
 class CursorState(Struct, frozen=True):
-    """A group on a queue: offsets from `next_offset` were never leased. Counts are of messages.
+    """A group's position on a queue. Offsets from `next_offset` on were never leased. The counts are of messages.
 
-    Below `next_offset`, what is in no piece is acknowledged or a dead letter. `lease_last` is the newest token.
-    `behind`: messages that wait for another of their key, on a queue that is ordered by key. `together`: a lease may
-    have held several of a key.
+    Below `next_offset`, an offset outside every in-flight range is acknowledged or a dead letter. `lease_last` is the
+    newest lease token. On a key-ordered queue, `behind` counts messages that wait for a key lock, and `multi_per_key`
+    means that some lease may have held several messages of one key.
     """
 
     group: str
@@ -261,11 +261,13 @@ class CursorState(Struct, frozen=True):
 
 
 class PieceState(Struct, frozen=True):
-    """Outstanding messages of a group that share attempt, lease and time; bit n is offset `first_offset` + n.
+    """An in-flight range: messages of a group that share attempt, lease and due time.
 
-    Pieces of a group never overlap. `lease` 0: waiting until `due_ms`; otherwise leased until `due_ms`. Both 0: waiting
-    for others of their keys. `attempt` counts the deliveries that were not refunded, the current lease included.
-    `refund_expired`: the expiry of this lease is refunded. `suspect`: an earlier expiry was; they are leased singly.
+    Bit n of `outstanding` is offset `first_offset` + n, and the ranges of a group never overlap. The range is leased
+    until `due_ms`, or, if `lease` is 0, waits until `due_ms`. If both are 0, it waits for key locks.
+
+    `attempt` counts the deliveries that were not refunded, including the current lease. `refund_expired` means that an
+    expiry of this lease is refunded. `suspect` means that an earlier expiry was, so the messages are leased singly.
     """
 
     first_offset: int
@@ -279,7 +281,7 @@ class PieceState(Struct, frozen=True):
 
 
 class DeadState(Struct, frozen=True):
-    """Dead letters out of one queue entry; bit n is offset `first_offset` + n."""
+    """Dead letters from one queue entry. Bit n of `outstanding` is offset `first_offset` + n."""
 
     first_offset: int
     outstanding: bytes
@@ -290,10 +292,10 @@ class DeadState(Struct, frozen=True):
 
 
 class NodeState(Struct, frozen=True):
-    """Metadata shard: a node. `changed`: index at which its stage last changed.
+    """Metadata shard: a node. `changed` is the index of its last stage change.
 
-    `digest` is of the newest token's secret (empty: a founding node had none), `redeemed`: that token was used;
-    `key_digest` is of the public key that used the last one.
+    `digest` is the hash of its newest join token's secret (empty for a bootstrap member), and `redeemed` means that
+    this token was used. `key_digest` is the hash of the public key that last redeemed a token.
     """
 
     stage: NodeStage
@@ -309,7 +311,7 @@ class NodeState(Struct, frozen=True):
 
 
 class OperationState(Struct, frozen=True):
-    """Metadata shard: an operation. `by` is the new node of a replacement. `ended_ms` is 0 until it ended."""
+    """Metadata shard: a node operation. `by` is the new node of a replacement. `ended_ms` is 0 until it ends."""
 
     kind: OperationKind
     node: str
@@ -322,6 +324,6 @@ class OperationState(Struct, frozen=True):
 
 
 class NewestOperation(Struct, frozen=True):
-    """Metadata shard: the operation that was begun last. It may run; no other does."""
+    """Metadata shard: the most recent operation, which is the only one that can be running."""
 
     operation: int

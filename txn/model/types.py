@@ -1,6 +1,6 @@
-"""Words every file of this room uses: the shapes that commands, state and results share.
+"""Value types shared by commands, state and results, and the effects that applying an entry returns.
 
-Shapes are `msgspec.Struct`: typed, immutable, cheap to make. Bit sets are Python integers, bit p for record p.
+Values are immutable `msgspec.Struct`s. A bit set is a Python integer in which bit p stands for record p.
 """
 
 from __future__ import annotations
@@ -11,31 +11,30 @@ from typing import Protocol
 import msgspec
 
 RULES_VERSION = 11
-"""Version of the rules; an entry stamped with a greater one stops the shard rather than being guessed at.
-
-2: TrimQueue. 3: nodes and operations. 4: who was asked, and what was answered (CheckSent). 5: topics ordered by key. 6:
-transactions over several half batches. 7: several messages of a key in one lease, and groups that are deleted. 8: the
-leases of a queue that is made anew are numbered on (`lease.lease`), once all members know it (`rules`). 9: more than
-five nodes. 10: dead letters that end. 11: refunded attempts, JoinGroup and retry policies per topic. An entry is
-stamped with the least version that can apply it (`commands.rules_version`).
-"""
+"""The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
+is stamped with the lowest version that can apply it (`commands.rules_version`). The versions added: 2, TrimQueue; 3,
+nodes and operations; 4, check recipients and answers (CheckSent); 5, key-ordered topics; 6, cross-shard transactions;
+7, several messages of a key per lease, and group deletion; 8, lease tokens that keep increasing when a queue is
+recreated, once all members support it; 9, more than five nodes; 10, dead-letter expiry; 11, refunded attempts,
+JoinGroup and per-topic retry policies."""
 REFUNDS_VERSION = 11
-"""A leader commits RaiseRules with this version before a shard's first command of it; that raises the state format."""
+"""The leader commits RaiseRules with this version before a shard's first command that needs it, which also raises the
+state format."""
 RULES_VERSION_KEPT = 8
-"""What each shard keeps once all its members know it, and so the earliest that they can go back to. Version 9 is kept
-by its own commands alone: a cluster that never has more than five nodes can go back to the version before. So can one
-that lets dead letters go: what an entry of version 10 leaves is a state as any other."""
+"""The version that each shard records once all its members support it, and so the oldest version that a cluster can be
+downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be
+downgraded. Version 10 need not be recorded: its commands leave ordinary state behind."""
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Base of every value in this room: immutable; encoded as an array, so that fields may be added at the end.
+    """The base of all state machine values: immutable, and encoded as an array, so new fields go at the end.
 
-    The garbage collector passes them over: what never changes is part of no cycle.
+    The garbage collector does not track them, because an immutable value cannot be part of a cycle.
     """
 
 
 class TopicPolicy(Struct, frozen=True):
-    """A group's settings on one topic, which override the group's own. `lease_ms` 0: the group's."""
+    """A group's settings on one topic, which override the group's own. `lease_ms` 0 means the group's."""
 
     topic: str
     attempts_max: int
@@ -45,7 +44,7 @@ class TopicPolicy(Struct, frozen=True):
 
 
 class Identity(Struct, frozen=True):
-    """Who sent a frame. `instance` 64 bits, `sequence` 32 bits, `deadline_ms` Unix milliseconds."""
+    """The identity of a frame: `instance` has 64 bits, `sequence` has 32, and `deadline_ms` is Unix milliseconds."""
 
     instance: int
     sequence: int
@@ -53,11 +52,11 @@ class Identity(Struct, frozen=True):
 
 
 class Batch(Struct, frozen=True):
-    """What the rules know of a record batch; its bytes lie in the entry's body region.
+    """The metadata of a record batch, whose bytes are in the body region of the Raft entry.
 
-    `start` and `length` are bytes within the payload of the Raft entry, `crc32c` is of exactly those bytes.
-    `queue_count` is the count the client chose the queue by. `delivery_times_ms` is empty or one for each record, and
-    so is `key_hashes`, XXH64 of each record's key: given for topics that are ordered by key.
+    `start` and `length` locate the bytes in the entry's payload, and `crc32c` is their checksum. `queue_count` is the
+    count that the client used to choose the queue. `delivery_times_ms` is empty or has one item per record. So has
+    `key_hashes`, the XXH64 of each record's key, which is set for key-ordered topics.
     """
 
     topic: str
@@ -72,7 +71,7 @@ class Batch(Struct, frozen=True):
 
 
 class Reference(Struct, frozen=True):
-    """Where the bytes of a batch are, logically: only the log's index maps it to a place on disk."""
+    """The logical location of a batch's bytes. Only the log's index can map it to a position on disk."""
 
     index: int
     batch: int
@@ -83,7 +82,7 @@ class Reference(Struct, frozen=True):
 
 
 class Participant(Struct, frozen=True):
-    """A half batch, on whatever shard, that its coordinator lists: its handle."""
+    """The handle of a half batch, on any shard, as listed by its coordinator."""
 
     shard: int
     index: int
@@ -91,9 +90,9 @@ class Participant(Struct, frozen=True):
 
 
 class Coordinator(Struct, frozen=True):
-    """The frame that decides for half batches elsewhere, by shard and identity: that is the transaction's name.
+    """The frame that decides a cross-shard transaction. Its shard and identity name the transaction.
 
-    It may be stored up to `deadline_ms`, Unix milliseconds, by its own shard's time, and not after it.
+    It can be stored only until `deadline_ms`, in Unix milliseconds on its own shard's clock.
     """
 
     shard: int
@@ -103,20 +102,20 @@ class Coordinator(Struct, frozen=True):
 
 
 class Role(IntEnum):
-    """Whose decision takes a half batch out of doubt."""
+    """How a half batch is decided."""
 
     ALONE = 0
-    """Each record is a transaction of its own."""
+    """Each record is a separate transaction."""
     COORDINATOR = 1
-    """All of it is one transaction, its frame's, which is decided here by the first bit."""
+    """The first batch of a frame that is one transaction. Its first bit decides the whole transaction."""
     FOLLOWER = 2
-    """Another batch of a coordinator's frame: decided with it, in the same entry."""
+    """A coordinator sibling: another batch of the coordinator's frame, decided with it in the same entry."""
     PARTICIPANT = 3
-    """Decided as its coordinator is, on whatever shard."""
+    """It follows the decision of its coordinator, which may be on any shard."""
 
 
 class TransactionState(IntEnum):
-    """What became of a transaction."""
+    """The state of a transaction."""
 
     IN_DOUBT = 1
     COMMITTED = 2
@@ -124,32 +123,32 @@ class TransactionState(IntEnum):
 
 
 class StandingStage(IntEnum):
-    """Where a visible message stands with a group."""
+    """The delivery status of a visible message for one consumer group."""
 
     NOT_YET = 1
-    """It was not delivered to the group."""
+    """Not delivered to the group yet."""
     LEASED = 2
     COMES_AGAIN = 3
     ACKNOWLEDGED = 4
-    """Or it was a dead letter, which has gone since."""
+    """Acknowledged, or a dead letter that has since been deleted."""
     DEAD_LETTER = 5
     BEHIND = 6
-    """It was not delivered: the group is not done with another message of its key, on a topic ordered by key."""
+    """Not delivered, because the group has not finished an earlier message of the same key on a key-ordered topic."""
 
 
 class NodeStage(IntEnum):
-    """What a node of the registry is. Only JOINED ones are to hold copies."""
+    """The stage of a node in the registry. Only JOINED nodes should hold replicas."""
 
     WAITING = 1
-    """Its token is not redeemed."""
+    """Its join token has not been redeemed."""
     JOINED = 2
     LEAVING = 3
-    """Its copies are being taken away."""
+    """Its replicas are being removed."""
     REMOVED = 4
 
 
 class OperationKind(IntEnum):
-    """What operators do to nodes."""
+    """The kind of a node operation."""
 
     ADD = 1
     REMOVE = 2
@@ -157,42 +156,42 @@ class OperationKind(IntEnum):
 
 
 class OperationStage(IntEnum):
-    """How far an operation is. At most one is RUNNING or CANCELLING."""
+    """The stage of a node operation. At most one operation is RUNNING or CANCELLING."""
 
     RUNNING = 1
     DONE = 2
     CANCELLED = 3
     FAILED = 4
-    """Its token ended without being redeemed; all is as before."""
+    """Its join token expired unredeemed, and nothing changed."""
     CANCELLING = 5
-    """Being undone: the node that joined is taken out again."""
+    """Being undone: for example, the node that joined is being removed again."""
 
 
 class View(Protocol):
-    """What the rules may read: the shard's state with the effects not yet written on top."""
+    """Read access to a shard's state, including effects that have not been written to disk yet."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""
 
     def range(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return at most `limit` pairs with start <= key < end, by ascending key."""
+        """Return at most `limit` pairs with start <= key < end, in ascending key order."""
 
 
 class Put(Struct, frozen=True):
-    """Effect: `key` now has `value`."""
+    """Effect: set `key` to `value`."""
 
     key: bytes
     value: bytes
 
 
 class Delete(Struct, frozen=True):
-    """Effect: `key` is gone."""
+    """Effect: delete `key`."""
 
     key: bytes
 
 
 class QueueGrew(Struct, frozen=True):
-    """Effect: a queue has something to deliver that it had not before (visible, or due again for `group`)."""
+    """Effect: a queue has something new to deliver: newly visible messages, or redeliveries for `group`."""
 
     topic: str
     queue: int
@@ -204,7 +203,7 @@ class MetadataChanged(Struct, frozen=True):
 
 
 class ChecksDue(Struct, frozen=True):
-    """Effect: a half batch of this group became in doubt, or its next check moved to `due_ms`."""
+    """Effect: a check for this producer group was scheduled, or rescheduled, for `due_ms`."""
 
     due_ms: int
     producer_group: str
@@ -212,13 +211,13 @@ class ChecksDue(Struct, frozen=True):
 
 
 class JointDue(Struct, frozen=True):
-    """Effect: decisions are to be carried to participants, or a coordinator is to be asked, from `due_ms` on."""
+    """Effect: at `due_ms` a decision must be sent to participants, or a coordinator must be asked for one."""
 
     due_ms: int
 
 
 class TimersDue(Struct, frozen=True):
-    """Effect: a timer was set for `due_ms`; an Expire command is wanted then."""
+    """Effect: a timer was set for `due_ms`, so the leader should propose Expire then."""
 
     due_ms: int
 

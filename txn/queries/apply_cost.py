@@ -1,8 +1,8 @@
-"""How much there is to do for a command, told before it is proposed: no entry may keep a node from all else for long.
+"""Estimates a command's apply cost before it is proposed, so that no entry blocks the event loop for long.
 
-Deciding one record may move many: a coordinator's stands for all half batches of its transaction. What is decided or
-due on a topic that is ordered by key is handled record by record, and so may be, on any topic, what is leased and what
-is said of a lease. Efforts are counted in such records.
+Cost is counted in records that are handled individually. Deciding one record can move many, because a coordinator's
+first record stands for its whole transaction. On a key-ordered topic, decided and due records are handled individually.
+On any topic, leases and commands on leases may be too.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ from tallymq.txn.model.state import (
 from tallymq.txn.model.types import Participant, Role, TransactionState, View
 
 EFFORT_MAX = 4_096
-"""Of one entry of several commands: some 80 ms where each record is looked at."""
+"""The cost limit for an entry of several commands: about 80 ms if every record is handled individually."""
 TRANSACTION_EFFORT_MAX = 16_384
-"""Of one transaction on its coordinator's shard, as much as of one frame."""
+"""The cost limit for one transaction on its coordinator's shard, which equals the record limit of one frame."""
 HALF_EFFORT = 2
-"""Of a half batch that is decided as a whole, where its records need not be looked at."""
+"""The cost of deciding a half batch whose records need no individual handling."""
 
 AboutLeases = Acknowledge | NegativeAcknowledge | Extend | Release
 
@@ -72,15 +72,15 @@ _STATED_EFFORTS: dict[type[Any], Callable[[Any], int]] = {
     Inquire: lambda command: HALF_EFFORT * len(command.questions),
     Confirm: lambda command: len(command.confirmations),
 }
-"""The effort of commands that say it themselves."""
+"""Commands whose cost follows from their own fields."""
 
 Part = TypeVar("Part", Decision, Resolution, LeasedRange)
 
 
 def effort(view: View, command: Command, applied_index: int) -> int:
-    """Return about how many messages are handled one by one when a command is applied; `view` has all applied so far.
+    """Estimate how many messages a command handles individually. `view` is the state at `applied_index`.
 
-    0 for Expire: its `limit` is chosen so that what it does is within `EFFORT_MAX` by itself.
+    Expire counts as 0, because `expiry_limit` already keeps it within `APPLY_COST_MAX`.
     """
     if isinstance(command, Decide):
         return sum(map(_weigh_decisions(view, command, applied_index), command.decisions))
@@ -95,22 +95,22 @@ def effort(view: View, command: Command, applied_index: int) -> int:
 
 
 def decisions_in_portions(view: View, command: Decide, applied_index: int) -> Iterator[tuple[Decision, ...]]:
-    """Yield the decisions of a command in their order, so many at a time as one entry may hold, at least one."""
+    """Split a command's decisions, in order, into chunks that each fit one entry or hold a single decision."""
     return _portions(command.decisions, _weigh_decisions(view, command, applied_index))
 
 
 def resolutions_in_portions(view: View, resolutions: Iterable[Resolution]) -> Iterator[tuple[Resolution, ...]]:
-    """Yield how participants are decided, in their order, so many at a time as one entry may hold, at least one."""
+    """Split resolutions, in order, into chunks that each fit one entry or hold a single resolution."""
     return _portions(resolutions, _weigh_resolutions(view))
 
 
 def ranges_in_portions(view: View, command: AboutLeases) -> Iterator[tuple[LeasedRange, ...]]:
-    """Yield the leased ranges of a command in their order, so many at a time as one entry may hold, at least one."""
+    """Split a command's leased ranges, in order, into chunks that each fit one entry or hold a single range."""
     return _portions(command.ranges, _weigh_ranges(view, command))
 
 
 def _portions(parts: Iterable[Part], weigh: Callable[[Part], int]) -> Iterator[tuple[Part, ...]]:
-    """Each portion is weighed when it is asked for: weighing takes time, too."""
+    """Yield the chunks lazily, because estimating their cost also takes time."""
     portion: list[Part] = []
     total = 0
     for part in parts:
@@ -124,16 +124,16 @@ def _portions(parts: Iterable[Part], weigh: Callable[[Part], int]) -> Iterator[t
 
 
 def effort_of_participants(view: View, participants: Iterable[Participant]) -> int:
-    """Return the effort of deciding these half batches, which lie on the shard of `view`; 0 for each that does not."""
+    """Return the cost of deciding these half batches. One that is not stored in `view` counts as 0."""
     draft = reading(view)
     halves = (draft.get(keys.half_key(one.index, one.batch), HalfState) for one in participants)
     return sum(_of_half(half) for half in halves if half is not None)
 
 
 def expiry_limit(view: View, now_ms: int, limit: int) -> int:
-    """Return the `limit` of an Expire that does of what is due as much as one entry may hold; at least 1.
+    """Return the `limit` (at least 1) for an Expire that handles as much due work as fits one entry.
 
-    Not more than there is to do, for more may be due by the time the entry is stamped.
+    It covers only the work that is due now, because more may be due by the time the entry is stamped.
     """
     draft = reading(view)
     counted = total = 0
@@ -147,7 +147,7 @@ def expiry_limit(view: View, now_ms: int, limit: int) -> int:
 
 
 def _of_timer(draft: Draft, key: bytes, limit: int) -> tuple[int, int]:
-    """Return how much a timer is of the `limit` of an Expire, and its effort."""
+    """Return how much of an Expire's `limit` a timer uses, and its apply cost."""
     due_ms, timer, rest = keys.timer_parts(key)
     if timer == keys.Timer.HALF:
         forgotten = _forgotten(draft, rest, limit)
@@ -161,7 +161,7 @@ def _of_timer(draft: Draft, key: bytes, limit: int) -> tuple[int, int]:
 
 
 def _forgotten(draft: Draft, rest: bytes, limit: int) -> int:
-    """Return how many decisions of a half batch are still to be forgotten, `limit` at most and at least 1."""
+    """Return how many decision keys of a half batch remain to be deleted, clamped to [1, `limit`]."""
     index, batch = keys.half_name(rest)
     half = draft.get(keys.half_key(index, batch), HalfState)
     if half is None or half.decisions <= 1:
@@ -171,7 +171,7 @@ def _forgotten(draft: Draft, rest: bytes, limit: int) -> int:
 
 
 def _of_piece(draft: Draft, due_ms: int, rest: bytes) -> tuple[int, int]:
-    """Of a lease that ended each message is handled by itself where keys have their order, or if it is given up."""
+    """Estimate a lease expiry. Its messages count individually if they are key-ordered or become dead letters."""
     cursor = draft.get(keys.cursor_key(rest[:20]), CursorState)
     piece = draft.get(keys.piece_key(rest[:20], keys.number_at(rest, -8)), PieceState)
     if cursor is None or piece is None or piece.due_ms != due_ms or piece.lease == 0:
@@ -186,7 +186,7 @@ def _of_piece(draft: Draft, due_ms: int, rest: bytes) -> tuple[int, int]:
 
 
 def _weigh_decisions(view: View, command: Decide, applied_index: int) -> Callable[[Decision], int]:
-    """Return what weighs the decisions of a command one after another. Only the first moves what follows its bit."""
+    """Return a cost function for a command's decisions. Only the first decision on a coordinator pays for it all."""
     draft = reading(view)
     followed: set[tuple[int, int]] = set()
 
@@ -194,7 +194,7 @@ def _weigh_decisions(view: View, command: Decide, applied_index: int) -> Callabl
         name = (decision.index, decision.batch)
         half = draft.get(keys.half_key(*name), HalfState)
         if half is None:
-            # If it comes before this and is not applied yet, it may be the largest.
+            # A batch that is not applied yet could be the largest possible transaction.
             return 1 if decision.index <= applied_index else TRANSACTION_EFFORT_MAX
         if transaction.refusal(half, command, decision, {}) is not None:
             return 1
@@ -211,7 +211,7 @@ def _weigh_decisions(view: View, command: Decide, applied_index: int) -> Callabl
 
 
 def _followed(draft: Draft, half: HalfState) -> int:
-    """Return the effort of what is decided with a coordinator; 0 where that has happened."""
+    """Return the cost of everything decided with a coordinator, or 0 if it is already decided."""
     if coordinator.outcome(half) is not TransactionState.IN_DOUBT:
         return 0
     reference = half.source.reference
@@ -231,10 +231,10 @@ def _weigh_resolutions(view: View) -> Callable[[Resolution], int]:
 
 
 def _weigh_ranges(view: View, command: AboutLeases) -> Callable[[LeasedRange], int]:
-    """Each message may have been published, given up or sent back by itself, and is then handled by itself.
+    """Return a cost function for leased ranges. In the worst case, each message is stored and handled separately.
 
-    What fails takes with it what is leased behind it of its key. How much that is, is not looked up: what the group has
-    leased on the queue goes back once at most, so each that is named stands for its share.
+    A failure also revokes the later leased messages of its key. Those are not looked up: each of the group's leased
+    messages on the queue is revoked at most once, so each named message is charged an equal share of them.
     """
     if type(command) is not Release and (not isinstance(command, NegativeAcknowledge) or command.dead_letter):
         return lambda leased: leased.count
@@ -261,9 +261,9 @@ def _cursor(draft: Draft, name: str, topic: str, number: int) -> CursorState | N
 
 
 def _of_lease(draft: Draft, command: Lease) -> int:
-    """Each message may have been published or sent back by itself, and is then read by itself.
+    """Estimate a Lease. In the worst case, each message is stored and read separately.
 
-    Where keys have their order, a group may come to many messages to find one that may be leased.
+    On a key-ordered queue, the command may scan many messages to find one that it can lease.
     """
     queue = draft.get(keys.queue_key(command.topic, command.queue), QueueState)
     group = present(draft, command.group)
@@ -275,7 +275,7 @@ def _of_lease(draft: Draft, command: Lease) -> int:
         start, again = queue.next_offset if command.start_at_latest else queue.first_offset, 0
     else:
         start = max(cursor.next_offset, queue.first_offset)
-        # With each that was never leased may come others of its key.
+        # Each waiting message that was never leased may bring later messages of its key.
         again = min(cursor.waiting * max(command.key_records_max, 1), cursor.waiting + cursor.behind, wanted)
     fresh = queue.next_offset - start
     return again + min(fresh, key_lock.SCANNED_MAX) if queue.ordered_by_key else min(again + fresh, wanted)

@@ -1,4 +1,4 @@
-"""Questions about transactions over several half batches: who is to be told, and who asks."""
+"""Queries about cross-shard transactions: decisions to deliver to participants, and inquiries to coordinators."""
 
 from __future__ import annotations
 
@@ -16,31 +16,31 @@ from tallymq.txn.queries.transactions import half_info
 
 
 def rules_known(view: View) -> int:
-    """Return the rules version that every member of the shard is known to know; 0: nobody has found out."""
+    """Return the state machine version that every member is known to support, or 0 if none is recorded."""
     return versioning.known(reading(view))
 
 
 def shards_to_tell(view: View) -> list[int]:
-    """Return the shards with participants that are to be told a decision of this one; a search for each."""
+    """Return the shards whose participants have undelivered decisions from this shard. Each costs one seek."""
     return [keys.shard_in(key) for key in _first_carried(reading(view))]
 
 
 def untold_since_ms(view: View) -> int:
-    """Return when the oldest decision was made that participants are still to be told, 0 if there is none.
+    """Return the time of the oldest undelivered decision, or 0 if there is none.
 
-    Of each shard they are on the first that is told next is looked at: those behind it are passed over one by one.
+    It reads only the next decision for each remote shard, because reading the rest would need a scan.
     """
     draft, made_ms = reading(view), list[int]()
     for key in _first_carried(draft):
         _, index, batch, _, _ = keys.carried(key)
         decision = draft.get(keys.decision_key(index, batch, 0), DecisionState)
-        assert decision is not None, "a decision is kept until everybody confirmed"
+        assert decision is not None, "a decision is kept until every participant confirms it"
         made_ms.append(decision.time_ms)
     return min(made_ms, default=0)
 
 
 def _first_carried(draft: Draft) -> Iterator[bytes]:
-    """Yield the first key of what is carried to each shard."""
+    """Yield the key of the first undelivered decision for each remote shard."""
     start = keys.CARRIED
     while first := draft.range(start, keys.end_of(keys.CARRIED), 1, Mark):
         key = first[0][0]
@@ -49,7 +49,7 @@ def _first_carried(draft: Draft) -> Iterator[bytes]:
 
 
 def tellings(view: View, own_shard: int, shard: int, limit: int) -> list[Telling]:
-    """Return at most `limit` of what participants on a shard are to be told, and what is to be confirmed then."""
+    """Return at most `limit` undelivered decisions for participants on `shard`, each with its confirmation."""
     draft = reading(view)
     start = keys.carried_to(shard)
     return [
@@ -59,7 +59,7 @@ def tellings(view: View, own_shard: int, shard: int, limit: int) -> list[Telling
 
 def _telling(draft: Draft, own_shard: int, shard: int, index: int, batch: int, at: int, at_batch: int) -> Telling:
     half = draft.get(keys.half_key(index, batch), HalfState)
-    assert half is not None, "a decision is kept until everybody confirmed"
+    assert half is not None, "a decision is kept until every participant confirms it"
     source = half.source
     frame = draft.get(keys.frame_key(source.instance, source.sequence), FrameState)
     assert frame is not None, "a frame outlives its half batches"
@@ -72,7 +72,7 @@ def _telling(draft: Draft, own_shard: int, shard: int, index: int, batch: int, a
 
 
 def inquiry_lines(view: View) -> list[InquiryLine]:
-    """Return the shards that coordinators of participants here are on, and when the first of each is to be asked."""
+    """Return each shard that has coordinators of local participants, with the due time of its next inquiry."""
     draft = reading(view)
     found: list[InquiryLine] = []
     start = keys.INQUIRIES
@@ -84,7 +84,7 @@ def inquiry_lines(view: View) -> list[InquiryLine]:
 
 
 def inquiries(view: View, shard: int, until_ms: int, limit: int) -> list[HalfInfo]:
-    """Return at most `limit` participants that are to ask that shard by `until_ms`, longest due first."""
+    """Return at most `limit` participants whose inquiry to `shard` is due by `until_ms`, most overdue first."""
     draft = reading(view)
     line = keys.inquiries_at(shard)
     found = []
@@ -96,22 +96,22 @@ def inquiries(view: View, shard: int, until_ms: int, limit: int) -> list[HalfInf
 
 
 def question(half: HalfInfo, own_shard: int) -> Question:
-    """Return what a participant asks."""
-    assert half.coordinator is not None, "a participant"
+    """Return the question that a participant sends to its coordinator."""
+    assert half.coordinator is not None, "only a participant has a coordinator"
     participant = Participant(own_shard, half.index, half.batch)
     return Question(participant, half.coordinator, half.producer_group, half.principal)
 
 
 def resolution(half: HalfInfo, *, commit: bool) -> Resolution:
-    """Return how a participant is decided."""
-    assert half.coordinator is not None, "a participant"
+    """Return the resolution that commits or rolls back a participant."""
+    assert half.coordinator is not None, "only a participant has a coordinator"
     return Resolution(half.index, half.batch, half.coordinator, half.producer_group, half.principal, commit)
 
 
 def sort_answers(
     due: Sequence[HalfInfo], states: Iterable[TransactionState]
 ) -> tuple[tuple[Resolution, ...], list[HalfInfo]]:
-    """Return how those participants are decided whose coordinators are, and those that are to ask again."""
+    """Split answered participants into resolutions for the decided ones, and a list of those that must ask again."""
     answered = list(zip(due, states, strict=True))
     decided = tuple(
         resolution(half, commit=state is TransactionState.COMMITTED)
@@ -122,7 +122,7 @@ def sort_answers(
 
 
 def decided_by(view: View, half: HalfInfo, bit: int) -> tuple[HalfInfo, int]:
-    """Return where a transaction is decided that this record is of, within its shard: itself, or its frame's first."""
+    """Return the half batch and bit on this shard that decide a record: its own, or its coordinator's first."""
     if half.role not in (Role.COORDINATOR, Role.FOLLOWER):
         return half, bit
     draft = reading(view)

@@ -1,4 +1,4 @@
-"""Questions about what became of a message once it was visible: its offset, and where it stands with each group."""
+"""Queries about a visible message: its offset, and its delivery status for each group."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from tallymq.txn.model.state import CursorState, DeadState, QueueEntry, QueueSta
 from tallymq.txn.model.types import StandingStage, View
 
 ENTRIES_MAX = 4_096
-"""Entries of the queue that are looked at, from the time the message could be visible on."""
+"""The most queue entries to scan, starting at the earliest time that the message could have become visible."""
 GROUPS_MAX = 64
 
 
 def standing(view: View, half: HalfInfo, bit: int) -> MessageStanding | None:
-    """Return where a committed transaction's message stands; None where it is not visible, gone, or not found soon."""
+    """Return a committed message's status, or None if it is not visible, was trimmed, or is beyond the scan limit."""
     decided = next((made for made in half.decisions if made.bits >> bit & 1), None)
     draft = reading(view)
     queue = draft.get(keys.queue_key(half.topic, half.queue), QueueState)
@@ -37,7 +37,7 @@ def standing(view: View, half: HalfInfo, bit: int) -> MessageStanding | None:
 
 
 def _find(draft: Draft, place: bytes, queue: QueueState, from_ms: int, half: HalfInfo, bit: int) -> QueueEntry | None:
-    """Return the entry that a half batch's record is in: entries become visible in the order of their offsets."""
+    """Return the queue entry that holds a half batch's record. Visibility times rise with offsets, so bisect first."""
     until = keys.end_of(keys.ENTRIES + place)
     low, high = queue.first_offset, queue.next_offset
     while low < high:
@@ -68,7 +68,7 @@ def _standing(draft: Draft, seat: bytes, cursor: CursorState, offset: int) -> Gr
     piece = _holding(overlapping(draft, seat, offset, offset + 1), offset)
     if piece is not None:
         if piece.attempt == 0:
-            # Its group has come to it. Once it has its turn it is as any other that nobody has.
+            # The cursor has passed it but it was never delivered. It has a due time once it holds its key lock.
             stage = StandingStage.NOT_YET if piece.due_ms else StandingStage.BEHIND
             return GroupStanding(cursor.group, stage)
         stage = StandingStage.LEASED if piece.lease else StandingStage.COMES_AGAIN
@@ -80,5 +80,5 @@ def _standing(draft: Draft, seat: bytes, cursor: CursorState, offset: int) -> Gr
 
 
 def _holding(found: Iterator[tuple[int, Spanning]], offset: int) -> Spanning | None:
-    """Return which of those that span an offset has it."""
+    """Return the value in `found` whose bit for `offset` is set, if any."""
     return next((one for _, one in found if bits.unpack(one.outstanding) >> (offset - one.first_offset) & 1), None)

@@ -1,4 +1,4 @@
-"""Questions about checks: what is due, line by line, and what nobody answers."""
+"""Queries about checks: which are due in each check queue, and how many go unanswered."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from tallymq.txn.queries.transactions import half_info
 
 
 def check_lines(view: View, after: tuple[str, str] | None, limit: int) -> list[CheckLine]:
-    """Return at most `limit` lines behind that of group and principal `after` (None: from the first).
+    """Return at most `limit` check queues after the (group, principal) `after`, or from the first if it is None.
 
-    Each costs a search for its first key, however many half batches stand in it.
+    Each queue costs one seek, however many half batches it holds.
     """
     draft = reading(view)
     start = keys.CHECKS if after is None else keys.end_of(keys.checks_of(*after))
@@ -39,7 +39,7 @@ def _lines(view: View) -> Iterator[CheckLine]:
 
 
 def line_next_ms(view: View, group: str, principal: str) -> int:
-    """Return when the next check of a line is due, 0 if nothing stands in it."""
+    """Return when the next check in a check queue is due, or 0 if the queue is empty."""
     start = keys.checks_of(group, principal)
     first = reading(view).range(start, keys.end_of(start), 1, Mark)
     return keys.check_due_ms(first[0][0]) if first else 0
@@ -48,9 +48,9 @@ def line_next_ms(view: View, group: str, principal: str) -> int:
 def line_due(
     view: View, group: str, principal: str, until_ms: int, limit: int, after: tuple[int, int, int] = (0, 0, 0)
 ) -> list[HalfInfo]:
-    """Return at most `limit` half batches of a line that are due by `until_ms`, longest due first.
+    """Return at most `limit` half batches of a check queue that are due by `until_ms`, most overdue first.
 
-    `after`: only those behind this due time, index and batch.
+    `after` is the (due time, index, batch) to resume after. The results omit their decisions.
     """
     draft = reading(view)
     checks = keys.checks_of(group, principal)
@@ -64,7 +64,7 @@ def line_due(
 
 
 def checks_due(view: View, now_ms: int, limit: int) -> list[HalfInfo]:
-    """Return at most `limit` half batches whose check is due, line by line: for who serves few groups."""
+    """Return at most `limit` half batches whose check is due. It visits every check queue, so it suits few groups."""
     found: list[HalfInfo] = []
     for line in _lines(view):
         if line.next_check_ms <= now_ms and len(found) < limit:
@@ -73,10 +73,10 @@ def checks_due(view: View, now_ms: int, limit: int) -> list[HalfInfo]:
 
 
 def next_check_ms(view: View) -> int:
-    """Return when the next check is due, 0 if nothing is in doubt; looks at every line."""
+    """Return when the next check is due, or 0 if none is scheduled. It visits every check queue."""
     return min((line.next_check_ms for line in _lines(view)), default=0)
 
 
 def unanswered_total(view: View) -> int:
-    """Return about how many transactions in doubt many checks in a row were not answered."""
+    """Return the number of transactions in doubt with at least `UNANSWERED_MAX` consecutive unanswered checks."""
     return reading(view).counts().unanswered

@@ -1,4 +1,7 @@
-"""Questions that change nothing, asked of any view of a shard: one replica's state, as far as it has applied."""
+"""Queries about topics, queues and groups, and the common import point for the other queries.
+
+A query reads one replica's state, as far as that replica has applied the log.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +84,7 @@ def topic(view: View, name: str) -> TopicInfo | None:
 
 
 def topics(view: View, after: str, limit: int) -> list[TopicInfo]:
-    """Return at most `limit` topics whose names follow `after`, by name."""
+    """Return at most `limit` topics whose names sort after `after`, in name order."""
     start = keys.topic_key(after) + b"\0"
     pairs = reading(view).range(start, keys.end_of(keys.TOPICS), limit, TopicState)
     return [_topic_info(key[1:].decode(), state) for key, state in pairs]
@@ -102,14 +105,15 @@ def _topic_info(name: str, state: TopicState) -> TopicInfo:
 
 
 def metadata_index(view: View) -> int:
-    """Return by which index of the metadata shard this shard's queues were last decided about; it only grows."""
+    """Return the highest metadata shard index that this shard's queues were created or dropped at."""
     return reading(view).counts().metadata_index
 
 
 def is_settled(view: View, topic: str, topic_id: int, queue: int, deletion: int) -> bool:
-    """Return whether a queue of this shard can no more come into use while that deletion of its topic stands.
+    """Return whether a queue of this shard can no longer be used while this deletion of its topic stands.
 
-    It takes nothing new or is not there, and nobody who has not heard of the deletion may open or make it.
+    The queue must be closed or absent, and a proposer that has not seen the deletion must be unable to open or create
+    it.
     """
     state = reading(view).get(keys.queue_key(topic, queue), QueueState)
     is_open = state is not None and state.topic_id == topic_id and not state.dropping
@@ -123,13 +127,13 @@ def group(view: View, name: str) -> GroupInfo | None:
 
 
 def group_copy(view: View, name: str) -> GroupCopy | None:
-    """Return what this shard knows of a name of groups, deleted ones too."""
+    """Return this shard's record of a group name, even if the group was deleted."""
     state = reading(view).get(keys.group_key(name), GroupState)
     return None if state is None else _group_copy(name, state)
 
 
 def group_copies(view: View, after: str, limit: int) -> list[GroupCopy]:
-    """Return what this shard knows of at most `limit` names that follow `after`, by name."""
+    """Return this shard's records of at most `limit` group names that sort after `after`, in name order."""
     start = keys.group_key(after) + b"\0"
     pairs = reading(view).range(start, keys.end_of(keys.GROUPS), limit, GroupState)
     return [_group_copy(key[1:].decode(), state) for key, state in pairs]
@@ -149,7 +153,7 @@ def queue(view: View, topic: str, queue: int) -> QueueInfo | None:
 
 
 def queues(view: View, after_topic: str, after_queue: int, limit: int) -> list[QueueInfo]:
-    """Return at most `limit` queues behind that one (an empty topic: from the first), shorter names first."""
+    """Return at most `limit` queues after the given one (empty topic: from the first), shorter topic names first."""
     start = keys.queue_key(after_topic, after_queue) + b"\0" if after_topic else keys.QUEUES
     pairs = reading(view).range(start, keys.end_of(keys.QUEUES), limit, QueueState)
     return [_queue_info(*keys.queue_name(key), state) for key, state in pairs]
@@ -183,7 +187,7 @@ def _seat(draft: Draft, group: str, topic: str, queue: int) -> bytes | None:
 
 
 def group_queue(view: View, group: str, topic: str, queue: int) -> GroupQueueInfo | None:
-    """Return where a group stands on a queue; None before its first lease there."""
+    """Return a group's position on a queue, or None if it has none yet."""
     draft = reading(view)
     seat = _seat(draft, group, topic, queue)
     cursor = draft.get(keys.cursor_key(seat), CursorState) if seat is not None else None
@@ -203,17 +207,16 @@ def group_queue(view: View, group: str, topic: str, queue: int) -> GroupQueueInf
 
 
 def group_floors(view: View, topic: str, queue: int) -> dict[str, int]:
-    """Return, by group that has a place on a queue, the first offset that it has not done with."""
+    """Return the ack watermark of each group with a position on a queue."""
     draft = reading(view)
     state = draft.get(keys.queue_key(topic, queue), QueueState)
     return {} if state is None else dict(floors(draft, keys.place_of(state.topic_id, queue)))
 
 
 def dead_letter_counts(view: View, after: bytes, limit: int) -> tuple[Counter[str], bytes | None]:
-    """Return how many messages each group gave up, as at most `limit` places of groups on queues say.
+    """Count dead letters by group over at most `limit` cursors after key `after` (b"": from the first).
 
-    Also after which place to go on, None where that were all; `after` b"": from the first. A group whose removal is
-    under way still counts.
+    Also return the key to resume after, or None at the end. A group that is still being removed is included.
     """
     start = after + b"\0" if after else keys.CURSORS
     cursors = reading(view).range(start, keys.end_of(keys.CURSORS), limit, CursorState)
@@ -225,9 +228,9 @@ def dead_letter_counts(view: View, after: bytes, limit: int) -> tuple[Counter[st
 
 
 def dead_letters_past(view: View, until_ms: int, after: bytes, limit: int) -> tuple[list[Seat], bytes | None]:
-    """Return where the first dead letter was given up by `until_ms`, of at most `limit` places of groups on queues.
+    """Return the positions, among at most `limit` cursors, whose first dead letter dates from `until_ms` or earlier.
 
-    `after`, and where to go on, as in `dead_letter_counts`.
+    Paging works as in `dead_letter_counts`.
     """
     draft = reading(view)
     start = after + b"\0" if after else keys.CURSORS
@@ -250,7 +253,7 @@ def has_position(view: View, group: str, topic_id: int, queue: int) -> bool:
 
 
 def has_something(view: View, group: str, topic: str, queue: int, now_ms: int) -> bool:
-    """Return whether a Lease command would find anything, or give a new group its place on the queue."""
+    """Return whether a Lease command would find messages, or give a new group its position on the queue."""
     draft = reading(view)
     info = draft.get(keys.queue_key(topic, queue), QueueState)
     if info is None:
@@ -263,7 +266,7 @@ def has_something(view: View, group: str, topic: str, queue: int, now_ms: int) -
 
 
 def dead_letters(view: View, group: str, topic: str, queue: int, after_offset: int, limit: int) -> list[DeadLetterInfo]:
-    """Return at most `limit` dead letters with offsets above `after_offset` (-1: from the first), by offset."""
+    """Return at most `limit` dead letters with offsets above `after_offset` (-1: from the first), in offset order."""
     draft = reading(view)
     seat = _seat(draft, group, topic, queue)
     if seat is None:
@@ -299,7 +302,7 @@ def _letters(topic: str, queue: int, dead: DeadState) -> Iterator[DeadLetterInfo
 
 
 def browse(view: View, topic: str, queue: int, offset: int, records_max: int) -> list[LeasedPiece]:
-    """Return at most `records_max` visible messages from `offset` on, as if leased, with attempt and lease 0."""
+    """Return at most `records_max` visible messages starting at `offset`, as leased runs with attempt and lease 0."""
     draft = reading(view)
     state = draft.get(keys.queue_key(topic, queue), QueueState)
     if state is None:
@@ -315,14 +318,14 @@ def browse(view: View, topic: str, queue: int, offset: int, records_max: int) ->
 
 
 def next_timer_ms(view: View) -> int:
-    """Return when the next Expire is wanted, 0 if no timer is set."""
+    """Return when the next Expire is due, or 0 if no timer is set."""
     return _next_timer_ms(reading(view))
 
 
 def trim_until(view: View, topic: str, queue: int, now_ms: int, limit: int) -> int:
-    """Return the offset below which a queue's messages are past their topic's retention; looks at `limit` batches.
+    """Return the offset below which a queue's messages are past retention, reading at most `limit` batches.
 
-    -1 where there is no such queue, or it is being dropped.
+    Return -1 if the queue does not exist or is being dropped.
     """
     draft = reading(view)
     state = draft.get(keys.queue_key(topic, queue), QueueState)
@@ -330,14 +333,14 @@ def trim_until(view: View, topic: str, queue: int, now_ms: int, limit: int) -> i
 
 
 def is_held(view: View, topic: str, queue: int) -> bool:
-    """Return whether some group has not done with the oldest batch of a queue: then nothing of it is trimmed."""
+    """Return whether some group has not finished the queue's oldest batch, so that nothing can be trimmed."""
     draft = reading(view)
     state = draft.get(keys.queue_key(topic, queue), QueueState)
     return state is not None and _is_held(draft, keys.place_of(state.topic_id, queue), state)
 
 
 def key_hashes(view: View, topic: str, number: int, first_offset: int, count: int) -> set[int]:
-    """Return the hashes of the keys of messages that lie on a queue that is ordered by key."""
+    """Return the key hashes of a range of messages on a key-ordered queue."""
     draft = reading(view)
     state = draft.get(keys.queue_key(topic, number), QueueState)
     if state is None:

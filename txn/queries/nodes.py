@@ -1,4 +1,4 @@
-"""Questions about nodes and operations, asked of a view of the metadata shard."""
+"""Queries about nodes and node operations, on a view of the metadata shard."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tallymq.txn.model.types import View
 
 
 def nodes(view: View) -> list[NodeInfo]:
-    """Return all nodes by name, those that were removed included: at most 500."""
+    """Return all nodes, including removed ones, sorted by name. There are at most 500."""
     pairs = reading(view).range(keys.NODES, keys.end_of(keys.NODES), registry.RECORDS_MAX, NodeState)
     return [_node_info(key[1:].decode(), state) for key, state in pairs]
 
@@ -45,7 +45,7 @@ def operation(view: View, number: int) -> OperationInfo | None:
 
 
 def operations(view: View, before: int, limit: int) -> list[OperationInfo]:
-    """Return at most `limit` operations begun before that one (0: from the newest), the newest first."""
+    """Return at most `limit` operations that began before operation `before` (0: no bound), newest first."""
     draft = reading(view)
     end = keys.operation_key(before) if before else keys.end_of(keys.OPERATIONS)
     pairs = draft.range(keys.OPERATIONS, end, rules.RECORDS_MAX, OperationState)

@@ -1,4 +1,4 @@
-"""Questions about transactions and messages by their ids."""
+"""Queries that list transactions, and find transactions and messages by id."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tallymq.txn.model.types import TransactionState, View
 
 
 class Listed(Enum):
-    """Which half batches are listed, by the room of the keys that name them."""
+    """Which half batches to list. Each value is the key prefix that indexes them."""
 
     ALL = keys.HALVES
     IN_DOUBT = keys.IN_DOUBT
@@ -23,7 +23,7 @@ class Listed(Enum):
 
 
 def half_info(draft: Draft, state: HalfState, *, with_decisions: bool) -> HalfInfo:
-    """Return what is told of a half batch."""
+    """Convert a stored half batch to its query result."""
     reference = state.source.reference
     bits = states_of(state)
     decisions: tuple[DecisionInfo, ...] = ()
@@ -66,16 +66,16 @@ def _decision(made: DecisionState) -> DecisionInfo:
 
 
 def half(view: View, index: int, batch: int, *, with_decisions: bool = True) -> HalfInfo | None:
-    """Return a half batch, unless it is forgotten or never was."""
+    """Return a half batch, or None if it has expired or never existed."""
     draft = reading(view)
     state = draft.get(keys.half_key(index, batch), HalfState)
     return None if state is None else half_info(draft, state, with_decisions=with_decisions)
 
 
 def halves(view: View, after: tuple[int, int], in_doubt_only: bool, limit: int) -> list[HalfInfo]:
-    """Return at most `limit` half batches behind (index, batch) `after` ((0, 0): from the first), oldest first.
+    """Return at most `limit` half batches after the (index, batch) `after`, oldest first; (0, 0) starts at the first.
 
-    With all their decisions, which may be as many as their records; but those in doubt only come without.
+    Unless `in_doubt_only` is set, each comes with all its decisions, of which there may be one per record.
     """
     draft, (index, batch) = reading(view), after
     listed = Listed.IN_DOUBT if in_doubt_only else Listed.ALL
@@ -84,7 +84,7 @@ def halves(view: View, after: tuple[int, int], in_doubt_only: bool, limit: int) 
 
 
 def listing(view: View, listed: Listed, first: tuple[int, int], limit: int) -> list[HalfInfo]:
-    """Return at most `limit` half batches from (index, batch) `first` on, oldest first, without their decisions."""
+    """Return at most `limit` half batches starting at the (index, batch) `first`, oldest first, without decisions."""
     draft = reading(view)
     return [half_info(draft, state, with_decisions=False) for state in _states(draft, listed, first, limit)]
 
@@ -99,7 +99,7 @@ def _states(draft: Draft, listed: Listed, first: tuple[int, int], limit: int) ->
 
 
 def decisions(view: View, index: int, batch: int, first: int, limit: int) -> list[DecisionInfo]:
-    """Return at most `limit` decisions of a half batch from number `first` on (0: the first), in their order."""
+    """Return at most `limit` decisions of a half batch in order, starting at number `first` (counted from 0)."""
     start, end = keys.decision_key(index, batch, first), keys.decision_key(index, batch + 1, 0)
     return [_decision(made) for _, made in reading(view).range(start, end, limit, DecisionState)]
 
@@ -110,7 +110,7 @@ def in_doubt_total(view: View) -> int:
 
 
 def message(view: View, message_id: bytes, *, with_decisions: bool = True) -> MessageInfo | None:
-    """Return where a message is by its id of 16 bytes, while its frame is remembered."""
+    """Return a message's location by its 16-byte id, or None once its frame's record has expired."""
     if len(message_id) != 16:
         return None
     draft = reading(view)
@@ -126,7 +126,7 @@ def message(view: View, message_id: bytes, *, with_decisions: bool = True) -> Me
         if not 0 <= record < reference.count:
             continue
         if not is_body_needed(view, reference.index):
-            # Its queue was trimmed while its frame is still remembered: the bytes may be gone.
+            # The queue was trimmed before the frame's record expired, so the bytes may be gone.
             return None
         known = None
         if frame.prepared:
@@ -138,7 +138,7 @@ def message(view: View, message_id: bytes, *, with_decisions: bool = True) -> Me
 
 
 def transaction(view: View, transaction_id: bytes, *, with_decisions: bool = True) -> tuple[HalfInfo, int] | None:
-    """Return the half batch that holds a transaction and its bit there, by its id of 16 bytes."""
+    """Return a transaction's half batch and its bit in that batch, by its 16-byte id."""
     found = message(view, transaction_id, with_decisions=with_decisions)
     if found is None or found.half is None:
         return None
