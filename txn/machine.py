@@ -77,7 +77,7 @@ _COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     Inquire: coordinator.inquire,
     Resolve: participant.resolve,
     Confirm: coordinator.confirm,
-    RaiseRules: versioning.raise_rules,
+    RaiseRules: versioning.raise_version,
     Lease: lease.lease,
     Acknowledge: acknowledgement.acknowledge,
     NegativeAcknowledge: acknowledgement.negative_acknowledge,

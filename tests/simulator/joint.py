@@ -365,7 +365,14 @@ class World:
             while 0 < lookup.next_timer_ms(shard.view) <= shard.now_ms:
                 shard.do(Expire(100))
             kept = {key[:1] for key, _ in shard.view.items()}
-            assert not kept & {keys.HALVES, keys.COORDINATORS, keys.CARRIED, keys.INQUIRIES, keys.FENCES, keys.FRAMES}
+            assert not kept & {
+                keys.HALVES,
+                keys.COORDINATORS,
+                keys.UNDELIVERED,
+                keys.INQUIRIES,
+                keys.FENCES,
+                keys.FRAMES,
+            }
 
     def _visible(self, number: int) -> int:
         view, count = self.shards[number].view, 0

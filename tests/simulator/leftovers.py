@@ -20,7 +20,7 @@ from tests.simulator.node import Node
 
 PLENTY = 1 << 30
 AT_A_PLACE = (*(kind.letter for kind in OF_QUEUE), keys.WAITING)
-AT_A_SEAT = (keys.PIECES, keys.CURSORS, keys.DEAD_LETTERS, keys.TURNS, keys.WAITING)
+AT_A_SEAT = (keys.IN_FLIGHT, keys.CURSORS, keys.DEAD_LETTERS, keys.KEY_LOCKS, keys.WAITING)
 
 
 def leftovers(shards: Sequence[Handle]) -> Iterator[str]:
@@ -70,7 +70,9 @@ def _of_groups(view: View) -> Iterator[str]:
     pairs = view.range(keys.GROUPS, keys.end_of(keys.GROUPS), PLENTY)
     numbers = {decode(value, GroupState).number for _, value in pairs}
     for letter in AT_A_SEAT:
-        if any(keys.seat_group(key[1:]) not in numbers for key, _ in view.range(letter, keys.end_of(letter), PLENTY)):
+        if any(
+            keys.group_number_of(key[1:]) not in numbers for key, _ in view.range(letter, keys.end_of(letter), PLENTY)
+        ):
             yield f"keys {letter.decode()} are left of a group that is gone"
 
 

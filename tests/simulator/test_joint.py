@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from tallymq.txn.model.answers import Telling
+from tallymq.txn.model.answers import UndeliveredDecision
 from tallymq.txn.model.commands import Command, Decide
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import View
@@ -60,7 +60,7 @@ def test_an_assertion_that_breaks_where_a_shard_applies_fails_the_run(monkeypatc
 def test_an_assertion_that_breaks_once_in_a_carrier_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
     tellings, asked = cross_shard.tellings, 0
 
-    def breaks(view: View, own_shard: int, shard: int, limit: int) -> Sequence[Telling]:
+    def breaks(view: View, own_shard: int, shard: int, limit: int) -> Sequence[UndeliveredDecision]:
         nonlocal asked
         asked += 1
         assert asked > 1, "broken by the test"

@@ -12,7 +12,7 @@ from tallymq.txn.queries import lookup
 from tests.support.view import Shard
 from tests.txn.model import TOPIC, Model
 
-SEAT_LETTERS = keys.CURSORS + keys.PIECES + keys.WAITING + keys.DEAD_LETTERS + keys.TURNS
+SEAT_LETTERS = keys.CURSORS + keys.IN_FLIGHT + keys.WAITING + keys.DEAD_LETTERS + keys.KEY_LOCKS
 """What the keys of all that a group has on a queue begin with; the seat follows."""
 
 
@@ -36,7 +36,7 @@ class Seats:
         assert isinstance(made, Done)
         self.made += 1
         for queue in range(self.queue_count):
-            self.whose[keys.seat_of(self.topic_id, queue, self.made)] = (group, queue)
+            self.whose[keys.cursor_id_of(self.topic_id, queue, self.made)] = (group, queue)
 
     def changed(self, shard: Shard) -> set[tuple[str, int]]:
         """Every group on a queue whose keys were written or removed since this was asked last."""

@@ -42,7 +42,7 @@ from tallymq.txn.model.outcomes import Expired, Leased, Prepared, RangesDone, Re
 from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant
 from tallymq.txn.queries import apply_cost, lookup
 from tallymq.txn.queries.apply_cost import (
-    HALF_EFFORT,
+    HALF_COST,
     decisions_in_portions,
     effort,
     expiry_limit,
@@ -112,7 +112,7 @@ def test_a_coordinators_decision_counts_all_that_it_moves_and_once_only() -> Non
     part = take_part(shard, 1, of=2, count=30)
     decision = coordinate(shard, 2, 20, part)
     command = deciding(decision)
-    assert effort(shard.view, command, shard.index) == 1 + 20 + 20 + 30 + 3 * HALF_EFFORT + 1
+    assert effort(shard.view, command, shard.index) == 1 + 20 + 20 + 30 + 3 * HALF_COST + 1
     shard.do(command)
     info = lookup.queue(shard.view, "t", 0)
     assert info is not None
@@ -123,7 +123,7 @@ def test_a_coordinators_decision_counts_all_that_it_moves_and_once_only() -> Non
 def test_records_that_need_not_be_looked_at_hardly_count() -> None:
     shard = shard_with(ordered=False)
     decision = coordinate(shard, 1, 1_000, ordered=False)
-    assert effort(shard.view, deciding(decision), shard.index) == 1 + 2 * HALF_EFFORT
+    assert effort(shard.view, deciding(decision), shard.index) == 1 + 2 * HALF_COST
 
 
 def test_decisions_are_divided_by_what_they_move(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,7 +143,7 @@ def test_what_is_listed_counts_wherever_it_is() -> None:
     shard = shard_with(ordered=False)
     elsewhere = [Participant(HOME + 1, index, 0) for index in range(1, 501)]
     decision = coordinate(shard, 1, 2, *elsewhere, ordered=False)
-    assert effort(shard.view, deciding(decision), shard.index) == 1 + 500 + 2 * HALF_EFFORT
+    assert effort(shard.view, deciding(decision), shard.index) == 1 + 500 + 2 * HALF_COST
 
 
 def test_a_half_batch_is_weighed_once_and_one_that_is_not_applied_yet_as_the_largest() -> None:
@@ -219,7 +219,7 @@ def test_participants_are_decided_so_many_records_at_a_time(monkeypatch: pytest.
     resolutions = [Resolution(part.index, 0, owner, "p", "x", commit=True) for part in parts]
     portions = list(resolutions_in_portions(shard.view, resolutions))
     assert [len(portion) for portion in portions] == [2, 2, 1]
-    assert effort(shard.view, Resolve(tuple(resolutions)), shard.index) == 5 * (40 + HALF_EFFORT)
+    assert effort(shard.view, Resolve(tuple(resolutions)), shard.index) == 5 * (40 + HALF_COST)
 
 
 def test_what_falls_due_together_is_released_in_portions(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -276,7 +276,7 @@ def test_a_decision_that_is_refused_or_of_a_whole_half_batch_hardly_counts() -> 
     plain = shard_with(ordered=False)
     prepared(plain.do(Prepare(named(plain, 1), "p", "x", (batch(0, 500, ordered=False),), 6_000)))
     whole = Decision(plain.index, 0, 1, 1, bits.full(500), 0)
-    assert effort(plain.view, deciding(whole), plain.index) == HALF_EFFORT
+    assert effort(plain.view, deciding(whole), plain.index) == HALF_COST
 
 
 def test_a_lease_counts_what_it_may_come_to() -> None:
@@ -345,7 +345,7 @@ def test_what_other_shards_say_counts_for_each_half_batch() -> None:
     questions = (Question(Participant(3, 7, 0), owner, "p", "x"),) * 256
     confirmations = (Confirmation(7, 0, Participant(3, 7, 0)),) * 256
     view = shard_with(ordered=False).view
-    assert effort(view, Inquire(questions), 0) == 256 * HALF_EFFORT
+    assert effort(view, Inquire(questions), 0) == 256 * HALF_COST
     assert effort(view, Confirm(confirmations), 0) == 256
     assert effort(view, RecordChecks((CheckSent(7, 0, 1),) * 256), 0) == 256
 

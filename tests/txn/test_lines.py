@@ -96,17 +96,17 @@ def test_one_entry_lets_only_so_many_go_and_timers_let_the_others(monkeypatch: p
     info = lookup.queue(shard.view, "t", 0)
     assert info is not None
     assert info.held == 0
-    assert not any(key[:1] in (keys.LINES, keys.HELD) for key, _ in shard.view.items())
+    assert not any(key[:1] in (keys.HOLD_QUEUES, keys.HELD) for key, _ in shard.view.items())
 
 
 def test_what_is_decided_leaves_nothing_of_its_line() -> None:
     shard = ordered_shard()
     index = prepare(shard, 1, KEY, KEY + 1, KEY, KEY + 2)
-    assert sum(key[:1] == keys.LINES for key, _ in shard.view.items()) == 4
+    assert sum(key[:1] == keys.HOLD_QUEUES for key, _ in shard.view.items()) == 4
     decide(shard, index, 1, commit=0b0101, roll_back=0b1010)
     shard.now_ms += 4_000_000
     shard.do(Expire(100))
-    assert not any(key[:1] in (keys.LINES, keys.HELD, keys.KEY_HASHES) for key, _ in shard.view.items())
+    assert not any(key[:1] in (keys.HOLD_QUEUES, keys.HELD, keys.KEY_HASHES) for key, _ in shard.view.items())
 
 
 @pytest.mark.parametrize("seed", range(10))

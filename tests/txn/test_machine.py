@@ -126,7 +126,7 @@ def test_no_value_grows_with_the_messages_a_group_has_had() -> None:
         shard.do(commands.Acknowledge("g", (commands.LeasedRange("t", 0, piece.lease, sequence, 1),)))
         sizes.append(max(len(value) for _, value in shard.view.items()))
     assert max(sizes) <= sizes[0] + 8
-    assert sum(key[:1] in (keys.CURSORS, keys.PIECES, keys.WAITING) for key, _ in shard.view.items()) == 1
+    assert sum(key[:1] in (keys.CURSORS, keys.IN_FLIGHT, keys.WAITING) for key, _ in shard.view.items()) == 1
 
 
 def test_an_empty_half_batch_is_asked_about_by_nobody() -> None:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tallymq.txn.metadata import node, operation
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import (
-    NODES_MAX_UNSAID,
+    NODES_MAX_DEFAULT,
     BeginAdd,
     BeginRemove,
     BeginReplace,
@@ -81,7 +81,7 @@ def check(shard: Shard) -> None:
     assert moving <= (set() if running is None else {running.node, running.by})
     replaced = 1 if running is not None and running.kind is OperationKind.REPLACE else 0
     assert sum(stage is NodeStage.JOINED for stage in stages.values()) >= 1
-    assert sum(stage is not NodeStage.REMOVED for stage in stages.values()) <= NODES_MAX_UNSAID + replaced
+    assert sum(stage is not NodeStage.REMOVED for stage in stages.values()) <= NODES_MAX_DEFAULT + replaced
     if running is not None:
         assert not running.wants or stages[running.wants] in (NodeStage.JOINED, NodeStage.WAITING)
         assert not running.unwanted or stages[running.unwanted] is not NodeStage.REMOVED

@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption import key_lock
 from tallymq.txn.consumption.group import on_topic, present
-from tallymq.txn.consumption.in_flight import cut_out, delete_piece, overlapping, put_piece, spanning, within
-from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_bury
+from tallymq.txn.consumption.in_flight import cut_out, delete_range, overlapping, put_range, spanning, within
+from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_dead_letter
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import RangesDone, Refusal
-from tallymq.txn.model.state import CursorState, DeadState, GroupState, PieceState, QueueState
+from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlightRange, QueueState
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,7 @@ class _Held:
     """Messages that a token still holds: bits `touched` of the in-flight range that ends at `last_offset`."""
 
     last_offset: int
-    piece: PieceState
+    in_flight: InFlightRange
     touched: int
 
 
@@ -37,12 +37,12 @@ _Change = Callable[[GroupState, bytes, CursorState, _Held], CursorState]
 def acknowledge(draft: Draft, command: Acknowledge) -> RangesDone | Refusal:
     """Acknowledge leased messages."""
 
-    def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
-        delete_piece(draft, seat, held.last_offset, held.piece)
-        put_piece(draft, seat, bits.unpack(held.piece.outstanding) ^ held.touched, held.piece)
+    def change(group: GroupState, cursor_id: bytes, cursor: CursorState, held: _Held) -> CursorState:
+        delete_range(draft, cursor_id, held.last_offset, held.in_flight)
+        put_range(draft, cursor_id, bits.unpack(held.in_flight.outstanding) ^ held.touched, held.in_flight)
         cursor = replace(cursor, leased=cursor.leased - held.touched.bit_count())
         if cursor.ordered_by_key:
-            cursor = key_lock.done(draft, seat, cursor, held.piece.first_offset, held.touched)
+            cursor = key_lock.done(draft, cursor_id, cursor, held.in_flight.first_offset, held.touched)
         return cursor
 
     return _each(draft, command.group, command.ranges, change)
@@ -52,14 +52,14 @@ def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDo
     """Schedule leased messages for redelivery, or dead-letter them on request or after their last attempt."""
     due_ms = draft.stamped_ms + command.delay_ms if command.delay_ms else 0
 
-    def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
-        cut_out(draft, seat, held.last_offset, held.piece, held.touched)
-        return retry_or_bury(
+    def change(group: GroupState, cursor_id: bytes, cursor: CursorState, held: _Held) -> CursorState:
+        cut_out(draft, cursor_id, held.last_offset, held.in_flight, held.touched)
+        return retry_or_dead_letter(
             draft,
             group,
-            seat,
+            cursor_id,
             cursor,
-            replace(held.piece, suspect=False),
+            replace(held.in_flight, suspect=False),
             held.touched,
             due_ms=due_ms,
             reason=command.reason or LEASE_ENDED,
@@ -72,11 +72,11 @@ def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDo
 def extend(draft: Draft, command: Extend) -> RangesDone | Refusal:
     """Make leases end `lease_ms` from now, which may also shorten them."""
 
-    def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
-        cut_out(draft, seat, held.last_offset, held.piece, held.touched)
+    def change(group: GroupState, cursor_id: bytes, cursor: CursorState, held: _Held) -> CursorState:
+        cut_out(draft, cursor_id, held.last_offset, held.in_flight, held.touched)
         due_ms = draft.stamped_ms + (command.lease_ms or on_topic(group, cursor.topic).lease_ms)
-        refund_expired = held.piece.refund_expired and not command.begin_attempt
-        put_piece(draft, seat, held.touched, replace(held.piece, due_ms=due_ms, refund_expired=refund_expired))
+        refund_expired = held.in_flight.refund_expired and not command.begin_attempt
+        put_range(draft, cursor_id, held.touched, replace(held.in_flight, due_ms=due_ms, refund_expired=refund_expired))
         return cursor
 
     return _each(draft, command.group, command.ranges, change)
@@ -89,9 +89,9 @@ def release(draft: Draft, command: Release) -> RangesDone | Refusal:
     key. The rest of the range is still released.
     """
 
-    def change(group: GroupState, seat: bytes, cursor: CursorState, held: _Held) -> CursorState:
-        cut_out(draft, seat, held.last_offset, held.piece, held.touched)
-        return refund(draft, seat, cursor, held.piece, held.touched)
+    def change(group: GroupState, cursor_id: bytes, cursor: CursorState, held: _Held) -> CursorState:
+        cut_out(draft, cursor_id, held.last_offset, held.in_flight, held.touched)
+        return refund(draft, cursor_id, cursor, held.in_flight, held.touched)
 
     return _each(draft, command.group, command.ranges, change, partly=True)
 
@@ -109,18 +109,18 @@ def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, 
     queue = draft.get(keys.queue_key(leased.topic, leased.queue), QueueState)
     if queue is None or queue.dropping:
         return Refusal.UNKNOWN_QUEUE
-    seat = keys.seat_of(queue.topic_id, leased.queue, group.number)
-    cursor = draft.get(keys.cursor_key(seat), CursorState)
+    cursor_id = keys.cursor_id_of(queue.topic_id, leased.queue, group.number)
+    cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
     if cursor is None or not _was_leased(cursor, leased):
         return Refusal.LEASE_LOST
-    held = _held(draft, seat, cursor, leased, partly)
+    held = _held(draft, cursor_id, cursor, leased, partly)
     if held is None:
         return Refusal.LEASE_LOST
     # Go from the highest offset down, because a failed message revokes later messages of its key from their ranges.
     for part in reversed(held):
-        cursor = change(group, seat, cursor, part)
+        cursor = change(group, cursor_id, cursor, part)
     if held:
-        draft.put(keys.cursor_key(seat), cursor)
+        draft.put(keys.cursor_key(cursor_id), cursor)
     return None
 
 
@@ -132,7 +132,7 @@ def _was_leased(cursor: CursorState, leased: LeasedRange) -> bool:
     )
 
 
-def _held(draft: Draft, seat: bytes, cursor: CursorState, leased: LeasedRange, partly: bool) -> list[_Held] | None:
+def _held(draft: Draft, cursor_id: bytes, cursor: CursorState, leased: LeasedRange, partly: bool) -> list[_Held] | None:
     """Return the parts of the range that the token holds, or None if any part is waiting, dead or in another lease.
 
     With `partly`, return None only if the token also holds no part of the range.
@@ -140,26 +140,26 @@ def _held(draft: Draft, seat: bytes, cursor: CursorState, leased: LeasedRange, p
     start, end = leased.first_offset, leased.first_offset + leased.count
     held: list[_Held] = []
     is_lost = False
-    for last_offset, piece in overlapping(draft, seat, start, end):
-        touched = within(piece, start, end)
+    for last_offset, in_flight in overlapping(draft, cursor_id, start, end):
+        touched = within(in_flight, start, end)
         if touched == 0:
             continue
-        if piece.lease == leased.lease:
-            held.append(_Held(last_offset, piece, touched))
+        if in_flight.lease == leased.lease:
+            held.append(_Held(last_offset, in_flight, touched))
         elif partly:
             is_lost = True
         else:
             return None
     if partly and held:
         return held
-    if is_lost or (cursor.dead_letters and _any_dead(draft, seat, start, end)):
+    if is_lost or (cursor.dead_letters and _any_dead(draft, cursor_id, start, end)):
         return None
     return held
 
 
-def _any_dead(draft: Draft, seat: bytes, start: int, end: int) -> bool:
+def _any_dead(draft: Draft, cursor_id: bytes, start: int, end: int) -> bool:
     """Return whether any offset in [start, end) is a dead letter, which can no longer be acknowledged."""
-    for _, dead in spanning(draft, keys.dead_key(seat, start), end, DeadState):
+    for _, dead in spanning(draft, keys.dead_key(cursor_id, start), end, DeadState):
         low = max(start - dead.first_offset, 0)
         if bits.unpack(dead.outstanding) & (bits.full(end - dead.first_offset) >> low << low):
             return True

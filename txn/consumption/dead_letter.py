@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.removal import DEAD_LETTERS
-from tallymq.txn.messages.queue import find_made
+from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import DropDeadLetters
 from tallymq.txn.model.draft import Draft
@@ -23,15 +23,15 @@ def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Refusal
     group = present(draft, command.group)
     if isinstance(group, Refusal):
         return group
-    queue = find_made(draft, command.topic, command.topic_id, command.queue)
+    queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
     if isinstance(queue, Refusal):
         return queue
-    seat = keys.seat_of(queue.topic_id, command.queue, group.number)
-    cursor = draft.get(keys.cursor_key(seat), CursorState)
+    cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
+    cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
     if cursor is None or not cursor.dead_letters:
         return DeadLettersDropped(0, 0, complete=True)
     wanted, gone, dropped = max(command.limit, 1), 0, 0
-    start = keys.dead_key(seat, 0)
+    start = keys.dead_key(cursor_id, 0)
     for key, dead in draft.range(start, keys.end_of(start[:-8]), wanted, DeadState):
         if dead.time_ms > command.until_ms:
             break
@@ -40,12 +40,12 @@ def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Refusal
         dropped += bits.unpack(dead.outstanding).bit_count()
     left = cursor.dead_letters - dropped
     if dropped:
-        draft.put(keys.cursor_key(seat), replace(cursor, dead_letters=left))
+        draft.put(keys.cursor_key(cursor_id), replace(cursor, dead_letters=left))
     return DeadLettersDropped(dropped, left, complete=gone < wanted or left == 0)
 
 
-def first_died_ms(draft: Draft, seat: bytes) -> int | None:
+def first_dead_letter_ms(draft: Draft, cursor_id: bytes) -> int | None:
     """Return when a group's lowest dead letter on a queue was dead-lettered, or None if it has none."""
-    start = keys.dead_key(seat, 0)
+    start = keys.dead_key(cursor_id, 0)
     first = draft.range(start, keys.end_of(start[:-8]), 1, DeadState)
     return first[0][1].time_ms if first else None

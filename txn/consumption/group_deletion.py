@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption.in_flight import has_pieces
+from tallymq.txn.consumption.in_flight import has_in_flight
 from tallymq.txn.consumption.removal import OF_GROUP, remove
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import DeleteGroup, DropGroup
@@ -54,17 +54,17 @@ def _leave(draft: Draft, group: GroupState, limit: int) -> bytes:
     cursors = draft.range(start, keys.end_of(keys.CURSORS), limit, CursorState)
     left = limit
     for key, cursor in cursors:
-        seat = key[1:]
-        if keys.seat_group(seat) != group.number:
+        cursor_id = key[1:]
+        if keys.group_number_of(cursor_id) != group.number:
             continue
         # Usually the group has finished everything, and skipping the scans avoids their tombstones.
-        kinds = OF_GROUP if has_pieces(cursor) or cursor.dead_letters else ()
-        left_from, left = remove(draft, seat, kinds, under_way if under_way[1:21] == seat else b"", left)
+        kinds = OF_GROUP if has_in_flight(cursor) or cursor.dead_letters else ()
+        left_from, left = remove(draft, cursor_id, kinds, under_way if under_way[1:21] == cursor_id else b"", left)
         if left_from:
             return left_from
         draft.delete(key)
         # Wake consumers of this name: they now belong to a new group, which has no position here yet.
-        draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
+        draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
         left -= 1
         if left <= 0:
             return key

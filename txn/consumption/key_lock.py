@@ -17,16 +17,16 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption.in_flight import (
     cut_out,
-    delete_piece,
+    delete_range,
     entries_at,
-    has_pieces,
+    has_in_flight,
     in_runs,
     overlapping,
-    put_piece,
+    put_range,
 )
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.state import MARK, CursorState, Mark, PieceState, QueueState
+from tallymq.txn.model.state import MARK, CursorState, InFlightRange, Mark, QueueState
 
 _CHUNK = 16
 """Lock queue keys per read when the number needed is unknown."""
@@ -45,8 +45,8 @@ def first_token(stamped_ms: int) -> int:
     return stamped_ms << 16
 
 
-def come_to(
-    draft: Draft, seat: bytes, cursor: CursorState, queue: QueueState, records_max: int, key_records_max: int
+def scan(
+    draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, records_max: int, key_records_max: int
 ) -> tuple[int, int, list[tuple[int, int]]]:
     """Scan a queue's next messages until `records_max` of them can be leased. This changes nothing.
 
@@ -55,58 +55,58 @@ def come_to(
     """
     start = max(cursor.next_offset, queue.first_offset)
     end = min(queue.next_offset, start + SCANNED_MAX)
-    looked_at: list[tuple[int, int]] = []
+    scanned: list[tuple[int, int]] = []
     free = wanted = 0
     if start >= end or records_max <= 0:
-        return start, free, looked_at
+        return start, free, scanned
     left: dict[int, int] = {}
-    has_turns = has_pieces(cursor)
-    for offset, key_hash in key_hashes_at(draft, seat[:12], start, bits.full(end - start)):
+    has_locks = has_in_flight(cursor)
+    for offset, key_hash in key_hashes_at(draft, cursor_id[:12], start, bits.full(end - start)):
         if key_hash not in left:
-            is_busy = has_turns and _first(draft, seat, key_hash) is not None
+            is_busy = has_locks and _first(draft, cursor_id, key_hash) is not None
             left[key_hash] = 0 if is_busy else key_records_max
         if left[key_hash]:
             left[key_hash] -= 1
             free |= 1 << (offset - start)
             wanted += 1
-        looked_at.append((offset, key_hash))
+        scanned.append((offset, key_hash))
         if wanted == records_max:
             break
-    return start, free, looked_at
+    return start, free, scanned
 
 
 def queue_up(
     draft: Draft,
-    seat: bytes,
+    cursor_id: bytes,
     cursor: CursorState,
-    looked_at: list[tuple[int, int]],
-    leased: PieceState,
+    scanned: list[tuple[int, int]],
+    leased: InFlightRange,
     taken: int,
 ) -> CursorState:
     """Add scanned messages to their lock queues. The bits `taken` are leased, and the others are blocked.
 
     Each run of consecutive offsets becomes its own range, because ranges must not overlap.
     """
-    if not looked_at:
+    if not scanned:
         return cursor
-    end = looked_at[-1][0] + 1
-    for offset, key_hash in looked_at:
-        draft.put(keys.turn_key(seat, key_hash, offset), MARK)
+    end = scanned[-1][0] + 1
+    for offset, key_hash in scanned:
+        draft.put(keys.lock_key(cursor_id, key_hash, offset), MARK)
     behind = bits.full(end - leased.first_offset) ^ taken
-    for piece, members in (*in_runs(leased, taken), *in_runs(_behind(leased), behind)):
-        put_piece(draft, seat, members, piece)
+    for in_flight, members in (*in_runs(leased, taken), *in_runs(_behind(leased), behind)):
+        put_range(draft, cursor_id, members, in_flight)
     return replace(cursor, next_offset=end, behind=cursor.behind + behind.bit_count())
 
 
-def _behind(piece: PieceState) -> PieceState:
+def _behind(in_flight: InFlightRange) -> InFlightRange:
     """Return the range in its blocked state."""
-    return replace(piece, attempt=0, lease=0, due_ms=0, consumer=0, refund_expired=False)
+    return replace(in_flight, attempt=0, lease=0, due_ms=0, consumer=0, refund_expired=False)
 
 
-def following(draft: Draft, seat: bytes, offset: int, count: int) -> list[tuple[int, int]]:
+def following(draft: Draft, cursor_id: bytes, offset: int, count: int) -> list[tuple[int, int]]:
     """Return at most `count` messages that follow `offset` in its key's lock queue, as (first offset, count) runs."""
-    ((_, key_hash),) = key_hashes_at(draft, seat[:12], offset, 1)
-    start = keys.turn_key(seat, key_hash, offset + 1)
+    ((_, key_hash),) = key_hashes_at(draft, cursor_id[:12], offset, 1)
+    start = keys.lock_key(cursor_id, key_hash, offset + 1)
     found: list[tuple[int, int]] = []
     for key, _ in draft.range(start, keys.end_of(start[:-8]), count, Mark):
         each = keys.number_at(key, -8)
@@ -117,107 +117,109 @@ def following(draft: Draft, seat: bytes, offset: int, count: int) -> list[tuple[
     return found
 
 
-def step_back(
-    draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, outstanding: int
+def reblock(
+    draft: Draft, cursor_id: bytes, cursor: CursorState, in_flight: InFlightRange, outstanding: int
 ) -> tuple[CursorState, int]:
     """Handle failed messages, already cut out of their range, and return the bits of those that hold a key lock.
 
     The others are blocked again, as is every leased message that follows a failed one of the same key.
     """
     foremost: dict[int, int] = {}
-    for offset, key_hash in key_hashes_at(draft, seat[:12], piece.first_offset, outstanding):
+    for offset, key_hash in key_hashes_at(draft, cursor_id[:12], in_flight.first_offset, outstanding):
         foremost.setdefault(key_hash, offset)
     firsts = 0
     for key_hash, offset in foremost.items():
-        if _first(draft, seat, key_hash) == offset:
-            firsts |= 1 << (offset - piece.first_offset)
-        cursor = _call_back(draft, seat, cursor, keys.turn_key(seat, key_hash, offset + 1), piece, outstanding)
+        if _first(draft, cursor_id, key_hash) == offset:
+            firsts |= 1 << (offset - in_flight.first_offset)
+        cursor = _revoke(
+            draft, cursor_id, cursor, keys.lock_key(cursor_id, key_hash, offset + 1), in_flight, outstanding
+        )
     others = outstanding ^ firsts
-    for part, members in in_runs(_behind(piece), others):
-        put_piece(draft, seat, members, part)
+    for part, members in in_runs(_behind(in_flight), others):
+        put_range(draft, cursor_id, members, part)
     count = others.bit_count()
     return replace(cursor, leased=cursor.leased - count, behind=cursor.behind + count), firsts
 
 
-def _call_back(
-    draft: Draft, seat: bytes, cursor: CursorState, start: bytes, failed: PieceState, outstanding: int
+def _revoke(
+    draft: Draft, cursor_id: bytes, cursor: CursorState, start: bytes, failed: InFlightRange, outstanding: int
 ) -> CursorState:
     """Revoke a key's leased messages from lock queue key `start` on, except those that failed themselves."""
-    for last_offset, piece, members in _leased_behind(draft, seat, start, failed, outstanding):
-        delete_piece(draft, seat, last_offset, piece)
-        left, behind = bits.unpack(piece.outstanding), replace(_behind(piece), suspect=failed.suspect)
+    for last_offset, in_flight, members in _leased_behind(draft, cursor_id, start, failed, outstanding):
+        delete_range(draft, cursor_id, last_offset, in_flight)
+        left, behind = bits.unpack(in_flight.outstanding), replace(_behind(in_flight), suspect=failed.suspect)
         for number in bits.numbers(members):
             if below := left & bits.full(number):
-                put_piece(draft, seat, below, piece)
-            put_piece(draft, seat, 1 << number, behind)
+                put_range(draft, cursor_id, below, in_flight)
+            put_range(draft, cursor_id, 1 << number, behind)
             left = left >> (number + 1) << (number + 1)
-        put_piece(draft, seat, left, piece)
+        put_range(draft, cursor_id, left, in_flight)
         count = members.bit_count()
         cursor = replace(cursor, leased=cursor.leased - count, behind=cursor.behind + count)
     return cursor
 
 
 def _leased_behind(
-    draft: Draft, seat: bytes, start: bytes, failed: PieceState, outstanding: int
-) -> Iterator[tuple[int, PieceState, int]]:
+    draft: Draft, cursor_id: bytes, start: bytes, failed: InFlightRange, outstanding: int
+) -> Iterator[tuple[int, InFlightRange, int]]:
     """Yield what `_revoke` takes back: the last offset, state and affected bits of each range."""
-    until, last_offset, piece, members = keys.end_of(start[:-8]), -1, failed, 0
+    until, last_offset, in_flight, members = keys.end_of(start[:-8]), -1, failed, 0
     while True:
-        turns = draft.range(start, until, _CHUNK, Mark)
-        for key, _ in turns:
+        waiters = draft.range(start, until, _CHUNK, Mark)
+        for key, _ in waiters:
             offset = keys.number_at(key, -8)
             if outstanding >> (offset - failed.first_offset) & 1:
                 continue
             if offset > last_offset:
                 if members:
-                    yield last_offset, piece, members
-                last_offset, piece = next(overlapping(draft, seat, offset, offset + 1))
+                    yield last_offset, in_flight, members
+                last_offset, in_flight = next(overlapping(draft, cursor_id, offset, offset + 1))
                 members = 0
-            if piece.lease == 0:
+            if in_flight.lease == 0:
                 return
-            members |= 1 << (offset - piece.first_offset)
-        if len(turns) < _CHUNK:
+            members |= 1 << (offset - in_flight.first_offset)
+        if len(waiters) < _CHUNK:
             break
-        start = turns[-1][0] + b"\0"
+        start = waiters[-1][0] + b"\0"
     if members:
-        yield last_offset, piece, members
+        yield last_offset, in_flight, members
 
 
-def done(draft: Draft, seat: bytes, cursor: CursorState, first_offset: int, outstanding: int) -> CursorState:
+def done(draft: Draft, cursor_id: bytes, cursor: CursorState, first_offset: int, outstanding: int) -> CursorState:
     """Pass the key locks of acknowledged or dead-lettered messages on to the next message of each key."""
     freed: dict[int, None] = {}
-    for offset, key_hash in key_hashes_at(draft, seat[:12], first_offset, outstanding):
-        draft.delete(keys.turn_key(seat, key_hash, offset))
+    for offset, key_hash in key_hashes_at(draft, cursor_id[:12], first_offset, outstanding):
+        draft.delete(keys.lock_key(cursor_id, key_hash, offset))
         freed[key_hash] = None
     for key_hash in freed if cursor.behind else ():
-        first = _first(draft, seat, key_hash)
+        first = _first(draft, cursor_id, key_hash)
         if first is not None:
-            cursor = _give_turn(draft, seat, cursor, first)
+            cursor = _grant_lock(draft, cursor_id, cursor, first)
     return cursor
 
 
-def _give_turn(draft: Draft, seat: bytes, cursor: CursorState, offset: int) -> CursorState:
-    last_offset, piece = next(overlapping(draft, seat, offset, offset + 1))
-    if piece.lease:
+def _grant_lock(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int) -> CursorState:
+    last_offset, in_flight = next(overlapping(draft, cursor_id, offset, offset + 1))
+    if in_flight.lease:
         # It is already leased, together with the messages ahead of it.
         return cursor
-    assert piece.due_ms == 0, "a blocked message has no due time"
-    cut_out(draft, seat, last_offset, piece, 1 << (offset - piece.first_offset))
-    put_piece(draft, seat, 1, replace(piece, first_offset=offset, due_ms=draft.stamped_ms))
-    draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
+    assert in_flight.due_ms == 0, "a blocked message has no due time"
+    cut_out(draft, cursor_id, last_offset, in_flight, 1 << (offset - in_flight.first_offset))
+    put_range(draft, cursor_id, 1, replace(in_flight, first_offset=offset, due_ms=draft.stamped_ms))
+    draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
     return replace(cursor, behind=cursor.behind - 1, waiting=cursor.waiting + 1)
 
 
-def _first(draft: Draft, seat: bytes, key_hash: int) -> int | None:
+def _first(draft: Draft, cursor_id: bytes, key_hash: int) -> int | None:
     """Return the offset of the message that holds a key's lock, or None if the key is unlocked."""
-    start = keys.turn_key(seat, key_hash, 0)
+    start = keys.lock_key(cursor_id, key_hash, 0)
     found = draft.range(start, keys.end_of(start[:-8]), 1, Mark)
     return keys.number_at(found[0][0], -8) if found else None
 
 
-def key_hashes_at(draft: Draft, place: bytes, first_offset: int, outstanding: int) -> Iterator[tuple[int, int]]:
+def key_hashes_at(draft: Draft, queue_id: bytes, first_offset: int, outstanding: int) -> Iterator[tuple[int, int]]:
     """Yield (offset, key hash) for each bit of a non-empty set whose bit 0 is `first_offset`."""
-    entries = entries_at(draft, place, first_offset + bits.first(outstanding))
+    entries = entries_at(draft, queue_id, first_offset + bits.first(outstanding))
     entry = next(entries)
     for number in bits.numbers(outstanding):
         offset = first_offset + number

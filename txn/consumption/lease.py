@@ -17,10 +17,10 @@ from tallymq.txn.consumption.group import on_topic, present
 from tallymq.txn.consumption.in_flight import (
     SPAN_MAX,
     cut_out,
-    delete_piece,
+    delete_range,
     entries_at,
     overlapping,
-    put_piece,
+    put_range,
     within,
 )
 from tallymq.txn.messages.transaction import append_visible
@@ -29,21 +29,21 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import JoinGroup, Lease
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Leased, LeasedPiece, Refusal
-from tallymq.txn.model.state import CursorState, GroupState, Mark, PieceState, QueueEntry, QueueState
+from tallymq.txn.model.state import CursorState, GroupState, InFlightRange, Mark, QueueEntry, QueueState
 
 RECORDS_MAX = SPAN_MAX
 """The most records in one lease. It bounds the bit set of an in-flight range, which is a group's largest value."""
 KEY_RECORDS_MAX = 1_024
 """The most messages of one key in a lease, whatever the consumer asks for."""
 
-COUNTED_ON_SINCE = 8
+MONOTONIC_TOKENS_VERSION = 8
 """From this state machine version on, lease tokens keep increasing when any queue is recreated."""
 
 _CHUNK = 64
 """Waiting ranges per read. Each has at least one message, so the record limit bounds the total."""
 
 
-class Room:
+class ReadBudget:
     """How many more records and bytes a reader accepts. The first record always fits, whatever its size.
 
     `key_records` is the limit per key on a key-ordered queue.
@@ -73,33 +73,35 @@ class Room:
         return fitting
 
 
-def read_pieces(
-    draft: Draft, topic: str, place: bytes, piece: PieceState, outstanding: int, room: Room
+def read_runs(
+    draft: Draft, topic: str, queue_id: bytes, in_flight: InFlightRange, outstanding: int, budget: ReadBudget
 ) -> tuple[list[LeasedPiece], int]:
     """Return the part of a range that fits the budget, as runs within one batch each, and the bits that were taken."""
     found: list[LeasedPiece] = []
     taken = 0
-    queue = keys.seat_queue(place)
-    entries = entries_at(draft, place, piece.first_offset + bits.first(outstanding))
+    queue = keys.queue_number_of(queue_id)
+    entries = entries_at(draft, queue_id, in_flight.first_offset + bits.first(outstanding))
     entry = next(entries)
     for start, run in bits.runs(outstanding):
-        offset, end = piece.first_offset + start, piece.first_offset + start + run
+        offset, end = in_flight.first_offset + start, in_flight.first_offset + start + run
         while offset < end:
             while entry.first_offset + entry.count <= offset:
                 entry = next(entries)
             assert entry.first_offset <= offset, "an outstanding offset without its queue entry"
             wanted = min(end, entry.first_offset + entry.count) - offset
-            count = room.take(entry, wanted)
+            count = budget.take(entry, wanted)
             if count:
-                found.append(leased_piece(topic, queue, entry, offset, count, piece))
-                taken |= bits.full(count) << (offset - piece.first_offset)
+                found.append(leased_run(topic, queue, entry, offset, count, in_flight))
+                taken |= bits.full(count) << (offset - in_flight.first_offset)
             if count < wanted:
                 return found, taken
             offset += count
     return found, taken
 
 
-def leased_piece(topic: str, queue: int, entry: QueueEntry, offset: int, count: int, piece: PieceState) -> LeasedPiece:
+def leased_run(
+    topic: str, queue: int, entry: QueueEntry, offset: int, count: int, in_flight: InFlightRange
+) -> LeasedPiece:
     """Return `count` records of a queue entry, starting at `offset`, with the range's attempt and lease."""
     source = entry.source
     selected = bits.unpack(entry.selected) if entry.selected else bits.full(source.reference.count)
@@ -108,17 +110,17 @@ def leased_piece(topic: str, queue: int, entry: QueueEntry, offset: int, count: 
         queue=queue,
         first_offset=offset,
         count=count,
-        attempt=piece.attempt,
-        lease=piece.lease,
-        lease_until_ms=piece.due_ms,
+        attempt=in_flight.attempt,
+        lease=in_flight.lease,
+        lease_until_ms=in_flight.due_ms,
         reference=source.reference,
         selected=bits.pick(selected, offset - entry.first_offset, count),
         instance=source.instance,
         sequence=source.sequence,
         first_position=source.first_position,
         visible_ms=entry.visible_ms,
-        suspect=piece.suspect and piece.refund_expired,
-        refundable=piece.refund_expired,
+        suspect=in_flight.suspect and in_flight.refund_expired,
+        refundable=in_flight.refund_expired,
     )
 
 
@@ -133,11 +135,11 @@ def lease(draft: Draft, command: Lease) -> Leased | Refusal:
         return Refusal.UNKNOWN_QUEUE
     if queue.dropping:
         return Refusal.TOPIC_DELETING
-    seat = keys.seat_of(queue.topic_id, command.queue, group.number)
-    known = draft.get(keys.cursor_key(seat), CursorState)
+    cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
+    known = draft.get(keys.cursor_key(cursor_id), CursorState)
     cursor = _new_cursor(draft, command, group, queue) if known is None else known
-    room = Room(min(command.records_max, RECORDS_MAX), command.record_bytes_max, command.key_records_max)
-    stamp = PieceState(
+    budget = ReadBudget(min(command.records_max, RECORDS_MAX), command.record_bytes_max, command.key_records_max)
+    stamp = InFlightRange(
         first_offset=0,
         outstanding=b"",
         attempt=1,
@@ -146,15 +148,15 @@ def lease(draft: Draft, command: Lease) -> Leased | Refusal:
         consumer=command.consumer,
         refund_expired=command.refund_expired,
     )
-    cursor, again = _lease_waiting(draft, seat, cursor, stamp, room)
-    lease_new = _lease_new_in_turn if cursor.ordered_by_key else _lease_new
-    cursor, fresh = lease_new(draft, seat, cursor, queue, stamp, room)
+    cursor, again = _lease_waiting(draft, cursor_id, cursor, stamp, budget)
+    lease_new = _lease_new_by_key if cursor.ordered_by_key else _lease_new
+    cursor, fresh = lease_new(draft, cursor_id, cursor, queue, stamp, budget)
     found = again + fresh
     if found:
         cursor = replace(cursor, lease_last=stamp.lease)
     if cursor is not known:
-        draft.put(keys.cursor_key(seat), cursor)
-    return Leased(tuple(found), next_due_ms(draft, seat, cursor), cursor.ordered_by_key)
+        draft.put(keys.cursor_key(cursor_id), cursor)
+    return Leased(tuple(found), next_due_ms(draft, cursor_id, cursor), cursor.ordered_by_key)
 
 
 def join_group(draft: Draft, command: JoinGroup) -> Done | Refusal:
@@ -172,7 +174,7 @@ def join_group(draft: Draft, command: JoinGroup) -> Done | Refusal:
             return Refusal.TOPIC_DELETING
         queues[number] = queue
     for number, queue in queues.items():
-        key = keys.cursor_key(keys.seat_of(queue.topic_id, number, group.number))
+        key = keys.cursor_key(keys.cursor_id_of(queue.topic_id, number, group.number))
         if draft.get(key, CursorState) is None:
             draft.put(key, _new_cursor(draft, command, group, queue))
     return Done()
@@ -181,76 +183,83 @@ def join_group(draft: Draft, command: JoinGroup) -> Done | Refusal:
 def _new_cursor(draft: Draft, command: Lease | JoinGroup, group: GroupState, queue: QueueState) -> CursorState:
     start = queue.next_offset if command.start_at_latest else queue.first_offset
     cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
-    if queue.ordered_by_key or group.deletion or versioning.known(draft) >= COUNTED_ON_SINCE:
+    if queue.ordered_by_key or group.deletion or versioning.known(draft) >= MONOTONIC_TOKENS_VERSION:
         # A token from a deleted group or topic must not be valid for its successor.
         return replace(cursor, lease_last=key_lock.first_token(draft.stamped_ms))
     return cursor
 
 
 def _lease_waiting(
-    draft: Draft, seat: bytes, cursor: CursorState, stamp: PieceState, room: Room
+    draft: Draft, cursor_id: bytes, cursor: CursorState, stamp: InFlightRange, budget: ReadBudget
 ) -> tuple[CursorState, list[LeasedPiece]]:
     found: list[LeasedPiece] = []
     if cursor.waiting == 0:
         return cursor, found
-    for last_offset in _due(draft, seat):
-        if room.records == 0:
+    for last_offset in _due(draft, cursor_id):
+        if budget.records == 0:
             break
-        piece = draft.get(keys.piece_key(seat, last_offset), PieceState)
-        assert piece is not None, "a waiting key without its in-flight range"
-        outstanding = bits.unpack(piece.outstanding)
-        if piece.suspect:
+        in_flight = draft.get(keys.in_flight_key(cursor_id, last_offset), InFlightRange)
+        assert in_flight is not None, "a waiting key without its in-flight range"
+        outstanding = bits.unpack(in_flight.outstanding)
+        if in_flight.suspect:
             if found:
                 # The suspect is now the most overdue, so the next lease takes it.
                 break
-            room.records = 1
-        leased = replace(stamp, first_offset=piece.first_offset, attempt=piece.attempt + 1, suspect=piece.suspect)
-        pieces, taken = read_pieces(draft, cursor.topic, seat[:12], leased, outstanding, room)
+            budget.records = 1
+        leased = replace(
+            stamp, first_offset=in_flight.first_offset, attempt=in_flight.attempt + 1, suspect=in_flight.suspect
+        )
+        runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], leased, outstanding, budget)
         if taken == 0:
             break
         if taken == outstanding:
-            delete_piece(draft, seat, last_offset, piece)
+            delete_range(draft, cursor_id, last_offset, in_flight)
         else:
-            cut_out(draft, seat, last_offset, piece, taken)
-        put_piece(draft, seat, taken, leased)
+            cut_out(draft, cursor_id, last_offset, in_flight, taken)
+        put_range(draft, cursor_id, taken, leased)
         count = taken.bit_count()
         cursor = replace(cursor, waiting=cursor.waiting - count, leased=cursor.leased + count)
-        found += pieces
+        found += runs
         # A redelivered message comes without its key's later messages, because it may be what crashes consumers.
-        count = min(room.key_records - 1, room.records) if cursor.behind and piece.attempt == 0 else 0
+        count = min(budget.key_records - 1, budget.records) if cursor.behind and in_flight.attempt == 0 else 0
         if count:
-            behind = key_lock.following(draft, seat, piece.first_offset, count)
-            cursor, more = _lease_behind(draft, seat, cursor, behind, leased, room)
+            behind = key_lock.following(draft, cursor_id, in_flight.first_offset, count)
+            cursor, more = _lease_behind(draft, cursor_id, cursor, behind, leased, budget)
             found += more
     return cursor, found
 
 
 def _lease_behind(
-    draft: Draft, seat: bytes, cursor: CursorState, behind: list[tuple[int, int]], leased: PieceState, room: Room
+    draft: Draft,
+    cursor_id: bytes,
+    cursor: CursorState,
+    behind: list[tuple[int, int]],
+    leased: InFlightRange,
+    budget: ReadBudget,
 ) -> tuple[CursorState, list[LeasedPiece]]:
     """Lease the messages that follow a just-leased message of the same key, in order, while they fit."""
     found: list[LeasedPiece] = []
     for first, count in behind:
-        for last_offset, piece in list(overlapping(draft, seat, first, first + count)):
-            if piece.suspect:
+        for last_offset, in_flight in list(overlapping(draft, cursor_id, first, first + count)):
+            if in_flight.suspect:
                 return cursor, found
-            wanted = within(piece, first, first + count)
-            with_it = replace(leased, first_offset=piece.first_offset)
-            pieces, taken = read_pieces(draft, cursor.topic, seat[:12], with_it, wanted, room)
+            wanted = within(in_flight, first, first + count)
+            with_it = replace(leased, first_offset=in_flight.first_offset)
+            runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], with_it, wanted, budget)
             if taken:
-                cut_out(draft, seat, last_offset, piece, taken)
-                put_piece(draft, seat, taken, with_it)
+                cut_out(draft, cursor_id, last_offset, in_flight, taken)
+                put_range(draft, cursor_id, taken, with_it)
                 fitting = taken.bit_count()
                 cursor = replace(cursor, behind=cursor.behind - fitting, leased=cursor.leased + fitting)
-                found += pieces
+                found += runs
             if taken != wanted:
                 return cursor, found
     return cursor, found
 
 
-def _due(draft: Draft, seat: bytes) -> Iterator[int]:
+def _due(draft: Draft, cursor_id: bytes) -> Iterator[int]:
     """Yield the last offset of each range whose next attempt is due, most overdue first."""
-    start = keys.waiting_key(seat, 0, 0)
+    start = keys.waiting_key(cursor_id, 0, 0)
     end = keys.due_before(start[:-16], draft.stamped_ms)
     while True:
         due = draft.range(start, end, _CHUNK, Mark)
@@ -262,42 +271,42 @@ def _due(draft: Draft, seat: bytes) -> Iterator[int]:
 
 
 def _lease_new(
-    draft: Draft, seat: bytes, cursor: CursorState, queue: QueueState, stamp: PieceState, room: Room
+    draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, stamp: InFlightRange, budget: ReadBudget
 ) -> tuple[CursorState, list[LeasedPiece]]:
     start = max(cursor.next_offset, queue.first_offset)
-    wanted = min(queue.next_offset - start, room.records)
+    wanted = min(queue.next_offset - start, budget.records)
     if wanted <= 0:
         return cursor, []
     leased = replace(stamp, first_offset=start)
-    pieces, taken = read_pieces(draft, cursor.topic, seat[:12], leased, bits.full(wanted), room)
-    put_piece(draft, seat, taken, leased)
+    runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], leased, bits.full(wanted), budget)
+    put_range(draft, cursor_id, taken, leased)
     count = taken.bit_count()
     if count:
         cursor = replace(cursor, next_offset=start + count, leased=cursor.leased + count)
-    return cursor, pieces
+    return cursor, runs
 
 
-def _lease_new_in_turn(
-    draft: Draft, seat: bytes, cursor: CursorState, queue: QueueState, stamp: PieceState, room: Room
+def _lease_new_by_key(
+    draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, stamp: InFlightRange, budget: ReadBudget
 ) -> tuple[CursorState, list[LeasedPiece]]:
     """Lease new messages whose keys are unlocked, and block the other messages between them."""
-    start, free, looked_at = key_lock.come_to(draft, seat, cursor, queue, room.records, room.key_records)
+    start, free, scanned = key_lock.scan(draft, cursor_id, cursor, queue, budget.records, budget.key_records)
     leased = replace(stamp, first_offset=start)
-    pieces, taken = read_pieces(draft, cursor.topic, seat[:12], leased, free, room) if free else ([], 0)
+    runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], leased, free, budget) if free else ([], 0)
     if taken != free:
         # The byte budget ran out at this message, so the cursor stops here.
-        looked_at = looked_at[: bits.first(free ^ taken)]
-    cursor = key_lock.queue_up(draft, seat, cursor, looked_at, leased, taken)
-    if looked_at and room.records and taken == free and cursor.next_offset < queue.next_offset:
-        draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
-    together = cursor.together or room.key_records > 1
-    return replace(cursor, leased=cursor.leased + taken.bit_count(), together=together), pieces
+        scanned = scanned[: bits.first(free ^ taken)]
+    cursor = key_lock.queue_up(draft, cursor_id, cursor, scanned, leased, taken)
+    if scanned and budget.records and taken == free and cursor.next_offset < queue.next_offset:
+        draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
+    multi_per_key = cursor.multi_per_key or budget.key_records > 1
+    return replace(cursor, leased=cursor.leased + taken.bit_count(), multi_per_key=multi_per_key), runs
 
 
-def next_due_ms(draft: Draft, seat: bytes, cursor: CursorState) -> int:
+def next_due_ms(draft: Draft, cursor_id: bytes, cursor: CursorState) -> int:
     """Return when a group's next redelivery is due, or 0 if none is waiting."""
     if cursor.waiting == 0:
         return 0
-    start = keys.waiting_key(seat, 0, 0)
+    start = keys.waiting_key(cursor_id, 0, 0)
     waiting = draft.range(start, keys.end_of(start[:-16]), 1, Mark)
     return keys.number_at(waiting[0][0], -16) if waiting else 0

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from tallymq.txn.consumption.in_flight import delete_piece
+from tallymq.txn.consumption.in_flight import delete_range
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import (
@@ -18,9 +18,9 @@ from tallymq.txn.model.state import (
     DeadState,
     DelayedState,
     HeldState,
-    LineState,
+    HoldState,
+    InFlightRange,
     Mark,
-    PieceState,
     QueueEntry,
 )
 
@@ -37,8 +37,8 @@ def _plain(draft: Draft, key: bytes, _: object) -> None:
     draft.delete(key)
 
 
-def _piece(draft: Draft, key: bytes, piece: PieceState) -> None:
-    delete_piece(draft, key[1:21], keys.number_at(key, -8), piece)
+def _in_flight(draft: Draft, key: bytes, in_flight: InFlightRange) -> None:
+    delete_range(draft, key[1:21], keys.number_at(key, -8), in_flight)
 
 
 def _delayed(draft: Draft, key: bytes, _: DelayedState) -> None:
@@ -63,20 +63,20 @@ def _entry(draft: Draft, key: bytes, entry: QueueEntry) -> None:
     draft.release_body(entry.source.reference.index)
 
 
-PIECES = Kind(keys.PIECES, PieceState, _piece)
+IN_FLIGHT = Kind(keys.IN_FLIGHT, InFlightRange, _in_flight)
 DEAD_LETTERS = Kind(keys.DEAD_LETTERS, DeadState, _dead)
-TURNS = Kind(keys.TURNS, Mark, _plain)
+KEY_LOCKS = Kind(keys.KEY_LOCKS, Mark, _plain)
 
-OF_GROUP = (PIECES, DEAD_LETTERS, TURNS)
+OF_GROUP = (IN_FLIGHT, DEAD_LETTERS, KEY_LOCKS)
 """The state of a group on a queue, apart from its cursor."""
 OF_QUEUE = (
-    PIECES,
+    IN_FLIGHT,
     Kind(keys.DELAYED, DelayedState, _delayed),
-    Kind(keys.LINES, LineState, _plain),
+    Kind(keys.HOLD_QUEUES, HoldState, _plain),
     Kind(keys.HELD, HeldState, _held),
     Kind(keys.CURSORS, CursorState, _plain),
     DEAD_LETTERS,
-    TURNS,
+    KEY_LOCKS,
     Kind(keys.ENTRIES, QueueEntry, _entry),
 )
 """All state stored under a `queue_id`."""

@@ -12,23 +12,23 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption import key_lock
 from tallymq.txn.consumption.group import backoff_ms, on_topic
-from tallymq.txn.consumption.in_flight import entries_at, in_runs, put_piece, span
+from tallymq.txn.consumption.in_flight import entries_at, in_runs, put_range, span
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.state import CursorState, DeadState, GroupState, PieceState
+from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlightRange
 
 LEASE_ENDED = "lease ended"
 """The reason stored with a dead letter if its last consumer gave none."""
 REFUND_DUE_MS = 1
-"""One due time for all refunded messages, so that they come again in offset order whenever they were refunded."""
+"""One due time for all refunded messages, so they are redelivered in offset order whenever they were refunded."""
 
 
-def retry_or_bury(
+def retry_or_dead_letter(
     draft: Draft,
     group: GroupState,
-    seat: bytes,
+    cursor_id: bytes,
     cursor: CursorState,
-    piece: PieceState,
+    in_flight: InFlightRange,
     outstanding: int,
     *,
     due_ms: int,
@@ -37,52 +37,56 @@ def retry_or_bury(
 ) -> CursorState:
     """Retry or dead-letter failed messages, already cut out of their range. `due_ms` 0 means the group's backoff."""
     group = on_topic(group, cursor.topic)
-    parts = [(piece, outstanding)]
-    if cursor.together and not dead_letter:
-        cursor, outstanding, parts = _step_back(draft, seat, cursor, piece, outstanding)
+    parts = [(in_flight, outstanding)]
+    if cursor.multi_per_key and not dead_letter:
+        cursor, outstanding, parts = _reblock(draft, cursor_id, cursor, in_flight, outstanding)
         if outstanding == 0:
             return cursor
     count = outstanding.bit_count()
     cursor = replace(cursor, leased=cursor.leased - count)
-    if dead_letter or piece.attempt >= group.attempts_max:
+    if dead_letter or in_flight.attempt >= group.attempts_max:
         for part, members in parts:
-            bury(draft, seat, part, members, reason)
+            store_dead_letters(draft, cursor_id, part, members, reason)
         cursor = replace(cursor, dead_letters=cursor.dead_letters + count)
-        return key_lock.done(draft, seat, cursor, piece.first_offset, outstanding) if cursor.ordered_by_key else cursor
-    due_ms = due_ms or draft.stamped_ms + backoff_ms(group, piece.attempt)
+        if cursor.ordered_by_key:
+            cursor = key_lock.done(draft, cursor_id, cursor, in_flight.first_offset, outstanding)
+        return cursor
+    due_ms = due_ms or draft.stamped_ms + backoff_ms(group, in_flight.attempt)
     for part, members in parts:
-        put_piece(draft, seat, members, replace(part, lease=0, consumer=0, due_ms=due_ms, refund_expired=False))
+        put_range(draft, cursor_id, members, replace(part, lease=0, consumer=0, due_ms=due_ms, refund_expired=False))
     if due_ms <= draft.stamped_ms:
-        draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
+        draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
     return replace(cursor, waiting=cursor.waiting + count)
 
 
-def refund(draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, outstanding: int) -> CursorState:
+def refund(
+    draft: Draft, cursor_id: bytes, cursor: CursorState, in_flight: InFlightRange, outstanding: int
+) -> CursorState:
     """Make leased messages, already cut out of their range, due at once with their previous attempt count."""
-    parts = [(piece, outstanding)]
-    if cursor.together:
-        cursor, outstanding, parts = _step_back(draft, seat, cursor, piece, outstanding)
+    parts = [(in_flight, outstanding)]
+    if cursor.multi_per_key:
+        cursor, outstanding, parts = _reblock(draft, cursor_id, cursor, in_flight, outstanding)
     for part, members in parts:
         due = replace(part, attempt=part.attempt - 1, lease=0, consumer=0, due_ms=REFUND_DUE_MS, refund_expired=False)
-        put_piece(draft, seat, members, due)
-    draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
+        put_range(draft, cursor_id, members, due)
+    draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
     count = outstanding.bit_count()
     return replace(cursor, leased=cursor.leased - count, waiting=cursor.waiting + count)
 
 
-def _step_back(
-    draft: Draft, seat: bytes, cursor: CursorState, piece: PieceState, outstanding: int
-) -> tuple[CursorState, int, list[tuple[PieceState, int]]]:
+def _reblock(
+    draft: Draft, cursor_id: bytes, cursor: CursorState, in_flight: InFlightRange, outstanding: int
+) -> tuple[CursorState, int, list[tuple[InFlightRange, int]]]:
     """Block failed messages behind their keys' lock holders. Return the holders' bits and the ranges they form."""
-    cursor, firsts = key_lock.step_back(draft, seat, cursor, piece, outstanding)
+    cursor, firsts = key_lock.reblock(draft, cursor_id, cursor, in_flight, outstanding)
     # The blocked messages lie between the lock holders, and ranges must not overlap.
-    return cursor, firsts, [(piece, firsts)] if firsts == outstanding else list(in_runs(piece, firsts))
+    return cursor, firsts, [(in_flight, firsts)] if firsts == outstanding else list(in_runs(in_flight, firsts))
 
 
-def bury(draft: Draft, seat: bytes, piece: PieceState, outstanding: int, reason: str) -> None:
+def store_dead_letters(draft: Draft, cursor_id: bytes, in_flight: InFlightRange, outstanding: int, reason: str) -> None:
     """Store messages as dead letters, by reference."""
-    first_offset, last_offset, outstanding = span(piece.first_offset, outstanding)
-    for entry in entries_at(draft, seat[:12], first_offset):
+    first_offset, last_offset, outstanding = span(in_flight.first_offset, outstanding)
+    for entry in entries_at(draft, cursor_id[:12], first_offset):
         if entry.first_offset > last_offset:
             break
         low = max(entry.first_offset - first_offset, 0)
@@ -92,6 +96,6 @@ def bury(draft: Draft, seat: bytes, piece: PieceState, outstanding: int, reason:
             continue
         dead_first, dead_last, here = span(first_offset, here)
         kept = replace(entry, key_hashes=b"") if entry.key_hashes else entry
-        dead = DeadState(dead_first, bits.pack(here), piece.attempt, reason, draft.stamped_ms, kept)
-        draft.put(keys.dead_key(seat, dead_last), dead)
+        dead = DeadState(dead_first, bits.pack(here), in_flight.attempt, reason, draft.stamped_ms, kept)
+        draft.put(keys.dead_key(cursor_id, dead_last), dead)
         draft.need_body(entry.source.reference.index)

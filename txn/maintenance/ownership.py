@@ -79,10 +79,10 @@ def drop(draft: Draft, command: DropQueue) -> QueueDropped | Refusal:
     assert queue is not None, "appending does not remove a queue"
     marked = replace(queue, dropping=True, removing=queue.removing or command.limit > 0)
     if command.limit > 0:
-        place = keys.place_of(command.topic_id, command.queue)
+        queue_id = keys.place_of(command.topic_id, command.queue)
         # Start at the first offset, to skip the tombstones of what may be millions of trimmed entries.
-        first_key = keys.entry_key(place, queue.first_offset)
-        left_from, _ = remove(draft, place, OF_QUEUE, queue.left_from, command.limit, first_key)
+        first_key = keys.entry_key(queue_id, queue.first_offset)
+        left_from, _ = remove(draft, queue_id, OF_QUEUE, queue.left_from, command.limit, first_key)
         if not left_from:
             draft.delete(key)
             return QueueDropped(complete=True)

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption.in_flight import delete_piece
-from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_bury
+from tallymq.txn.consumption.in_flight import delete_range
+from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_dead_letter
 from tallymq.txn.messages import coordinator, delayed, frame, hold_queue, transaction
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import Expire
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Expired
-from tallymq.txn.model.state import CursorState, GroupState, Mark, PieceState
+from tallymq.txn.model.state import CursorState, GroupState, InFlightRange, Mark
 
 
 def expire(draft: Draft, command: Expire) -> Expired:
@@ -44,12 +44,12 @@ def _fire(draft: Draft, key: bytes, limit: int) -> int:
             draft.delete(key)
         return max(forgotten, 1)
     draft.delete(key)
-    if timer == keys.Timer.PIECE:
-        return _end_piece(draft, due_ms, rest)
+    if timer == keys.Timer.IN_FLIGHT:
+        return _end_range(draft, due_ms, rest)
     if timer == keys.Timer.DELAYED:
         delayed.release(draft, due_ms, rest)
-    elif timer == keys.Timer.LINE:
-        hold_queue.go_on(draft, rest)
+    elif timer == keys.Timer.HOLD_QUEUE:
+        hold_queue.resume(draft, rest)
     elif timer == keys.Timer.FENCE:
         coordinator.forget_fence(draft, rest)
     elif timer == keys.Timer.FRAME:
@@ -59,28 +59,28 @@ def _fire(draft: Draft, key: bytes, limit: int) -> int:
     return 1
 
 
-def _end_piece(draft: Draft, due_ms: int, rest: bytes) -> int:
+def _end_range(draft: Draft, due_ms: int, rest: bytes) -> int:
     """End an expired lease, or wake the group for a redelivery that is due. Return how much of the limit it used.
 
     If a lease may hold several messages of one key, each message is looked up and counts separately.
     """
-    seat, last_offset = rest[:20], keys.number_at(rest, -8)
-    piece = draft.get(keys.piece_key(seat, last_offset), PieceState)
-    cursor = draft.get(keys.cursor_key(seat), CursorState)
-    if piece is None or cursor is None or piece.due_ms != due_ms:
+    cursor_id, last_offset = rest[:20], keys.number_at(rest, -8)
+    in_flight = draft.get(keys.in_flight_key(cursor_id, last_offset), InFlightRange)
+    cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
+    if in_flight is None or cursor is None or in_flight.due_ms != due_ms:
         return 1
-    if piece.lease == 0:
-        draft.grew(cursor.topic, keys.seat_queue(seat), cursor.group)
+    if in_flight.lease == 0:
+        draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
         return 1
     group = draft.get(keys.group_key(cursor.group), GroupState)
     assert group is not None, "a cursor without its group"
-    delete_piece(draft, seat, last_offset, piece)
-    outstanding = bits.unpack(piece.outstanding)
-    if piece.refund_expired:
-        cursor = refund(draft, seat, cursor, replace(piece, suspect=True), outstanding)
+    delete_range(draft, cursor_id, last_offset, in_flight)
+    outstanding = bits.unpack(in_flight.outstanding)
+    if in_flight.refund_expired:
+        cursor = refund(draft, cursor_id, cursor, replace(in_flight, suspect=True), outstanding)
     else:
-        cursor = retry_or_bury(
-            draft, group, seat, cursor, piece, outstanding, due_ms=0, reason=LEASE_ENDED, dead_letter=False
+        cursor = retry_or_dead_letter(
+            draft, group, cursor_id, cursor, in_flight, outstanding, due_ms=0, reason=LEASE_ENDED, dead_letter=False
         )
-    draft.put(keys.cursor_key(seat), cursor)
-    return outstanding.bit_count() if cursor.together else 1
+    draft.put(keys.cursor_key(cursor_id), cursor)
+    return outstanding.bit_count() if cursor.multi_per_key else 1

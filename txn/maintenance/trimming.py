@@ -12,8 +12,8 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption.in_flight import entries_at, floor_of
-from tallymq.txn.messages.queue import bytes_of, find_made
+from tallymq.txn.consumption.in_flight import entries_at, watermark_of
+from tallymq.txn.messages.queue import bytes_of, find_by_id
 from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import TrimQueue
@@ -28,13 +28,13 @@ _CHUNK = 64
 def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Refusal:
     """Remove at most `limit` of a queue's oldest batches."""
     append_visible(draft)
-    queue = find_made(draft, command.topic, command.topic_id, command.queue)
+    queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
     if isinstance(queue, Refusal):
         return queue
-    place = keys.place_of(queue.topic_id, command.queue)
-    held_offset = held_from(draft, place, queue)
+    queue_id = keys.place_of(queue.topic_id, command.queue)
+    held_offset = held_from(draft, queue_id, queue)
     until = min(command.first_offset, held_offset)
-    start, end = keys.entry_key(place, queue.first_offset), keys.entry_key(place, until)
+    start, end = keys.entry_key(queue_id, queue.first_offset), keys.entry_key(queue_id, until)
     wanted = max(command.limit, 1)
     gone = draft.range(start, end, wanted, QueueEntry) if start < end else []
     for entry_key, entry in gone:
@@ -54,9 +54,9 @@ def trim_until(draft: Draft, queue: QueueState, number: int, now_ms: int, limit:
     A batch can go if it is older than `retention_ms`, or while the queue exceeds `retention_bytes`. A setting of 0
     means no limit.
     """
-    place = keys.place_of(queue.topic_id, number)
+    queue_id = keys.place_of(queue.topic_id, number)
     until, excess = queue.first_offset, queue.record_bytes - queue.retention_bytes if queue.retention_bytes else 0
-    for entry in islice(entries_at(draft, place, queue.first_offset), limit):
+    for entry in islice(entries_at(draft, queue_id, queue.first_offset), limit):
         is_old = queue.retention_ms > 0 and entry.visible_ms + queue.retention_ms <= now_ms
         if not is_old and excess <= 0:
             break
@@ -65,32 +65,32 @@ def trim_until(draft: Draft, queue: QueueState, number: int, now_ms: int, limit:
     return until
 
 
-def held_from(draft: Draft, place: bytes, queue: QueueState) -> int:
+def held_from(draft: Draft, queue_id: bytes, queue: QueueState) -> int:
     """Return the lowest ack watermark of any group on a queue, or the queue's next offset if it has no groups."""
     lowest = queue.next_offset
-    for _, floor in floors(draft, place):
-        lowest = min(lowest, floor)
+    for _, watermark in floors(draft, queue_id):
+        lowest = min(lowest, watermark)
     return lowest
 
 
-def is_held(draft: Draft, place: bytes, queue: QueueState) -> bool:
+def is_held(draft: Draft, queue_id: bytes, queue: QueueState) -> bool:
     """Return whether some group has not finished the queue's oldest batch, so that nothing can be trimmed.
 
     It stops at the first such group, because there may be many abandoned ones.
     """
-    oldest = next(entries_at(draft, place, queue.first_offset), None)
+    oldest = next(entries_at(draft, queue_id, queue.first_offset), None)
     if oldest is None:
         return False
-    return any(floor < oldest.first_offset + oldest.count for _, floor in floors(draft, place))
+    return any(watermark < oldest.first_offset + oldest.count for _, watermark in floors(draft, queue_id))
 
 
-def floors(draft: Draft, place: bytes) -> Iterator[tuple[str, int]]:
+def floors(draft: Draft, queue_id: bytes) -> Iterator[tuple[str, int]]:
     """Yield the name and ack watermark of each group with a position on a queue."""
-    start, until = keys.CURSORS + place, keys.end_of(keys.CURSORS + place)
+    start, until = keys.CURSORS + queue_id, keys.end_of(keys.CURSORS + queue_id)
     while True:
         cursors = draft.range(start, until, _CHUNK, CursorState)
         for key, cursor in cursors:
-            yield cursor.group, floor_of(draft, key[1:], cursor)
+            yield cursor.group, watermark_of(draft, key[1:], cursor)
         if len(cursors) < _CHUNK:
             return
         start = cursors[-1][0] + b"\0"

@@ -28,18 +28,18 @@ _CHUNK = 1_000
 
 def schedule(draft: Draft, half: HalfState) -> None:
     """Put a half batch in its check or inquiry queue at its next check time. A coordinator sibling is not queued."""
-    if half.role is Role.FOLLOWER:
+    if half.role is Role.SIBLING:
         return
     draft.put(_key(half), MARK)
     if half.role is Role.PARTICIPANT:
-        draft.joint_set(half.next_check_ms)
+        draft.cross_shard_due(half.next_check_ms)
         return
     draft.check_set(half.next_check_ms, half.producer_group, half.principal)
 
 
 def end(draft: Draft, half: HalfState) -> None:
     """Stop checking a half batch that has nothing left in doubt."""
-    if half.role is Role.FOLLOWER:
+    if half.role is Role.SIBLING:
         return
     draft.delete(_key(half))
     if half.unanswered >= UNANSWERED_MAX:
@@ -56,7 +56,7 @@ def record_checks(draft: Draft, command: RecordChecks) -> Done:
     """Record and reschedule checks, ignoring half batches that were decided in the meantime."""
     for check in command.checks:
         half = draft.get(keys.half_key(check.index, check.batch), HalfState)
-        if half is None or half.next_check_ms == 0 or half.role is Role.FOLLOWER:
+        if half is None or half.next_check_ms == 0 or half.role is Role.SIBLING:
             continue
         draft.delete(_key(half))
         after = _checked(half, check, draft.stamped_ms)

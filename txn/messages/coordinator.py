@@ -49,20 +49,20 @@ def store(draft: Draft, command: PrepareCoordinator, first: HalfState) -> None:
     draft.put(keys.coordinator_key(reference.index, reference.batch), state)
 
 
-def followers(draft: Draft, half: HalfState) -> list[HalfState]:
+def siblings(draft: Draft, half: HalfState) -> list[HalfState]:
     """Return the coordinator's siblings: the other half batches of its frame."""
     frame = draft.get(keys.frame_key(half.source.instance, half.source.sequence), FrameState)
     assert frame is not None, "a frame outlives its half batches"
     found = []
     for batch in frame.batches[1:]:
         reference = batch.source.reference
-        follower = draft.get(keys.half_key(reference.index, reference.batch), HalfState)
-        assert follower is not None, "a sibling exists while its coordinator is in doubt"
-        found.append(follower)
+        sibling = draft.get(keys.half_key(reference.index, reference.batch), HalfState)
+        assert sibling is not None, "a sibling exists while its coordinator is in doubt"
+        found.append(sibling)
     return found
 
 
-def neighbours(draft: Draft, half: HalfState) -> dict[Participant, HalfState]:
+def local_participants(draft: Draft, half: HalfState) -> dict[Participant, HalfState]:
     """Return the participants in doubt on the coordinator's own shard, in storage order.
 
     A shard does not know its own number. A listed participant is local if the half batch at its index and batch names
@@ -90,7 +90,7 @@ def is_part_of(half: HalfState, name: tuple[int, int, int], owner: tuple[str, st
     return (named.shard, named.instance, named.sequence) == name
 
 
-def carry(draft: Draft, half: HalfState, decided: Container[Participant]) -> None:
+def queue_decision(draft: Draft, half: HalfState, decided: Container[Participant]) -> None:
     """Queue the decision for delivery to every participant except those already `decided` in this entry."""
     index, batch = half.source.reference.index, half.source.reference.batch
     state = _state(draft, index, batch)
@@ -98,9 +98,9 @@ def carry(draft: Draft, half: HalfState, decided: Container[Participant]) -> Non
     if state is None or not waiting:
         return
     for one in waiting:
-        draft.put(keys.carried_key(one.shard, index, batch, one.index, one.batch), MARK)
+        draft.put(keys.undelivered_key(one.shard, index, batch, one.index, one.batch), MARK)
     draft.put(keys.coordinator_key(index, batch), replace(state, unconfirmed=len(waiting)))
-    draft.joint_set(draft.stamped_ms)
+    draft.cross_shard_due(draft.stamped_ms)
 
 
 def _state(draft: Draft, index: int, batch: int) -> CoordinatorState | None:
@@ -111,7 +111,7 @@ def confirm(draft: Draft, command: Confirm) -> Done:
     """Record that participants have applied the decision. It can expire once the last one has confirmed."""
     for one in command.confirmations:
         listed = one.participant
-        key = keys.carried_key(listed.shard, one.index, one.batch, listed.index, listed.batch)
+        key = keys.undelivered_key(listed.shard, one.index, one.batch, listed.index, listed.batch)
         if draft.get(key, Mark) is None:
             continue
         draft.delete(key)

@@ -34,18 +34,18 @@ def delay(draft: Draft, topic: str, number: int, source: Source, later: dict[int
     if not later:
         return 0
     queue = load(draft, topic, number)
-    place = keys.place_of(queue.topic_id, number)
+    queue_id = keys.place_of(queue.topic_id, number)
     reference = source.reference
     kept = 0
     for due_ms, selected in later.items():
-        key = keys.delayed_key(place, due_ms, reference.index, reference.batch)
+        key = keys.delayed_key(queue_id, due_ms, reference.index, reference.batch)
         before = draft.get(key, DelayedState)
         known = bits.unpack(before.selected) if before is not None else 0
         packed = _merged(before.key_hashes if before is not None else b"", known, selected, key_hashes)
         draft.put(key, DelayedState(topic, bits.pack(known | selected), source, packed))
         if before is None:
             draft.need_body(reference.index)
-            rest = place + keys.half_part(reference.index, reference.batch)
+            rest = queue_id + keys.half_part(reference.index, reference.batch)
             draft.put_timer(due_ms, keys.Timer.DELAYED, rest)
         kept |= selected
     draft.put(keys.queue_key(topic, number), replace(queue, delayed=queue.delayed + kept.bit_count()))
@@ -70,14 +70,14 @@ def _merged(packed: bytes, known: int, more: int, key_hashes: bytes) -> bytes:
 
 def release(draft: Draft, due_ms: int, rest: bytes) -> None:
     """Append delayed records that are now due, or put them in their hold queues on a key-ordered queue."""
-    place, (index, batch) = rest[:12], keys.half_name(rest)
-    key = keys.delayed_key(place, due_ms, index, batch)
+    queue_id, (index, batch) = rest[:12], keys.half_name(rest)
+    key = keys.delayed_key(queue_id, due_ms, index, batch)
     delayed = draft.get(key, DelayedState)
     if delayed is None:
         return
     draft.delete(key)
     draft.release_body(index)
-    number = int.from_bytes(place[8:], "big")
+    number = int.from_bytes(queue_id[8:], "big")
     selected = bits.unpack(delayed.selected)
     if delayed.key_hashes:
         # Flush before and after, so that offsets follow due times when one entry fires several timers.

@@ -85,7 +85,7 @@ def _is_same(stored: FrameState, frame: Publish | Prepare) -> bool:
         and stored.principal == frame.principal
         and len(stored.batches) == len(frame.batches)
         and all(map(_is_same_batch, stored.batches, frame.batches))
-        and stored.joint_crc32 == joint_crc32(frame)
+        and stored.cross_shard_crc32 == cross_shard_crc32(frame)
     )
 
 
@@ -105,7 +105,7 @@ class _Listed(Struct, frozen=True):
     participants: tuple[Participant, ...]
 
 
-def joint_crc32(frame: Publish | Prepare) -> int:
+def cross_shard_crc32(frame: Publish | Prepare) -> int:
     """Return the checksum of a frame's coordinator or participant list, or 0 if it has neither."""
     if isinstance(frame, PrepareCoordinator):
         return crc32(encode(_Listed(frame.participants)), 1) or 1
@@ -164,7 +164,7 @@ def remember(draft: Draft, frame: Publish | Prepare, batches: list[FrameBatch]) 
         principal=frame.principal,
         batches=tuple(batches),
         halves_left=len(batches) if prepared else 0,
-        joint_crc32=joint_crc32(frame),
+        cross_shard_crc32=cross_shard_crc32(frame),
     )
     _store(draft, identity.instance, identity.sequence, state)
     return state

@@ -20,14 +20,14 @@ from msgspec.structs import replace
 from tallymq.txn.messages import queue
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft, Freed
-from tallymq.txn.model.state import HeldState, LineState, Source
+from tallymq.txn.model.state import HeldState, HoldState, Source
 
 FREED_MAX = 4_096
 """How many blocked messages one entry releases. A timer releases the rest, which keeps every entry short."""
 
 _CHUNK_MAX = 256
-_IN_DOUBT = LineState(held=False)
-_HELD = LineState(held=True)
+_IN_DOUBT = HoldState(held=False)
+_HELD = HoldState(held=True)
 
 KeyHashes = Mapping[int, int]
 """Maps record numbers within a batch, in ascending order, to key hashes."""
@@ -49,11 +49,11 @@ def hashes_of(selected: int, packed: bytes) -> KeyHashes:
     return {record: keys.number_at(packed, record << 3) for record in bits.numbers(selected)}
 
 
-def stand(draft: Draft, place: bytes, source: Source, stored: KeyHashes) -> None:
+def enqueue(draft: Draft, queue_id: bytes, source: Source, stored: KeyHashes) -> None:
     """Add half messages to their hold queues."""
     reference = source.reference
     for record, key_hash in stored.items():
-        draft.put(keys.line_key(place, key_hash, reference.index, reference.batch, record), _IN_DOUBT)
+        draft.put(keys.hold_key(queue_id, key_hash, reference.index, reference.batch, record), _IN_DOUBT)
 
 
 def hold_back(draft: Draft, topic: str, number: int, source: Source, published: KeyHashes) -> int:
@@ -61,15 +61,15 @@ def hold_back(draft: Draft, topic: str, number: int, source: Source, published: 
     state = queue.load(draft, topic, number)
     if not state.in_doubt and not state.held:
         return 0
-    place, reference = keys.place_of(state.topic_id, number), source.reference
-    has_line: dict[int, bool] = {}
+    queue_id, reference = keys.place_of(state.topic_id, number), source.reference
+    has_queue: dict[int, bool] = {}
     held = 0
     for record, key_hash in published.items():
-        if key_hash not in has_line:
-            start = keys.line_start(place, key_hash)
-            has_line[key_hash] = bool(draft.range(start, keys.end_of(start), 1, LineState))
-        if has_line[key_hash]:
-            draft.put(keys.line_key(place, key_hash, reference.index, reference.batch, record), _HELD)
+        if key_hash not in has_queue:
+            start = keys.hold_prefix(queue_id, key_hash)
+            has_queue[key_hash] = bool(draft.range(start, keys.end_of(start), 1, HoldState))
+        if has_queue[key_hash]:
+            draft.put(keys.hold_key(queue_id, key_hash, reference.index, reference.batch, record), _HELD)
             held |= 1 << record
     _hold(draft, topic, number, source, held)
     return held
@@ -80,25 +80,25 @@ def settle(draft: Draft, topic: str, number: int, source: Source, *, due: KeyHas
 
     Messages that become visible are collected in the draft, and `append_freed` gives them their offsets.
     """
-    place, reference = keys.place_of(queue.load(draft, topic, number).topic_id, number), source.reference
+    queue_id, reference = keys.place_of(queue.load(draft, topic, number).topic_id, number), source.reference
     for record, key_hash in gone.items():
-        draft.delete(keys.line_key(place, key_hash, reference.index, reference.batch, record))
+        draft.delete(keys.hold_key(queue_id, key_hash, reference.index, reference.batch, record))
     for record, key_hash in due.items():
-        draft.put(keys.line_key(place, key_hash, reference.index, reference.batch, record), _HELD)
+        draft.put(keys.hold_key(queue_id, key_hash, reference.index, reference.batch, record), _HELD)
     _hold(draft, topic, number, source, bits.of(due))
     _advance(draft, topic, number, dict.fromkeys([*gone.values(), *due.values()]))
 
 
-def go_on(draft: Draft, rest: bytes) -> None:
+def resume(draft: Draft, rest: bytes) -> None:
     """Continue releasing a hold queue at which an earlier entry reached `FREED_MAX`. `rest` identifies the queue."""
-    place, key_hash = rest[:12], keys.number_at(rest, 12)
-    start = keys.line_start(place, key_hash)
-    front = draft.range(start, keys.end_of(start), 1, LineState)
+    queue_id, key_hash = rest[:12], keys.number_at(rest, 12)
+    start = keys.hold_prefix(queue_id, key_hash)
+    front = draft.range(start, keys.end_of(start), 1, HoldState)
     if not front or not front[0][1].held:
         return
-    held = draft.get(keys.held_key(place, *keys.line_message(front[0][0])[:2]), HeldState)
+    held = draft.get(keys.held_key(queue_id, *keys.hold_message(front[0][0])[:2]), HeldState)
     assert held is not None, "a held message without its HeldState"
-    _advance(draft, held.topic, int.from_bytes(place[8:], "big"), [key_hash])
+    _advance(draft, held.topic, int.from_bytes(queue_id[8:], "big"), [key_hash])
 
 
 def append_freed(draft: Draft) -> None:
@@ -117,26 +117,26 @@ def _hold(draft: Draft, topic: str, number: int, source: Source, selected: int) 
     index, batch = source.reference.index, source.reference.batch
     key = keys.held_key(keys.place_of(state.topic_id, number), index, batch)
     before = draft.get(key, HeldState)
-    together = selected | (bits.unpack(before.selected) if before is not None else 0)
+    multi_per_key = selected | (bits.unpack(before.selected) if before is not None else 0)
     if before is None:
         draft.need_body(index)
-    draft.put(key, HeldState(topic, bits.pack(together), source))
+    draft.put(key, HeldState(topic, bits.pack(multi_per_key), source))
     draft.put(keys.queue_key(topic, number), replace(state, held=state.held + selected.bit_count()))
 
 
 def _advance(draft: Draft, topic: str, number: int, key_hashes: Iterable[int]) -> None:
     """Release the decided messages at the front of these keys' hold queues."""
     state = queue.load(draft, topic, number)
-    place = keys.place_of(state.topic_id, number)
+    queue_id = keys.place_of(state.topic_id, number)
     freed: dict[tuple[int, int], dict[int, int]] = {}
     count = 0
-    fronts = ((key_hash, message) for key_hash in key_hashes for message in _front(draft, place, key_hash))
+    fronts = ((key_hash, message) for key_hash in key_hashes for message in _front(draft, queue_id, key_hash))
     # Stop once every held message is released, which usually avoids a further range read.
     for key_hash, (index, batch, record) in islice(fronts, state.held):
         freed.setdefault((index, batch), {})[record] = key_hash
         count += 1
     for name, records in freed.items():
-        key = keys.held_key(place, *name)
+        key = keys.held_key(queue_id, *name)
         held = draft.get(key, HeldState)
         assert held is not None, "a held message without its HeldState"
         left = bits.unpack(held.selected) ^ bits.of(records)
@@ -151,25 +151,25 @@ def _advance(draft: Draft, topic: str, number: int, key_hashes: Iterable[int]) -
         draft.put(keys.queue_key(topic, number), replace(state, held=state.held - count))
 
 
-def _front(draft: Draft, place: bytes, key_hash: int) -> Iterator[tuple[int, int, int]]:
+def _front(draft: Draft, queue_id: bytes, key_hash: int) -> Iterator[tuple[int, int, int]]:
     """Remove and yield (index, batch, record) of each held message ahead of the first one in doubt."""
-    start = keys.line_start(place, key_hash)
+    start = keys.hold_prefix(queue_id, key_hash)
     end = keys.end_of(start)
     # Read one key first: if it is in doubt, reading on might scan the tombstones of many rolled-back messages.
     chunk, is_first = 1, True
     while True:
-        found = draft.range(start, end, chunk, LineState)
+        found = draft.range(start, end, chunk, HoldState)
         for key, message in found:
             if not message.held:
                 return
             if not is_first:
                 if draft.freed_count >= FREED_MAX:
-                    draft.put_timer(draft.stamped_ms, keys.Timer.LINE, place + keys.number_part(key_hash))
+                    draft.put_timer(draft.stamped_ms, keys.Timer.HOLD_QUEUE, queue_id + keys.number_part(key_hash))
                     return
                 draft.freed_count += 1
             is_first = False
             draft.delete(key)
-            yield keys.line_message(key)
+            yield keys.hold_message(key)
         if len(found) < chunk:
             return
         start = found[-1][0] + b"\0"

@@ -32,7 +32,7 @@ def find_for_frame(draft: Draft, batch: Batch) -> QueueState | Refusal:
     return queue
 
 
-def find_made(draft: Draft, topic: str, topic_id: int, number: int) -> QueueState | Refusal:
+def find_by_id(draft: Draft, topic: str, topic_id: int, number: int) -> QueueState | Refusal:
     """Return a queue of the topic with this id, or a rejection. A recreated topic of the same name does not match."""
     queue = draft.get(keys.queue_key(topic, number), QueueState)
     if queue is None or queue.topic_id != topic_id:

@@ -19,20 +19,20 @@ from tallymq.txn.model.state import MARK, DecisionState, FrameBatch, HalfState, 
 from tallymq.txn.model.types import Coordinator, Role, TransactionState
 
 
-class Wish(IntEnum):
+class Verdict(IntEnum):
     """The outcome that a decision requests."""
 
     COMMIT = 1
     ROLL_BACK = 2
 
 
-TRANSITIONS: dict[TransactionState, dict[Wish, TransactionState]] = {
+TRANSITIONS: dict[TransactionState, dict[Verdict, TransactionState]] = {
     TransactionState.IN_DOUBT: {
-        Wish.COMMIT: TransactionState.COMMITTED,
-        Wish.ROLL_BACK: TransactionState.ROLLED_BACK,
+        Verdict.COMMIT: TransactionState.COMMITTED,
+        Verdict.ROLL_BACK: TransactionState.ROLLED_BACK,
     },
-    TransactionState.COMMITTED: {Wish.COMMIT: TransactionState.COMMITTED},
-    TransactionState.ROLLED_BACK: {Wish.ROLL_BACK: TransactionState.ROLLED_BACK},
+    TransactionState.COMMITTED: {Verdict.COMMIT: TransactionState.COMMITTED},
+    TransactionState.ROLLED_BACK: {Verdict.ROLL_BACK: TransactionState.ROLLED_BACK},
 }
 """The state transitions of a transaction. A decision that is not listed is rejected and changes nothing."""
 
@@ -84,7 +84,7 @@ def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Refu
             key_hashes = hold_queue.pack(batch.key_hashes)
             draft.put(keys.key_hashes_key(draft.index, source.reference.batch), KeyHashesState(key_hashes))
             due = hold_queue.hashes_of(_due_when_prepared(draft, half, bits.full(batch.count)), key_hashes)
-            hold_queue.stand(draft, keys.place_of(state.topic_id, batch.queue), source, due)
+            hold_queue.enqueue(draft, keys.place_of(state.topic_id, batch.queue), source, due)
         _store_in_doubt(draft, half)
         draft.put(keys.queue_key(batch.topic, batch.queue), replace(state, in_doubt=state.in_doubt + batch.count))
         stored.append(FrameBatch(batch.topic, batch.queue, frame.times_crc32(batch), source))
@@ -98,7 +98,7 @@ def _roles(command: Prepare) -> tuple[list[Role], Coordinator | None]:
     if isinstance(command, PrepareParticipant):
         return [Role.PARTICIPANT] * count, command.coordinator
     if isinstance(command, PrepareCoordinator):
-        return [Role.COORDINATOR, *[Role.FOLLOWER] * (count - 1)], None
+        return [Role.COORDINATOR, *[Role.SIBLING] * (count - 1)], None
     return [Role.ALONE] * count, None
 
 
@@ -152,12 +152,12 @@ def _decide_each(draft: Draft, half: HalfState, decided_by: str, decision: Decis
         _move(draft, half, decided_by, decision.commit, decision.roll_back)
         return _AS_ASKED
     states = states_of(half)
-    wishes = {Wish.COMMIT: decision.commit, Wish.ROLL_BACK: decision.roll_back}
+    verdicts = {Verdict.COMMIT: decision.commit, Verdict.ROLL_BACK: decision.roll_back}
     moved = {TransactionState.COMMITTED: 0, TransactionState.ROLLED_BACK: 0}
     refused = {TransactionState.COMMITTED: 0, TransactionState.ROLLED_BACK: 0}
     for state, transitions in TRANSITIONS.items():
-        for wish, asked in wishes.items():
-            target = transitions.get(wish)
+        for verdict, asked in verdicts.items():
+            target = transitions.get(verdict)
             if target is None:
                 refused[state] |= states[state] & asked
             elif target is not state:
@@ -182,11 +182,11 @@ def _decide_all(draft: Draft, half: HalfState, decided_by: str, decision: Decisi
     if found is TransactionState.ROLLED_BACK:
         return DecisionOutcome(0, decision.commit) if decision.commit else _AS_ASKED
     if decision.commit or decision.roll_back:
-        neighbours = coordinator.neighbours(draft, half)
-        for part in [*neighbours.values(), half, *coordinator.followers(draft, half)]:
+        local_participants = coordinator.local_participants(draft, half)
+        for part in [*local_participants.values(), half, *coordinator.siblings(draft, half)]:
             who = coordinator.DECIDED_BY if part.role is Role.PARTICIPANT else decided_by
             move_all(draft, part, who, commit=bool(decision.commit))
-        coordinator.carry(draft, half, neighbours)
+        coordinator.queue_decision(draft, half, local_participants)
     return _AS_ASKED
 
 

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from tallymq.txn.metadata import versioning
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import (
-    NODES_MAX_UNSAID,
+    NODES_MAX_DEFAULT,
     BeginAdd,
     BeginReplace,
     Join,
@@ -48,21 +48,21 @@ def put(draft: Draft, command: PutNode) -> Done | Refusal:
     if known is None or known.stage is NodeStage.REMOVED:
         if draft.get(keys.NEWEST_OPERATION, NewestOperation) is not None:
             return Refusal.NOT_A_MEMBER
-        if not take_place(draft, command):
+        if not admit(draft, command):
             return Refusal.TOO_MANY_NODES
         known = NodeState(NodeStage.JOINED, command.zone, "", "", 0, draft.index)
-    return reach(draft, command.name, replace(known, zone=command.zone), command)
+    return put_with_addresses(draft, command.name, replace(known, zone=command.zone), command)
 
 
-def take_place(draft: Draft, command: PutNode | BeginAdd) -> bool:
+def admit(draft: Draft, command: PutNode | BeginAdd) -> bool:
     """Return whether the node limit allows another node. A limit above five also raises the recorded version.
 
     A member that does not support that version stops at this entry, so there is no need to poll the members again.
     """
-    if len(present(draft)) >= (command.nodes_max or NODES_MAX_UNSAID):
+    if len(present(draft)) >= (command.nodes_max or NODES_MAX_DEFAULT):
         return False
     if needs_more_nodes(command):
-        versioning.raise_rules(draft, RaiseRules(rules_version([command])))
+        versioning.raise_version(draft, RaiseRules(rules_version([command])))
     return True
 
 
@@ -79,7 +79,7 @@ def move(draft: Draft, name: str, stage: NodeStage) -> None:
     draft.metadata_changed()
 
 
-def reach(draft: Draft, name: str, node: NodeState, command: PutNode | Join) -> Done:
+def put_with_addresses(draft: Draft, name: str, node: NodeState, command: PutNode | Join) -> Done:
     """Store a node with the addresses in `command`."""
     key = keys.node_key(name)
     wanted = replace(
@@ -96,7 +96,7 @@ def await_join(draft: Draft, name: str, command: BeginAdd | BeginReplace) -> Non
     key = keys.node_key(name)
     known = draft.get(key, NodeState)
     if known is None:
-        _make_room(draft)
+        _evict_removed(draft)
     if known is None or known.stage is NodeStage.REMOVED:
         known = NodeState(NodeStage.WAITING, command.zone, "", "", 0, draft.index)
     waiting = replace(
@@ -117,7 +117,7 @@ def _all(draft: Draft) -> dict[str, NodeState]:
     return {key[1:].decode(): node for key, node in pairs}
 
 
-def _make_room(draft: Draft) -> None:
+def _evict_removed(draft: Draft) -> None:
     nodes = _all(draft)
     if len(nodes) >= RECORDS_MAX:
         _, name = min((node.changed, name) for name, node in nodes.items() if node.stage is NodeStage.REMOVED)

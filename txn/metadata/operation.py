@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tallymq.txn.metadata.node import await_join, move, present, reach, take_place
+from tallymq.txn.metadata.node import admit, await_join, move, present, put_with_addresses
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import BeginAdd, BeginRemove, BeginReplace, CancelOperation, EndOperation, Join
 from tallymq.txn.model.draft import Draft
@@ -58,7 +58,7 @@ def begin_add(draft: Draft, command: BeginAdd) -> OperationBegun | Refusal:
         return Refusal.OPERATION_IN_PROGRESS
     if command.node in present(draft):
         return Refusal.NODE_EXISTS
-    if not take_place(draft, command):
+    if not admit(draft, command):
         return Refusal.TOO_MANY_NODES
     await_join(draft, command.node, command)
     return _begin(draft, OperationKind.ADD, command.node, "", command.principal)
@@ -100,7 +100,7 @@ def join(draft: Draft, command: Join) -> Done | Refusal:
     if known.redeemed:
         if known.stage is not NodeStage.JOINED or known.key_digest != command.key_digest:
             return Refusal.TOKEN_USED
-        return reach(draft, command.node, known, command)
+        return put_with_addresses(draft, command.node, known, command)
     if draft.stamped_ms >= known.expires_ms:
         return Refusal.TOKEN_EXPIRED
     if known.stage is not NodeStage.WAITING:
@@ -109,7 +109,7 @@ def join(draft: Draft, command: Join) -> Done | Refusal:
     if asked is not None and asked[1].by == command.node != asked[1].node:
         move(draft, asked[1].node, NodeStage.LEAVING)
     joined = replace(known, stage=NodeStage.JOINED, changed=draft.index, redeemed=True, key_digest=command.key_digest)
-    return reach(draft, command.node, joined, command)
+    return put_with_addresses(draft, command.node, joined, command)
 
 
 def cancel(draft: Draft, command: CancelOperation) -> Done | Refusal:

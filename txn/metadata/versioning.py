@@ -11,17 +11,17 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.commands import RaiseRules
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done
-from tallymq.txn.model.state import RulesState
+from tallymq.txn.model.state import VersionState
 
 
-def raise_rules(draft: Draft, command: RaiseRules) -> Done:
+def raise_version(draft: Draft, command: RaiseRules) -> Done:
     """Record the version, unless a higher one is already recorded."""
     if command.version > known(draft):
-        draft.put(keys.RULES, RulesState(command.version))
+        draft.put(keys.RULES, VersionState(command.version))
     return Done()
 
 
 def known(draft: Draft) -> int:
     """Return the state machine version that every member is known to support, or 0 if none is recorded."""
-    state = draft.get(keys.RULES, RulesState)
+    state = draft.get(keys.RULES, VersionState)
     return 0 if state is None else state.version

@@ -134,7 +134,7 @@ class DecisionInfo(Struct, frozen=True):
     answered_by: str = ""
 
 
-class CheckLine(Struct, frozen=True):
+class CheckQueue(Struct, frozen=True):
     """The check queue of one producer group and principal, and the due time of its next check."""
 
     producer_group: str
@@ -142,14 +142,14 @@ class CheckLine(Struct, frozen=True):
     next_check_ms: int
 
 
-class Telling(Struct, frozen=True):
+class UndeliveredDecision(Struct, frozen=True):
     """A decision to send to one participant, and the confirmation to propose once it has been applied there."""
 
     confirmation: Confirmation
     resolution: Resolution
 
 
-class InquiryLine(Struct, frozen=True):
+class InquiryQueue(Struct, frozen=True):
     """The queue of participants whose coordinators are on `shard`, and the due time of its next inquiry."""
 
     shard: int
@@ -194,7 +194,7 @@ class HalfInfo(Struct, frozen=True):
         """One bit per transaction. A transaction of several records is represented by its first record."""
         if self.role is Role.ALONE:
             return full(self.reference.count)
-        return 0 if self.role is Role.FOLLOWER else 1
+        return 0 if self.role is Role.SIBLING else 1
 
     @property
     def transactions_in_doubt(self) -> int:

@@ -11,7 +11,7 @@ from typing import ClassVar
 
 from tallymq.txn.model.types import REFUNDS_VERSION, Batch, Coordinator, Identity, Participant, Struct, TopicPolicy
 
-NODES_MAX_UNSAID = 5
+NODES_MAX_DEFAULT = 5
 """The node limit if a command states none. A higher limit needs state machine version 9, because older versions would
 ignore it and reject a command that the other replicas accept."""
 OPERATOR = "operator"
@@ -636,7 +636,7 @@ checks."""
 def needs_more_nodes(command: Struct) -> bool:
     """Return whether a command sets a node limit above what versions before 9 support."""
     # This runs for every metadata command, and isinstance would build a union of the two types each time.
-    return (type(command) is PutNode or type(command) is BeginAdd) and command.nodes_max > NODES_MAX_UNSAID
+    return (type(command) is PutNode or type(command) is BeginAdd) and command.nodes_max > NODES_MAX_DEFAULT
 
 
 def rules_version(joined: Iterable[Command]) -> int:

@@ -93,7 +93,7 @@ class Draft:
         self._grown: dict[QueueGrew, None] = {}
         self._metadata_changed = False
         self._checks_ms: dict[tuple[str, str], int] = {}
-        self._joint_ms = 0
+        self._cross_shard_ms = 0
         self._timer_ms = 0
 
     def get(self, key: bytes, kind: type[S]) -> S | None:
@@ -221,9 +221,9 @@ class Draft:
         who = (producer_group, principal)
         self._checks_ms[who] = min(self._checks_ms.get(who, due_ms), due_ms)
 
-    def joint_set(self, due_ms: int) -> None:
+    def cross_shard_due(self, due_ms: int) -> None:
         """Note that a resolve or inquire RPC to another shard is due at `due_ms`."""
-        self._joint_ms = min(self._joint_ms or due_ms, due_ms)
+        self._cross_shard_ms = min(self._cross_shard_ms or due_ms, due_ms)
 
     def put_timer(self, due_ms: int, timer: keys.Timer, rest: bytes) -> None:
         """Set a timer that Expire fires at `due_ms`; `rest` identifies its target."""
@@ -245,8 +245,8 @@ class Draft:
         if self._metadata_changed:
             effects.append(MetadataChanged())
         effects.extend(ChecksDue(due_ms, *who) for who, due_ms in self._checks_ms.items())
-        if self._joint_ms:
-            effects.append(JointDue(self._joint_ms))
+        if self._cross_shard_ms:
+            effects.append(JointDue(self._cross_shard_ms))
         if self._timer_ms:
             effects.append(TimersDue(self._timer_ms))
         return tuple(effects)

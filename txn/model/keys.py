@@ -10,17 +10,17 @@ import struct
 from enum import IntEnum
 from functools import lru_cache
 
-_PLACE = struct.Struct(">QI")
-_SEAT = struct.Struct(">QIQ")
+_QUEUE_ID = struct.Struct(">QI")
+_CURSOR_ID = struct.Struct(">QIQ")
 _HALF = struct.Struct(">QI")
 _DUE = struct.Struct(">Q")
 _DECISION = struct.Struct(">QII")
 _DELAYED = struct.Struct(">QQI")
 _TIMER = struct.Struct(">QB")
 _WAITING = struct.Struct(">QQ")
-_LINE = struct.Struct(">QQII")
+_HOLD = struct.Struct(">QQII")
 _SHARD = struct.Struct(">I")
-_CARRIED = struct.Struct(">IQIQI")
+_UNDELIVERED = struct.Struct(">IQIQI")
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that fits an eight-byte key part."""
@@ -34,7 +34,7 @@ QUEUES = b"Q"
 ENTRIES = b"E"
 DELAYED = b"Y"
 CURSORS = b"C"
-PIECES = b"P"
+IN_FLIGHT = b"P"
 WAITING = b"V"
 DEAD_LETTERS = b"D"
 FRAMES = b"F"
@@ -51,19 +51,19 @@ TIMERS = b"X"
 NODES = b"N"
 OPERATIONS = b"O"
 NEWEST_OPERATION = b"L"
-LINES = b"I"
+HOLD_QUEUES = b"I"
 HELD = b"S"
-TURNS = b"M"
+KEY_LOCKS = b"M"
 KEY_HASHES = b"h"
 COORDINATORS = b"c"
-CARRIED = b"d"
+UNDELIVERED = b"d"
 INQUIRIES = b"i"
 FENCES = b"f"
 RULES = b"r"
 """A single key: the state machine version that all members support."""
 
-SEARCHED = frozenset(TIMERS + CHECKS + HALVES + IN_DOUBT + UNANSWERED + CARRIED + INQUIRIES + BODIES).union(
-    PIECES + WAITING + DEAD_LETTERS + TURNS + LINES
+SEARCHED = frozenset(TIMERS + CHECKS + HALVES + IN_DOUBT + UNANSWERED + UNDELIVERED + INQUIRIES + BODIES).union(
+    IN_FLIGHT + WAITING + DEAD_LETTERS + KEY_LOCKS + HOLD_QUEUES
 )
 """The prefixes of short-lived keys that are read by range scans, which therefore run into many tombstones."""
 
@@ -71,11 +71,11 @@ SEARCHED = frozenset(TIMERS + CHECKS + HALVES + IN_DOUBT + UNANSWERED + CARRIED 
 class Timer(IntEnum):
     """The kind of a timer."""
 
-    PIECE = 1
+    IN_FLIGHT = 1
     DELAYED = 2
     HALF = 3
     FRAME = 4
-    LINE = 5
+    HOLD_QUEUE = 5
     FENCE = 6
 
 
@@ -95,7 +95,7 @@ def section_end(key: bytes) -> bytes:
     """
     if key[:1] == CHECKS:
         return end_of(key[: 5 + int.from_bytes(key[1:5], "big")])
-    return end_of(key[:5]) if key[:1] in (CARRIED, INQUIRIES) else b""
+    return end_of(key[:5]) if key[:1] in (UNDELIVERED, INQUIRIES) else b""
 
 
 def topic_key(name: str) -> bytes:
@@ -132,43 +132,43 @@ def queue_name(key: bytes) -> tuple[str, int]:
 
 def place_of(topic_id: int, queue: int) -> bytes:
     """Return the key part that identifies a queue."""
-    return _PLACE.pack(topic_id, queue)
+    return _QUEUE_ID.pack(topic_id, queue)
 
 
-def seat_of(topic_id: int, queue: int, group_number: int) -> bytes:
+def cursor_id_of(topic_id: int, queue: int, group_number: int) -> bytes:
     """Return the key part that identifies a group on a queue."""
-    return _SEAT.pack(topic_id, queue, group_number)
+    return _CURSOR_ID.pack(topic_id, queue, group_number)
 
 
-def entry_key(place: bytes, last_offset: int) -> bytes:
+def entry_key(queue_id: bytes, last_offset: int) -> bytes:
     """Return the key of a queue entry. It uses the last offset, so a seek to any offset finds its entry."""
-    return ENTRIES + place + _DUE.pack(last_offset)
+    return ENTRIES + queue_id + _DUE.pack(last_offset)
 
 
-def delayed_key(place: bytes, due_ms: int, index: int, batch: int) -> bytes:
+def delayed_key(queue_id: bytes, due_ms: int, index: int, batch: int) -> bytes:
     """Return the key of the records of one batch that share a delivery time."""
-    return DELAYED + place + _DELAYED.pack(due_ms, index, batch)
+    return DELAYED + queue_id + _DELAYED.pack(due_ms, index, batch)
 
 
-def line_key(place: bytes, key_hash: int, index: int, batch: int, record: int) -> bytes:
+def hold_key(queue_id: bytes, key_hash: int, index: int, batch: int, record: int) -> bytes:
     """Return the key of a message in its key's hold queue, which is sorted in storage order."""
-    return LINES + place + _LINE.pack(key_hash, index, batch, record)
+    return HOLD_QUEUES + queue_id + _HOLD.pack(key_hash, index, batch, record)
 
 
-def line_start(place: bytes, key_hash: int) -> bytes:
+def hold_prefix(queue_id: bytes, key_hash: int) -> bytes:
     """Return the prefix of one key's hold queue."""
-    return LINES + place + _DUE.pack(key_hash)
+    return HOLD_QUEUES + queue_id + _DUE.pack(key_hash)
 
 
-def line_message(key: bytes) -> tuple[int, int, int]:
+def hold_message(key: bytes) -> tuple[int, int, int]:
     """Return the index, batch and record of a hold queue key."""
-    _, index, batch, record = _LINE.unpack(key[13:])
+    _, index, batch, record = _HOLD.unpack(key[13:])
     return index, batch, record
 
 
-def held_key(place: bytes, index: int, batch: int) -> bytes:
+def held_key(queue_id: bytes, index: int, batch: int) -> bytes:
     """Return the key of the decided records of one batch that wait in hold queues."""
-    return HELD + place + _HALF.pack(index, batch)
+    return HELD + queue_id + _HALF.pack(index, batch)
 
 
 def key_hashes_key(index: int, batch: int) -> bytes:
@@ -176,29 +176,29 @@ def key_hashes_key(index: int, batch: int) -> bytes:
     return KEY_HASHES + _HALF.pack(index, batch)
 
 
-def cursor_key(seat: bytes) -> bytes:
+def cursor_key(cursor_id: bytes) -> bytes:
     """Return the key of a group's cursor on a queue."""
-    return CURSORS + seat
+    return CURSORS + cursor_id
 
 
-def piece_key(seat: bytes, last_offset: int) -> bytes:
+def in_flight_key(cursor_id: bytes, last_offset: int) -> bytes:
     """Return the key of an in-flight range, by its last offset."""
-    return PIECES + seat + _DUE.pack(last_offset)
+    return IN_FLIGHT + cursor_id + _DUE.pack(last_offset)
 
 
-def waiting_key(seat: bytes, due_ms: int, last_offset: int) -> bytes:
+def waiting_key(cursor_id: bytes, due_ms: int, last_offset: int) -> bytes:
     """Return the key that indexes a waiting range by the due time of its next attempt."""
-    return WAITING + seat + _WAITING.pack(due_ms, last_offset)
+    return WAITING + cursor_id + _WAITING.pack(due_ms, last_offset)
 
 
-def turn_key(seat: bytes, key_hash: int, offset: int) -> bytes:
+def lock_key(cursor_id: bytes, key_hash: int, offset: int) -> bytes:
     """Return the key of an unfinished message in a group's key lock queue, on a key-ordered queue."""
-    return TURNS + seat + _WAITING.pack(key_hash, offset)
+    return KEY_LOCKS + cursor_id + _WAITING.pack(key_hash, offset)
 
 
-def dead_key(seat: bytes, last_offset: int) -> bytes:
+def dead_key(cursor_id: bytes, last_offset: int) -> bytes:
     """Return the key of a group's dead letters from one batch, by their last offset."""
-    return DEAD_LETTERS + seat + _DUE.pack(last_offset)
+    return DEAD_LETTERS + cursor_id + _DUE.pack(last_offset)
 
 
 def half_key(index: int, batch: int) -> bytes:
@@ -247,23 +247,23 @@ def coordinator_key(index: int, batch: int) -> bytes:
     return COORDINATORS + _HALF.pack(index, batch)
 
 
-def carried_to(shard: int) -> bytes:
+def undelivered_to(shard: int) -> bytes:
     """Return the prefix of the decisions that are still undelivered to participants on `shard`."""
-    return CARRIED + _SHARD.pack(shard)
+    return UNDELIVERED + _SHARD.pack(shard)
 
 
-def carried_key(shard: int, index: int, batch: int, own_index: int, own_batch: int) -> bytes:
+def undelivered_key(shard: int, index: int, batch: int, own_index: int, own_batch: int) -> bytes:
     """Return the key of an undelivered decision.
 
     `index` and `batch` identify the coordinator on this shard, and `own_index` and `own_batch` the participant on
     `shard`.
     """
-    return CARRIED + _CARRIED.pack(shard, index, batch, own_index, own_batch)
+    return UNDELIVERED + _UNDELIVERED.pack(shard, index, batch, own_index, own_batch)
 
 
-def carried(key: bytes) -> tuple[int, int, int, int, int]:
+def undelivered_parts(key: bytes) -> tuple[int, int, int, int, int]:
     """Return the arguments that `undelivered_key` was called with."""
-    shard, index, batch, own_index, own_batch = _CARRIED.unpack(key[1:])
+    shard, index, batch, own_index, own_batch = _UNDELIVERED.unpack(key[1:])
     return shard, index, batch, own_index, own_batch
 
 
@@ -341,9 +341,9 @@ def number_part(number: int) -> bytes:
     return _DUE.pack(number)
 
 
-def seat_queue(seat: bytes) -> int:
+def queue_number_of(cursor_id: bytes) -> int:
     """Return the queue number of a `cursor_id` or `queue_id`."""
-    return int.from_bytes(seat[8:12], "big")
+    return int.from_bytes(cursor_id[8:12], "big")
 
 
 def due_before(prefix: bytes, due_ms: int) -> bytes:
@@ -351,9 +351,9 @@ def due_before(prefix: bytes, due_ms: int) -> bytes:
     return prefix + _DUE.pack(due_ms + 1)
 
 
-def seat_group(seat: bytes) -> int:
+def group_number_of(cursor_id: bytes) -> int:
     """Return the group number of a `cursor_id`."""
-    return number_at(seat, 12)
+    return number_at(cursor_id, 12)
 
 
 def half_part(index: int, batch: int) -> bytes:

@@ -130,7 +130,7 @@ class DelayedState(Struct, frozen=True):
     key_hashes: bytes = b""
 
 
-class LineState(Struct, frozen=True):
+class HoldState(Struct, frozen=True):
     """A message in its key's hold queue: either in doubt, or decided and `held` behind one that is in doubt."""
 
     held: bool
@@ -182,7 +182,7 @@ class CoordinatorState(Struct, frozen=True):
     unconfirmed: int
 
 
-class RulesState(Struct, frozen=True):
+class VersionState(Struct, frozen=True):
     """The state machine version that every member of the shard supports."""
 
     version: int
@@ -237,7 +237,7 @@ class FrameState(Struct, frozen=True):
     principal: str
     batches: tuple[FrameBatch, ...]
     halves_left: int = 0
-    joint_crc32: int = 0
+    cross_shard_crc32: int = 0
 
 
 class CursorState(Struct, frozen=True):
@@ -257,10 +257,10 @@ class CursorState(Struct, frozen=True):
     dead_letters: int = 0
     ordered_by_key: bool = False
     behind: int = 0
-    together: bool = False
+    multi_per_key: bool = False
 
 
-class PieceState(Struct, frozen=True):
+class InFlightRange(Struct, frozen=True):
     """An in-flight range: messages of a group that share attempt, lease and due time.
 
     Bit n of `outstanding` is offset `first_offset` + n, and the ranges of a group never overlap. The range is leased

@@ -108,7 +108,7 @@ class Role(IntEnum):
     """Each record is a separate transaction."""
     COORDINATOR = 1
     """The first batch of a frame that is one transaction. Its first bit decides the whole transaction."""
-    FOLLOWER = 2
+    SIBLING = 2
     """A coordinator sibling: another batch of the coordinator's frame, decided with it in the same entry."""
     PARTICIPANT = 3
     """It follows the decision of its coordinator, which may be on any shard."""

@@ -47,8 +47,8 @@ from tallymq.txn.model.state import (
     DelayedState,
     GroupState,
     HalfState,
+    InFlightRange,
     Mark,
-    PieceState,
     QueueState,
 )
 from tallymq.txn.model.types import Participant, Role, TransactionState, View
@@ -57,19 +57,19 @@ EFFORT_MAX = 4_096
 """The cost limit for an entry of several commands: about 80 ms if every record is handled individually."""
 TRANSACTION_EFFORT_MAX = 16_384
 """The cost limit for one transaction on its coordinator's shard, which equals the record limit of one frame."""
-HALF_EFFORT = 2
+HALF_COST = 2
 """The cost of deciding a half batch whose records need no individual handling."""
 
 AboutLeases = Acknowledge | NegativeAcknowledge | Extend | Release
 
-_STATED_EFFORTS: dict[type[Any], Callable[[Any], int]] = {
+_STATED_COSTS: dict[type[Any], Callable[[Any], int]] = {
     DropDeadLetters: lambda command: command.limit,
     DropGroup: lambda command: command.limit,
     DropQueue: lambda command: command.limit,
     TrimQueue: lambda command: command.limit,
     JoinGroup: lambda command: len(command.queues),
     RecordChecks: lambda command: len(command.checks),
-    Inquire: lambda command: HALF_EFFORT * len(command.questions),
+    Inquire: lambda command: HALF_COST * len(command.questions),
     Confirm: lambda command: len(command.confirmations),
 }
 """Commands whose cost follows from their own fields."""
@@ -90,37 +90,37 @@ def effort(view: View, command: Command, applied_index: int) -> int:
         return sum(map(_weigh_ranges(view, command), command.ranges))
     if isinstance(command, Lease):
         return _of_lease(reading(view), command)
-    stated = _STATED_EFFORTS.get(type(command))
+    stated = _STATED_COSTS.get(type(command))
     return records_of(command) if stated is None else stated(command)
 
 
 def decisions_in_portions(view: View, command: Decide, applied_index: int) -> Iterator[tuple[Decision, ...]]:
     """Split a command's decisions, in order, into chunks that each fit one entry or hold a single decision."""
-    return _portions(command.decisions, _weigh_decisions(view, command, applied_index))
+    return _chunks(command.decisions, _weigh_decisions(view, command, applied_index))
 
 
 def resolutions_in_portions(view: View, resolutions: Iterable[Resolution]) -> Iterator[tuple[Resolution, ...]]:
     """Split resolutions, in order, into chunks that each fit one entry or hold a single resolution."""
-    return _portions(resolutions, _weigh_resolutions(view))
+    return _chunks(resolutions, _weigh_resolutions(view))
 
 
 def ranges_in_portions(view: View, command: AboutLeases) -> Iterator[tuple[LeasedRange, ...]]:
     """Split a command's leased ranges, in order, into chunks that each fit one entry or hold a single range."""
-    return _portions(command.ranges, _weigh_ranges(view, command))
+    return _chunks(command.ranges, _weigh_ranges(view, command))
 
 
-def _portions(parts: Iterable[Part], weigh: Callable[[Part], int]) -> Iterator[tuple[Part, ...]]:
+def _chunks(parts: Iterable[Part], weigh: Callable[[Part], int]) -> Iterator[tuple[Part, ...]]:
     """Yield the chunks lazily, because estimating their cost also takes time."""
-    portion: list[Part] = []
+    chunk: list[Part] = []
     total = 0
     for part in parts:
         needed = weigh(part)
-        if portion and total + needed > EFFORT_MAX:
-            yield tuple(portion)
-            portion, total = [], 0
-        portion.append(part)
+        if chunk and total + needed > EFFORT_MAX:
+            yield tuple(chunk)
+            chunk, total = [], 0
+        chunk.append(part)
         total += needed
-    yield tuple(portion)
+    yield tuple(chunk)
 
 
 def effort_of_participants(view: View, participants: Iterable[Participant]) -> int:
@@ -155,8 +155,8 @@ def _of_timer(draft: Draft, key: bytes, limit: int) -> tuple[int, int]:
     if timer == keys.Timer.DELAYED:
         delayed = draft.get(keys.delayed_key(rest[:12], due_ms, *keys.half_name(rest)), DelayedState)
         return 1, 1 if delayed is None else 1 + (len(delayed.key_hashes) >> 3)
-    if timer == keys.Timer.PIECE:
-        return _of_piece(draft, due_ms, rest)
+    if timer == keys.Timer.IN_FLIGHT:
+        return _of_range(draft, due_ms, rest)
     return 1, 1
 
 
@@ -170,19 +170,19 @@ def _forgotten(draft: Draft, rest: bytes, limit: int) -> int:
     return max(len(draft.range(start, until, limit, DecisionState)), 1)
 
 
-def _of_piece(draft: Draft, due_ms: int, rest: bytes) -> tuple[int, int]:
+def _of_range(draft: Draft, due_ms: int, rest: bytes) -> tuple[int, int]:
     """Estimate a lease expiry. Its messages count individually if they are key-ordered or become dead letters."""
     cursor = draft.get(keys.cursor_key(rest[:20]), CursorState)
-    piece = draft.get(keys.piece_key(rest[:20], keys.number_at(rest, -8)), PieceState)
-    if cursor is None or piece is None or piece.due_ms != due_ms or piece.lease == 0:
+    in_flight = draft.get(keys.in_flight_key(rest[:20], keys.number_at(rest, -8)), InFlightRange)
+    if cursor is None or in_flight is None or in_flight.due_ms != due_ms or in_flight.lease == 0:
         return 1, 1
-    count = bits.unpack(piece.outstanding).bit_count()
+    count = bits.unpack(in_flight.outstanding).bit_count()
     if cursor.ordered_by_key:
-        return count if cursor.together else 1, count
+        return count if cursor.multi_per_key else 1, count
     group = draft.get(keys.group_key(cursor.group), GroupState)
-    if group is None or piece.refund_expired:
+    if group is None or in_flight.refund_expired:
         return 1, 1
-    return 1, count if piece.attempt >= on_topic(group, cursor.topic).attempts_max else 1
+    return 1, count if in_flight.attempt >= on_topic(group, cursor.topic).attempts_max else 1
 
 
 def _weigh_decisions(view: View, command: Decide, applied_index: int) -> Callable[[Decision], int]:
@@ -200,7 +200,7 @@ def _weigh_decisions(view: View, command: Decide, applied_index: int) -> Callabl
             return 1
         if half.role is Role.ALONE:
             named = decision.commit | decision.roll_back
-            return HALF_EFFORT + (named.bit_count() if half.ordered_by_key or half.delayed else 0)
+            return HALF_COST + (named.bit_count() if half.ordered_by_key or half.delayed else 0)
         is_all = decision.commit | decision.roll_back == coordinator.FIRST
         if half.role is not Role.COORDINATOR or not is_all or name in followed:
             return 1
@@ -216,7 +216,7 @@ def _followed(draft: Draft, half: HalfState) -> int:
         return 0
     reference = half.source.reference
     listed = draft.get(keys.coordinator_key(reference.index, reference.batch), CoordinatorState)
-    others = [half, *coordinator.followers(draft, half), *coordinator.neighbours(draft, half).values()]
+    others = [half, *coordinator.siblings(draft, half), *coordinator.local_participants(draft, half).values()]
     return (0 if listed is None else len(listed.participants)) + sum(map(_of_half, others))
 
 
@@ -245,7 +245,7 @@ def _weigh_ranges(view: View, command: AboutLeases) -> Callable[[LeasedRange], i
 
     def weigh(leased: LeasedRange) -> int:
         cursor = _cursor(draft, command.group, leased.topic, leased.queue)
-        if cursor is None or not cursor.together:
+        if cursor is None or not cursor.multi_per_key:
             return leased.count
         return leased.count * min(max(cursor.leased // named[leased.topic, leased.queue], 1), KEY_RECORDS_MAX)
 
@@ -257,7 +257,7 @@ def _cursor(draft: Draft, name: str, topic: str, number: int) -> CursorState | N
     group = present(draft, name)
     if queue is None or isinstance(group, Refusal):
         return None
-    return draft.get(keys.cursor_key(keys.seat_of(queue.topic_id, number, group.number)), CursorState)
+    return draft.get(keys.cursor_key(keys.cursor_id_of(queue.topic_id, number, group.number)), CursorState)
 
 
 def _of_lease(draft: Draft, command: Lease) -> int:
@@ -270,7 +270,7 @@ def _of_lease(draft: Draft, command: Lease) -> int:
     if queue is None or isinstance(group, Refusal):
         return 0
     wanted = min(max(command.records_max, 1), RECORDS_MAX)
-    cursor = draft.get(keys.cursor_key(keys.seat_of(queue.topic_id, command.queue, group.number)), CursorState)
+    cursor = draft.get(keys.cursor_key(keys.cursor_id_of(queue.topic_id, command.queue, group.number)), CursorState)
     if cursor is None:
         start, again = queue.next_offset if command.start_at_latest else queue.first_offset, 0
     else:
@@ -282,4 +282,4 @@ def _of_lease(draft: Draft, command: Lease) -> int:
 
 
 def _of_half(half: HalfState) -> int:
-    return HALF_EFFORT + (half.source.reference.count if half.ordered_by_key or half.delayed else 0)
+    return HALF_COST + (half.source.reference.count if half.ordered_by_key or half.delayed else 0)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from tallymq.txn.messages import coordinator
 from tallymq.txn.metadata import versioning
 from tallymq.txn.model import keys
-from tallymq.txn.model.answers import HalfInfo, InquiryLine, Telling
+from tallymq.txn.model.answers import HalfInfo, InquiryQueue, UndeliveredDecision
 from tallymq.txn.model.commands import Confirmation, Question, Resolution
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.state import DecisionState, FrameState, HalfState, Mark
@@ -22,7 +22,7 @@ def rules_known(view: View) -> int:
 
 def shards_to_tell(view: View) -> list[int]:
     """Return the shards whose participants have undelivered decisions from this shard. Each costs one seek."""
-    return [keys.shard_in(key) for key in _first_carried(reading(view))]
+    return [keys.shard_in(key) for key in _first_undelivered(reading(view))]
 
 
 def untold_since_ms(view: View) -> int:
@@ -31,33 +31,36 @@ def untold_since_ms(view: View) -> int:
     It reads only the next decision for each remote shard, because reading the rest would need a scan.
     """
     draft, made_ms = reading(view), list[int]()
-    for key in _first_carried(draft):
-        _, index, batch, _, _ = keys.carried(key)
+    for key in _first_undelivered(draft):
+        _, index, batch, _, _ = keys.undelivered_parts(key)
         decision = draft.get(keys.decision_key(index, batch, 0), DecisionState)
         assert decision is not None, "a decision is kept until every participant confirms it"
         made_ms.append(decision.time_ms)
     return min(made_ms, default=0)
 
 
-def _first_carried(draft: Draft) -> Iterator[bytes]:
+def _first_undelivered(draft: Draft) -> Iterator[bytes]:
     """Yield the key of the first undelivered decision for each remote shard."""
-    start = keys.CARRIED
-    while first := draft.range(start, keys.end_of(keys.CARRIED), 1, Mark):
+    start = keys.UNDELIVERED
+    while first := draft.range(start, keys.end_of(keys.UNDELIVERED), 1, Mark):
         key = first[0][0]
         yield key
-        start = keys.end_of(keys.carried_to(keys.shard_in(key)))
+        start = keys.end_of(keys.undelivered_to(keys.shard_in(key)))
 
 
-def tellings(view: View, own_shard: int, shard: int, limit: int) -> list[Telling]:
+def tellings(view: View, own_shard: int, shard: int, limit: int) -> list[UndeliveredDecision]:
     """Return at most `limit` undelivered decisions for participants on `shard`, each with its confirmation."""
     draft = reading(view)
-    start = keys.carried_to(shard)
+    start = keys.undelivered_to(shard)
     return [
-        _telling(draft, own_shard, *keys.carried(key)) for key, _ in draft.range(start, keys.end_of(start), limit, Mark)
+        _undelivered(draft, own_shard, *keys.undelivered_parts(key))
+        for key, _ in draft.range(start, keys.end_of(start), limit, Mark)
     ]
 
 
-def _telling(draft: Draft, own_shard: int, shard: int, index: int, batch: int, at: int, at_batch: int) -> Telling:
+def _undelivered(
+    draft: Draft, own_shard: int, shard: int, index: int, batch: int, at: int, at_batch: int
+) -> UndeliveredDecision:
     half = draft.get(keys.half_key(index, batch), HalfState)
     assert half is not None, "a decision is kept until every participant confirms it"
     source = half.source
@@ -65,20 +68,20 @@ def _telling(draft: Draft, own_shard: int, shard: int, index: int, batch: int, a
     assert frame is not None, "a frame outlives its half batches"
     named = Coordinator(own_shard, source.instance, source.sequence, 0)
     is_commit = coordinator.outcome(half) is TransactionState.COMMITTED
-    return Telling(
+    return UndeliveredDecision(
         Confirmation(index, batch, Participant(shard, at, at_batch)),
         Resolution(at, at_batch, named, half.producer_group, half.principal, is_commit),
     )
 
 
-def inquiry_lines(view: View) -> list[InquiryLine]:
+def inquiry_lines(view: View) -> list[InquiryQueue]:
     """Return each shard that has coordinators of local participants, with the due time of its next inquiry."""
     draft = reading(view)
-    found: list[InquiryLine] = []
+    found: list[InquiryQueue] = []
     start = keys.INQUIRIES
     while first := draft.range(start, keys.end_of(keys.INQUIRIES), 1, Mark):
         key = first[0][0]
-        found.append(InquiryLine(keys.shard_in(key), keys.check_due_ms(key)))
+        found.append(InquiryQueue(keys.shard_in(key), keys.check_due_ms(key)))
         start = keys.end_of(keys.inquiries_at(found[-1].shard))
     return found
 
@@ -86,9 +89,9 @@ def inquiry_lines(view: View) -> list[InquiryLine]:
 def inquiries(view: View, shard: int, until_ms: int, limit: int) -> list[HalfInfo]:
     """Return at most `limit` participants whose inquiry to `shard` is due by `until_ms`, most overdue first."""
     draft = reading(view)
-    line = keys.inquiries_at(shard)
+    prefix = keys.inquiries_at(shard)
     found = []
-    for key, _ in draft.range(line, keys.due_before(line, until_ms), limit, Mark):
+    for key, _ in draft.range(prefix, keys.due_before(prefix, until_ms), limit, Mark):
         state = draft.get(keys.half_key(*keys.half_name(key)), HalfState)
         if state is not None:
             found.append(half_info(draft, state, with_decisions=False))
@@ -123,7 +126,7 @@ def sort_answers(
 
 def decided_by(view: View, half: HalfInfo, bit: int) -> tuple[HalfInfo, int]:
     """Return the half batch and bit on this shard that decide a record: its own, or its coordinator's first."""
-    if half.role not in (Role.COORDINATOR, Role.FOLLOWER):
+    if half.role not in (Role.COORDINATOR, Role.SIBLING):
         return half, bit
     draft = reading(view)
     frame = draft.get(keys.frame_key(half.instance, half.sequence), FrameState)

@@ -25,29 +25,31 @@ def standing(view: View, half: HalfInfo, bit: int) -> MessageStanding | None:
     queue = draft.get(keys.queue_key(half.topic, half.queue), QueueState)
     if decided is None or queue is None or not half.committed >> bit & 1:
         return None
-    place = keys.place_of(queue.topic_id, half.queue)
+    queue_id = keys.place_of(queue.topic_id, half.queue)
     times = draft.get(keys.times_key(half.index, half.batch), TimesState)
     due_ms = 0 if times is None else int.from_bytes(times.packed[8 * bit : 8 * bit + 8], "big")
-    entry = _find(draft, place, queue, max(decided.time_ms, due_ms), half, bit)
+    entry = _find(draft, queue_id, queue, max(decided.time_ms, due_ms), half, bit)
     if entry is None:
         return None
     selected = bits.unpack(entry.selected) if entry.selected else bits.full(entry.source.reference.count)
     offset = entry.first_offset + (selected & bits.full(bit)).bit_count()
-    return MessageStanding(offset, entry.visible_ms, _groups(draft, place, offset))
+    return MessageStanding(offset, entry.visible_ms, _groups(draft, queue_id, offset))
 
 
-def _find(draft: Draft, place: bytes, queue: QueueState, from_ms: int, half: HalfInfo, bit: int) -> QueueEntry | None:
+def _find(
+    draft: Draft, queue_id: bytes, queue: QueueState, from_ms: int, half: HalfInfo, bit: int
+) -> QueueEntry | None:
     """Return the queue entry that holds a half batch's record. Visibility times rise with offsets, so bisect first."""
-    until = keys.end_of(keys.ENTRIES + place)
+    until = keys.end_of(keys.ENTRIES + queue_id)
     low, high = queue.first_offset, queue.next_offset
     while low < high:
         middle = (low + high) // 2
-        found = draft.range(keys.entry_key(place, middle), until, 1, QueueEntry)
+        found = draft.range(keys.entry_key(queue_id, middle), until, 1, QueueEntry)
         if found and found[0][1].visible_ms < from_ms:
             low = found[0][1].first_offset + found[0][1].count
         else:
             high = middle
-    for entry in islice(entries_at(draft, place, low), ENTRIES_MAX):
+    for entry in islice(entries_at(draft, queue_id, low), ENTRIES_MAX):
         reference = entry.source.reference
         if (reference.index, reference.batch) == (half.index, half.batch):
             selected = bits.unpack(entry.selected) if entry.selected else bits.full(reference.count)
@@ -56,24 +58,26 @@ def _find(draft: Draft, place: bytes, queue: QueueState, from_ms: int, half: Hal
     return None
 
 
-def _groups(draft: Draft, place: bytes, offset: int) -> tuple[GroupStanding, ...]:
-    start = keys.CURSORS + place
+def _groups(draft: Draft, queue_id: bytes, offset: int) -> tuple[GroupStanding, ...]:
+    start = keys.CURSORS + queue_id
     cursors = draft.range(start, keys.end_of(start), GROUPS_MAX, CursorState)
     return tuple([_standing(draft, key[1:], cursor, offset) for key, cursor in cursors])
 
 
-def _standing(draft: Draft, seat: bytes, cursor: CursorState, offset: int) -> GroupStanding:
+def _standing(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int) -> GroupStanding:
     if offset >= cursor.next_offset:
         return GroupStanding(cursor.group, StandingStage.NOT_YET)
-    piece = _holding(overlapping(draft, seat, offset, offset + 1), offset)
-    if piece is not None:
-        if piece.attempt == 0:
+    in_flight = _holding(overlapping(draft, cursor_id, offset, offset + 1), offset)
+    if in_flight is not None:
+        if in_flight.attempt == 0:
             # The cursor has passed it but it was never delivered. It has a due time once it holds its key lock.
-            stage = StandingStage.NOT_YET if piece.due_ms else StandingStage.BEHIND
+            stage = StandingStage.NOT_YET if in_flight.due_ms else StandingStage.BEHIND
             return GroupStanding(cursor.group, stage)
-        stage = StandingStage.LEASED if piece.lease else StandingStage.COMES_AGAIN
-        return GroupStanding(cursor.group, stage, piece.attempt, 0 if piece.due_ms == REFUND_DUE_MS else piece.due_ms)
-    letter = _holding(spanning(draft, keys.dead_key(seat, offset), offset + 1, DeadState), offset)
+        stage = StandingStage.LEASED if in_flight.lease else StandingStage.COMES_AGAIN
+        return GroupStanding(
+            cursor.group, stage, in_flight.attempt, 0 if in_flight.due_ms == REFUND_DUE_MS else in_flight.due_ms
+        )
+    letter = _holding(spanning(draft, keys.dead_key(cursor_id, offset), offset + 1, DeadState), offset)
     if letter is not None:
         return GroupStanding(cursor.group, StandingStage.DEAD_LETTER, letter.attempts, letter.time_ms, letter.reason)
     return GroupStanding(cursor.group, StandingStage.ACKNOWLEDGED)

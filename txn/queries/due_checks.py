@@ -5,33 +5,33 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from tallymq.txn.model import keys
-from tallymq.txn.model.answers import CheckLine, HalfInfo
+from tallymq.txn.model.answers import CheckQueue, HalfInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.state import HalfState, Mark
 from tallymq.txn.model.types import View
 from tallymq.txn.queries.transactions import half_info
 
 
-def check_lines(view: View, after: tuple[str, str] | None, limit: int) -> list[CheckLine]:
+def check_lines(view: View, after: tuple[str, str] | None, limit: int) -> list[CheckQueue]:
     """Return at most `limit` check queues after the (group, principal) `after`, or from the first if it is None.
 
     Each queue costs one seek, however many half batches it holds.
     """
     draft = reading(view)
     start = keys.CHECKS if after is None else keys.end_of(keys.checks_of(*after))
-    found: list[CheckLine] = []
+    found: list[CheckQueue] = []
     while len(found) < limit:
         first = draft.range(start, keys.end_of(keys.CHECKS), 1, Mark)
         if not first:
             break
         key = first[0][0]
         group, principal = keys.checked_by(key)
-        found.append(CheckLine(group, principal, keys.check_due_ms(key)))
+        found.append(CheckQueue(group, principal, keys.check_due_ms(key)))
         start = keys.end_of(keys.checks_of(group, principal))
     return found
 
 
-def _lines(view: View) -> Iterator[CheckLine]:
+def _check_queues(view: View) -> Iterator[CheckQueue]:
     after: tuple[str, str] | None = None
     while page := check_lines(view, after, 100):
         yield from page
@@ -66,15 +66,15 @@ def line_due(
 def checks_due(view: View, now_ms: int, limit: int) -> list[HalfInfo]:
     """Return at most `limit` half batches whose check is due. It visits every check queue, so it suits few groups."""
     found: list[HalfInfo] = []
-    for line in _lines(view):
-        if line.next_check_ms <= now_ms and len(found) < limit:
-            found.extend(line_due(view, line.producer_group, line.principal, now_ms, limit - len(found)))
+    for queue in _check_queues(view):
+        if queue.next_check_ms <= now_ms and len(found) < limit:
+            found.extend(line_due(view, queue.producer_group, queue.principal, now_ms, limit - len(found)))
     return found
 
 
 def next_check_ms(view: View) -> int:
     """Return when the next check is due, or 0 if none is scheduled. It visits every check queue."""
-    return min((line.next_check_ms for line in _lines(view)), default=0)
+    return min((queue.next_check_ms for queue in _check_queues(view)), default=0)
 
 
 def unanswered_total(view: View) -> int:

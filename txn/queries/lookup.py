@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Iterator
 
 from tallymq.txn.consumption import key_lock
-from tallymq.txn.consumption.dead_letter import first_died_ms
-from tallymq.txn.consumption.in_flight import floor_of
-from tallymq.txn.consumption.lease import Room, next_due_ms, read_pieces
+from tallymq.txn.consumption.dead_letter import first_dead_letter_ms
+from tallymq.txn.consumption.in_flight import watermark_of
+from tallymq.txn.consumption.lease import ReadBudget, next_due_ms, read_runs
 from tallymq.txn.maintenance.timer import next_timer_ms as _next_timer_ms
 from tallymq.txn.maintenance.trimming import floors
 from tallymq.txn.maintenance.trimming import is_held as _is_held
@@ -21,7 +21,7 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import DeadLetterInfo, GroupCopy, GroupInfo, GroupQueueInfo, QueueInfo, Seat, TopicInfo
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import LeasedPiece
-from tallymq.txn.model.state import CursorState, DeadState, GroupState, PieceState, QueueState, TopicState
+from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlightRange, QueueState, TopicState
 from tallymq.txn.model.types import View
 from tallymq.txn.queries.delivery import standing
 from tallymq.txn.queries.due_checks import (
@@ -178,26 +178,26 @@ def _queue_info(topic: str, queue: int, state: QueueState) -> QueueInfo:
     )
 
 
-def _seat(draft: Draft, group: str, topic: str, queue: int) -> bytes | None:
+def _cursor_id(draft: Draft, group: str, topic: str, queue: int) -> bytes | None:
     group_state = draft.get(keys.group_key(group), GroupState)
     queue_state = draft.get(keys.queue_key(topic, queue), QueueState)
     if group_state is None or queue_state is None:
         return None
-    return keys.seat_of(queue_state.topic_id, queue, group_state.number)
+    return keys.cursor_id_of(queue_state.topic_id, queue, group_state.number)
 
 
 def group_queue(view: View, group: str, topic: str, queue: int) -> GroupQueueInfo | None:
     """Return a group's position on a queue, or None if it has none yet."""
     draft = reading(view)
-    seat = _seat(draft, group, topic, queue)
-    cursor = draft.get(keys.cursor_key(seat), CursorState) if seat is not None else None
-    if seat is None or cursor is None:
+    cursor_id = _cursor_id(draft, group, topic, queue)
+    cursor = draft.get(keys.cursor_key(cursor_id), CursorState) if cursor_id is not None else None
+    if cursor_id is None or cursor is None:
         return None
     return GroupQueueInfo(
         group=group,
         topic=topic,
         queue=queue,
-        floor_offset=floor_of(draft, seat, cursor),
+        floor_offset=watermark_of(draft, cursor_id, cursor),
         next_offset=cursor.next_offset,
         leased=cursor.leased,
         waiting=cursor.waiting,
@@ -237,9 +237,9 @@ def dead_letters_past(view: View, until_ms: int, after: bytes, limit: int) -> tu
     cursors = draft.range(start, keys.end_of(keys.CURSORS), limit, CursorState)
     found: list[Seat] = []
     for key, cursor in cursors:
-        died_ms = first_died_ms(draft, key[1:]) if cursor.dead_letters else None
+        died_ms = first_dead_letter_ms(draft, key[1:]) if cursor.dead_letters else None
         if died_ms is not None and died_ms <= until_ms:
-            found.append(Seat(cursor.group, cursor.topic, keys.number_at(key, 1), keys.seat_queue(key[1:])))
+            found.append(Seat(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:])))
     return found, cursors[-1][0] if len(cursors) == limit else None
 
 
@@ -249,7 +249,7 @@ def has_position(view: View, group: str, topic_id: int, queue: int) -> bool:
     state = draft.get(keys.group_key(group), GroupState)
     if state is None or state.leaving:
         return False
-    return draft.get(keys.cursor_key(keys.seat_of(topic_id, queue, state.number)), CursorState) is not None
+    return draft.get(keys.cursor_key(keys.cursor_id_of(topic_id, queue, state.number)), CursorState) is not None
 
 
 def has_something(view: View, group: str, topic: str, queue: int, now_ms: int) -> bool:
@@ -258,20 +258,20 @@ def has_something(view: View, group: str, topic: str, queue: int, now_ms: int) -
     info = draft.get(keys.queue_key(topic, queue), QueueState)
     if info is None:
         return False
-    seat = _seat(draft, group, topic, queue)
-    cursor = draft.get(keys.cursor_key(seat), CursorState) if seat is not None else None
-    if seat is None or cursor is None or max(cursor.next_offset, info.first_offset) < info.next_offset:
+    cursor_id = _cursor_id(draft, group, topic, queue)
+    cursor = draft.get(keys.cursor_key(cursor_id), CursorState) if cursor_id is not None else None
+    if cursor_id is None or cursor is None or max(cursor.next_offset, info.first_offset) < info.next_offset:
         return True
-    return 0 < next_due_ms(draft, seat, cursor) <= now_ms
+    return 0 < next_due_ms(draft, cursor_id, cursor) <= now_ms
 
 
 def dead_letters(view: View, group: str, topic: str, queue: int, after_offset: int, limit: int) -> list[DeadLetterInfo]:
     """Return at most `limit` dead letters with offsets above `after_offset` (-1: from the first), in offset order."""
     draft = reading(view)
-    seat = _seat(draft, group, topic, queue)
-    if seat is None:
+    cursor_id = _cursor_id(draft, group, topic, queue)
+    if cursor_id is None:
         return []
-    start = keys.dead_key(seat, after_offset + 1)
+    start = keys.dead_key(cursor_id, after_offset + 1)
     found: list[DeadLetterInfo] = []
     for _, dead in draft.range(start, keys.end_of(start[:-8]), limit, DeadState):
         found.extend(letter for letter in _letters(topic, queue, dead) if letter.offset > after_offset)
@@ -311,10 +311,10 @@ def browse(view: View, topic: str, queue: int, offset: int, records_max: int) ->
     wanted = min(records_max, state.next_offset - start)
     if wanted <= 0:
         return []
-    looked_at = PieceState(first_offset=start, outstanding=b"", attempt=0, lease=0, due_ms=0, consumer=0)
-    room = Room(wanted, keys.NUMBER_MAX)
-    pieces, _ = read_pieces(draft, topic, keys.place_of(state.topic_id, queue), looked_at, bits.full(wanted), room)
-    return pieces
+    scanned = InFlightRange(first_offset=start, outstanding=b"", attempt=0, lease=0, due_ms=0, consumer=0)
+    budget = ReadBudget(wanted, keys.NUMBER_MAX)
+    runs, _ = read_runs(draft, topic, keys.place_of(state.topic_id, queue), scanned, bits.full(wanted), budget)
+    return runs
 
 
 def next_timer_ms(view: View) -> int:
@@ -345,5 +345,5 @@ def key_hashes(view: View, topic: str, number: int, first_offset: int, count: in
     state = draft.get(keys.queue_key(topic, number), QueueState)
     if state is None:
         return set()
-    place = keys.place_of(state.topic_id, number)
-    return {key_hash for _, key_hash in key_lock.key_hashes_at(draft, place, first_offset, bits.full(count))}
+    queue_id = keys.place_of(state.topic_id, number)
+    return {key_hash for _, key_hash in key_lock.key_hashes_at(draft, queue_id, first_offset, bits.full(count))}

@@ -190,7 +190,7 @@ def test_what_a_store_of_format_4_has_in_doubt_is_alone_and_no_part_of_a_transac
     half, frame = draft.get(keys.half_key(2, 0), HalfState), draft.get(keys.frame_key(2, 1), FrameState)
     assert half is not None
     assert frame is not None
-    assert (half.role, half.coordinator, frame.joint_crc32) == (Role.ALONE, None, 0)
+    assert (half.role, half.coordinator, frame.cross_shard_crc32) == (Role.ALONE, None, 0)
     assert (half.producer_group, half.principal, half.source.reference.count, frame.halves_left) == ("p", "x", 2, 1)
     prepare = Prepare(Identity(2, 1, NOW_MS + 60_000), "p", "x", (Batch("pay", 0, 1, 2, 0, 0, 1),), 6_000)
     decide = Decide("p", "x", "call", (Decision(2, 0, 2, 1, 0b01, 0b10),))

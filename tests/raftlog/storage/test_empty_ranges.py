@@ -19,7 +19,7 @@ from tallymq.txn.model import keys
 from tests.raftlog.node.traffic import running, settings_for
 
 SHARD, GENERATION = 3, 1
-SEAT = keys.seat_of(1, 0, 1)
+SEAT = keys.cursor_id_of(1, 0, 1)
 
 
 class Marking(MemoryStore):
@@ -54,15 +54,15 @@ def put(store: MemoryStore, known: empty_ranges.Gaps, *written: bytes, shard: in
 
 def made(chooser: random.Random) -> bytes:
     """Any key of a few sections, and some that nobody looks for."""
-    due_ms, seat = chooser.randrange(1, 50), keys.seat_of(chooser.randrange(2), 0, 1)
+    due_ms, seat = chooser.randrange(1, 50), keys.cursor_id_of(chooser.randrange(2), 0, 1)
     return chooser.choice(
         [
             keys.timer_key(due_ms, keys.Timer.HALF, b"x"),
             keys.check_key(keys.checks_of(chooser.choice("ab"), ""), due_ms, 1, 0),
-            keys.piece_key(seat, due_ms),
+            keys.in_flight_key(seat, due_ms),
             keys.waiting_key(seat, due_ms, 1),
-            keys.turn_key(seat, chooser.randrange(2), due_ms),
-            keys.carried_key(chooser.randrange(3), due_ms, 0, 1, 0),
+            keys.lock_key(seat, chooser.randrange(2), due_ms),
+            keys.undelivered_key(chooser.randrange(3), due_ms, 0, 1, 0),
             keys.body_key(due_ms),
             keys.frame_key(1, due_ms),
         ]
@@ -124,7 +124,7 @@ def test_what_is_gone_behind_one_that_stays_is_passed_over_once_wherever_looks_b
     store = Marking()
     known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
-    pieces = [keys.piece_key(SEAT, offset) for offset in range(1_000)]
+    pieces = [keys.in_flight_key(SEAT, offset) for offset in range(1_000)]
     put(store, known, *pieces)
     store.delete(*pieces[1:-1])
     for start, end in list(zip(pieces[1:-200], pieces[200:], strict=False))[::step]:
@@ -137,14 +137,14 @@ def test_who_looks_for_the_first_of_each_line_passes_over_what_is_gone_of_them_o
     store = Marking()
     known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
-    put(store, known, *[keys.carried_key(shard, index, 0, 1, 0) for shard in range(5) for index in range(100)])
-    store.delete(*[keys.carried_key(shard, index, 0, 1, 0) for shard in range(5) for index in range(99)])
+    put(store, known, *[keys.undelivered_key(shard, index, 0, 1, 0) for shard in range(5) for index in range(100)])
+    store.delete(*[keys.undelivered_key(shard, index, 0, 1, 0) for shard in range(5) for index in range(99)])
     for _ in range(10):
-        start = keys.CARRIED
+        start = keys.UNDELIVERED
         for shard in range(5):
-            ((found, _),) = view.range(start, keys.end_of(keys.CARRIED), 1)
+            ((found, _),) = view.range(start, keys.end_of(keys.UNDELIVERED), 1)
             assert keys.shard_in(found) == shard
-            start = keys.end_of(keys.carried_to(shard))
+            start = keys.end_of(keys.undelivered_to(shard))
     assert store.passed == 5 * 99
 
 
@@ -152,7 +152,7 @@ def test_who_looks_over_thousands_of_gaps_asks_the_store_a_few_times() -> None:
     store = Marking()
     known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
-    turns = [keys.turn_key(SEAT, key_hash, 0) for key_hash in range(5_000)]
+    turns = [keys.lock_key(SEAT, key_hash, 0) for key_hash in range(5_000)]
     put(store, known, *turns[::5])
     for turn in turns:
         view.range(turn + b"\0", keys.end_of(turn[:-8]), 1)
@@ -177,7 +177,7 @@ def test_what_is_of_use_is_remembered_while_much_else_is_looked_for(monkeypatch:
     store.delete(*timers)
     for key_hash in range(1_000):
         view.range(keys.TIMERS, keys.end_of(keys.TIMERS), 1)
-        start = keys.turn_key(SEAT, key_hash, 0)
+        start = keys.lock_key(SEAT, key_hash, 0)
         view.range(start, keys.end_of(start[:-8]), 1)
     assert store.passed == len(timers)
 
@@ -198,7 +198,7 @@ def test_a_store_looks_no_further_than_the_last_key_that_is_wanted(tmp_path: Pat
     [
         lambda line, number: keys.check_key(keys.checks_of(f"group-{line}", ""), number, 1, 0),
         lambda line, number: keys.inquiry_key(line, number, 1, 0),
-        lambda line, number: keys.carried_key(line, number, 0, 1, 0),
+        lambda line, number: keys.undelivered_key(line, number, 0, 1, 0),
     ],
     ids=["checks", "questions", "decisions"],
 )
@@ -250,7 +250,7 @@ def test_who_looks_for_the_next_key_behind_thousands_of_gaps_asks_the_store_so_o
     monkeypatch.setattr(replica, "FIRST_LOOKS_MAX", 10)
     store, known = Marking(), empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
-    turns = [keys.turn_key(SEAT, key_hash, 0) for key_hash in range(100)]
+    turns = [keys.lock_key(SEAT, key_hash, 0) for key_hash in range(100)]
     put(store, known, *turns)
     for turn in turns:
         view.range(turn + b"\0", keys.end_of(turn[:-8]), 1)
@@ -268,7 +268,7 @@ async def test_what_a_node_remembers_does_not_grow_with_its_shards(
     async with running(settings_for(tmp_path)) as host:
         for shard in host.shards.values():
             for key_hash in range(0, 100, 2):
-                start = keys.turn_key(SEAT, key_hash, 0)
+                start = keys.lock_key(SEAT, key_hash, 0)
                 assert shard.view.range(start, keys.end_of(start[:-8]), 1) == []
         known = {id(found): found for found in [shard._replica._gaps for shard in host.shards.values()]}
         assert sum(map(len, known.values())) == 10

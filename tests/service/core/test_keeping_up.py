@@ -24,7 +24,7 @@ from tests.support.waiting import until
 
 @pytest.mark.parametrize(
     ("room", "work"),
-    [(keys.CHECKS, "checks"), (keys.INQUIRIES, "joint"), (keys.CARRIED, "joint")],
+    [(keys.CHECKS, "checks"), (keys.INQUIRIES, "joint"), (keys.UNDELIVERED, "joint")],
     ids=["checks", "questions", "decisions"],
 )
 async def test_whoever_may_lead_next_keeps_its_place(

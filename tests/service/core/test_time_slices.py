@@ -134,7 +134,7 @@ async def test_where_all_groups_of_a_queue_stand_is_looked_up_some_at_a_time(
         await instant.messaging.Fetch(fetch(consumer_group=f"group-{number}"), timeout=SECONDS)
     # It would do the same beside this.
     instant.node.parts.retention.stop()
-    shard, places = instant.host.shards[topic.queue_shards[0]], looked(trimming, "floor_of")
+    shard, places = instant.host.shards[topic.queue_shards[0]], looked(trimming, "watermark_of")
     cluster, floors = instant.node.parts.cluster, {f"group-{number}": 0 for number in range(GROUPS)}
     asking = asyncio.ensure_future(cluster.query(replica_queries.group_floors, shard, topic.topic, 0))
     assert await most_in_one_turn(places, asking) == 2
