@@ -1,12 +1,13 @@
-"""How much room a node's disk has, what it therefore takes, and a reserve to be given up when there is none.
+"""Free-space policy: what a node accepts as its disk fills, and a ballast file to release when it is full.
 
-Rule 1. New messages are refused first, while there is room for all that goes on about those that are stored; then all
-but what frees room; with none left, everything. Reads go on.
-Rule 2. The reserve is a file that is emptied when store or log found no room: what frees room can then be written.
-Until it is full again nothing new is taken, also after a restart, so it cannot be eaten up by what it was not kept for.
-Rule 3. Who takes no new messages should not lead: the members of its shards are told (`raft.transfer`). So are
-they where the disk hangs, which gives no error: a sync has then been under way for an election time-out.
-Rule 4. A node that has data starts on a full disk, for only then can it give room back (`make_way`).
+- New messages are rejected first, while there is still space to process the stored ones. Next, only commands that free
+  space are accepted. On a full disk every write is rejected. Reads always continue.
+- The ballast file is truncated when the store or log runs out of space, so that commands that free space can be
+  written. Nothing new is accepted until it is restored, even after a restart, so other writes cannot consume it.
+- A node that rejects new messages should not lead, and tells the members of its shards (`raft.transfer`). It does the
+  same if the disk hangs without an error, detected by a sync that outlasts an election timeout.
+- A node with existing data starts even on a full disk, because only a running node can reclaim space
+  (`free_space_for_startup`).
 """
 
 from __future__ import annotations
@@ -23,29 +24,32 @@ from tallymq.raftlog.wal.segments import Segments
 BALLAST = "ballast"
 READ_BYTES = 1 << 20
 SCARCE_SHARE = 2
-"""Below this part of `free_bytes_min` only what frees room is taken. By default what is left then lets the store merge
-its files (`rocks`): one that cannot soon takes nothing, and nothing could be given back."""
+"""Below `free_bytes_min` divided by this, only commands that free space are accepted.
+
+By default the rest is enough for a store compaction (`rocks`). A store that cannot compact soon stalls, and then no
+space can be reclaimed.
+"""
 SETTLE_ELECTIONS = 5
-"""Election time-outs for which a node must have had room again before it is handed a leadership."""
+"""Election timeouts for which free space must have recovered before the node may receive a leadership transfer."""
 
 
 class Ballast:
-    """A file of `size_bytes` beside the log's; of no size it is never there. Every method blocks, for a thread.
+    """A reserve file of `size_bytes` in the log directory, or none if that is 0. Every method blocks.
 
-    Given up, it is left empty: so a restart knows.
+    A released ballast remains as an empty file, so that its state survives a restart.
     """
 
     def __init__(self, disk: Disk, size_bytes: int, free_bytes_min: int) -> None:
         self._disk = disk
         self._size_bytes = size_bytes
-        # It is made again only where that leaves as much as it takes, so that it does not come and go.
+        # Restore it only if as much space again would remain, so that it does not flap.
         self._wanted_bytes = free_bytes_min + 2 * size_bytes
         length = _length(disk)
         self.is_there = length > 0
         self.is_given_up = length == 0 and size_bytes > 0
 
     def look(self, *, is_needed: bool) -> int:
-        """Return the free bytes of the disk, after the reserve was given up if `is_needed`, else made if it may be."""
+        """Release the ballast if `is_needed`, or else restore it if there is space. Return the disk's free bytes."""
         if is_needed:
             self.give_up()
         elif self._size_bytes and not self.is_there and self._disk.free_bytes() >= self._wanted_bytes:
@@ -53,7 +57,7 @@ class Ballast:
         return self._disk.free_bytes()
 
     def give_up(self) -> None:
-        """Let its room go, if it is there."""
+        """Release the ballast's space, if it holds any."""
         if self.is_there:
             file = self._disk.open(BALLAST)
             try:
@@ -78,7 +82,7 @@ class Ballast:
 
 
 def _length(disk: Disk) -> int:
-    """Return how long the reserve's file is, -1 if there is none."""
+    """Return the length of the ballast file, or -1 if there is none."""
     if BALLAST not in disk.names():
         return -1
     file = disk.open(BALLAST)
@@ -89,9 +93,9 @@ def _length(disk: Disk) -> int:
 
 
 def make_way(disk: Disk, ballast: Ballast, needed_bytes: int) -> None:
-    """See that a node with data finds so much room to start, as far as it can be had without losing anything. Blocks.
+    """Try to free `needed_bytes` so that a node with existing data can start, without losing anything. Blocks.
 
-    First the reserve goes; then what the newest file of the log reserved behind its last round.
+    Releases the ballast first, then the newest segment's preallocated space after its last group commit.
     """
     if disk.free_bytes() < needed_bytes:
         ballast.give_up()
@@ -117,10 +121,10 @@ def _cut_newest(segments: Segments) -> None:
 
 
 def _rounds_end(segments: Segments, number: int) -> int:
-    """Return behind which byte of a file no round begins.
+    """Return the offset at which the last group commit of a segment ends.
 
-    That is the file's end where the disk gives an error behind the last round that can be read: there may have been a
-    synced one, whose loss a start must notice, and what is left of it may help whoever mends the disk.
+    If a block after the last readable group commit is unreadable, return the file's length instead. That block may have
+    held a synced group commit: recovery must notice the loss, and the remains may help to repair the disk.
     """
     end, unreadable_end, salt, length = 0, 0, segments.salt(number), segments.length(number)
     for start in range(0, length, READ_BYTES):
@@ -138,7 +142,7 @@ def _rounds_end(segments: Segments, number: int) -> int:
 
 
 class Room:
-    """What may be taken, by what is free."""
+    """Decides from the free space which commands are accepted."""
 
     def __init__(self, settings: HostSettings) -> None:
         self._free_bytes_min = settings.free_bytes_min
@@ -146,7 +150,7 @@ class Room:
         self._text = f"the disk of {settings.data_directory} is nearly full: {needed}"
 
     def refusal(self, free_bytes: int, *, has_reserve: bool) -> DiskFull | None:
-        """Return why new messages are refused, None if they are not. 0 free: store or log found no room."""
+        """Return the error for new messages, or None to accept them. Pass 0 if the store or log ran out of space."""
         if free_bytes <= 0:
             return DiskFull(self._text)
         if free_bytes < self._free_bytes_min // SCARCE_SHARE or not has_reserve:
@@ -157,20 +161,20 @@ class Room:
 
 
 class Settling:
-    """Whether a node's disk has room, and has had it for long enough that the node may be handed leaderships."""
+    """Tracks whether the disk has had free space for long enough that the node may receive leadership transfers."""
 
     def __init__(self, election_ms_max: int, heartbeat_ms: int) -> None:
         self._slow_ms = election_ms_max
-        # Later than the others say so of theirs, which takes two heartbeats: where all disks hang at once, nothing is
-        # handed over.
+        # Report a hang only after peers have had two heartbeats to report a slow disk, so that leadership does not move
+        # when all disks hang at once.
         self._hangs_ms = election_ms_max + max(election_ms_max // 4, 5 * heartbeat_ms // 2)
         self._settle_s = SETTLE_ELECTIONS * election_ms_max / 1000
         self._scarce_s: float | None = None
 
     def space(self, now_s: float, *, is_refused: bool, sync_ms: int = 0) -> Space:
-        """Return what the members of its shards are told.
+        """Return the disk status to report to the members of this node's shards.
 
-        `is_refused`: whether new messages are, at this time; `sync_ms`: how long a sync has been under way.
+        `is_refused` says whether new messages are being rejected, and `sync_ms` how long the current sync has taken.
         """
         if is_refused or sync_ms >= self._hangs_ms:
             self._scarce_s = now_s

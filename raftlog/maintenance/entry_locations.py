@@ -1,11 +1,12 @@
-"""Where the bytes of a shard's entries lie, page by page: what the store's keys say, and which of them the state needs.
+"""Pages through a shard's entry locations in the store, and finds the bodies that the state still needs.
 
-Rule 1: a page is a bounded piece of work, however many places were deleted: an index has one key, so a bound of indexes
-bounds the deleted keys that the store has to pass over.
-Rule 2: what was deleted for good at the beginning is not passed over again: before `first_place` there is neither a
-place nor a needed body, now or later. For what is not needed is never needed again, and what is applied later comes
-later. Only a copy that was given up begins at the first entry again, and under another memory: what was noted for an
-earlier one does not hold. Nor does it after damage: that leaves all places, but may have come to a later copy.
+- The work per page is bounded however many locations were deleted. Each index has one key, so bounding the index range
+  bounds the tombstones that the store must skip.
+- The deleted prefix is never rescanned. Below `first_location` there is no location and no needed body, now or later,
+  because an unneeded body never becomes needed again and later entries have higher indexes.
+- `first_location` is valid only for the storage ID it was recorded under. A discarded replica restarts from the first
+  entry under a new ID. A new ID after damage invalidates it too: damage keeps all locations, but may have hit a later
+  replica than the one it was recorded for.
 """
 
 from __future__ import annotations
@@ -31,19 +32,21 @@ from tallymq.txn.model.types import View
 from tallymq.txn.queries import lookup
 
 PAGE = 256
-"""Places in one page at most: about a millisecond."""
+"""Most locations in one page, about a millisecond of work."""
 SPAN = 2_048
-"""Indexes in one page at most: to pass over so many deleted keys takes the store two milliseconds."""
+"""Most indexes in one page. The store skips this many tombstones in two milliseconds."""
 PART = 8
-"""A run of indexes that is looked at stands for this part of the way from it to the end: far back they are few."""
+"""A sample represents its distance from the end divided by this, so samples are sparse for old entries."""
 PROBED = 16
-"""Indexes in such a run. There are some 130 runs for a hundred million entries, each read in a tenth of a millisecond.
-With mixed lengths what they tell may be a quarter wrong."""
+"""Indexes per sample. 100 million entries need about 130 samples of 0.1 ms each.
+
+With mixed body sizes, the estimate may be off by 25%.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """All places of entries up to `until`, and which entries up to there are needed, with or without a place."""
+    """The locations of entries through `until`, and the indexes whose bodies are needed, with or without a location."""
 
     until: int
     places: tuple[tuple[int, Location], ...]
@@ -51,29 +54,29 @@ class Page:
 
     @property
     def is_last(self) -> bool:
-        """Whether there are no places behind it."""
+        """Whether no locations follow this page."""
         return self.until == INDEX_MAX
 
 
 def look(store: Store, view: View, shard: int, after: int, last: int) -> Page:
-    """Return the places after an entry. `last` is the last entry of the shard's log, behind which few have a place."""
+    """Return the page after index `after`. `last` is the shard's last log index, beyond which locations are rare."""
     until = min(after + SPAN, last) if after < last else INDEX_MAX
     found = store.range(*location_range(shard, after + 1, until), PAGE)
     if len(found) == PAGE:
         until = location_index(found[-1][0])
     needed = lookup.needed_bodies(view, after, PAGE, until)
     if len(needed) == PAGE:
-        # A needed body may have no place here (a snapshot whose sender could not read it): then these reach less far.
+        # Needed bodies may lack a location (a snapshot's sender could not read them), so they can fill the page first.
         until = needed[-1]
     places = [(location_index(key), decode_location(value)) for key, value in found]
     return Page(until, tuple(item for item in places if item[0] <= until), frozenset(needed))
 
 
 def about_bytes(store: StoreReader, view: View, shard: int, first: int, last: int) -> Iterator[int]:
-    """Yield what adds up to about how many bytes the needed entries from `first` to `last` have, a run at a time.
+    """Yield, one sample at a time, terms that sum to the estimated size of the needed bodies in `first` to `last`.
 
-    Mostly the last ones are needed, and of those before them a few that somebody has not done with: the further back,
-    the less is looked at. Of each part the newest entries stand for all.
+    Most needed bodies are recent, with a few older ones still unconsumed, so sampling thins out further back. The
+    newest entries of each stride represent all of it.
     """
     until = last
     while until >= first:
@@ -87,37 +90,38 @@ def about_bytes(store: StoreReader, view: View, shard: int, first: int, last: in
 
 
 def first_place(store: StoreReader, shard: int, memory: int) -> int:
-    """Return the entry before which there are no places; 1 where that was never noted, or cannot be read.
+    """Return the index below which there are no locations, or 1 if it is unrecorded or unreadable.
 
-    `memory`: the shard's, by its log.
+    Pass the shard's storage ID according to its log.
     """
     value = store.get(first_place_key(shard))
     try:
         first, noted_for = (1, memory) if value is None else decode_index(value)
     except struct.error:
-        # It saves work, and nothing else: the next pass notes it again.
+        # The value is only an optimization, and the next pass rewrites it.
         return 1
     return first if noted_for == memory else 1
 
 
 def note_first_place(store: Store, shard: int, memory: int, known: int, first: int) -> None:
-    """Note that there are none before `first`, if that is much further than `known`.
+    """Record that there are no locations below `first`, if that is well beyond `known`.
 
-    In the store this comes after what deleted them, also in a crash. A stalled one refuses it: then another time.
+    This write follows the deletions, so it cannot survive a crash without them. If the store is stalled, a later pass
+    retries.
     """
     if first >= known + SPAN:
         store.write([(first_place_key(shard), encode_index(first, memory))])
 
 
 def last_place(store: Store, log: NodeLog, shard: int, generation: int) -> int:
-    """Return the last entry of a shard's log, behind which few have a place.
+    """Return the shard's last log index, beyond which locations are rare.
 
-    While the record that begins a log anew is not durable, which a full disk may put off for long, that log says that
-    it is empty; the places are still those of the former one.
+    Until a reset record is durable, which a full disk can delay for long, the log reports that it is empty while the
+    store still has the old locations. The stored applied index covers that case.
     """
     return max(log.shard_state(shard).last_index, stored_applied(store, shard, generation))
 
 
 def stored_applied(store: Store, shard: int, generation: int) -> int:
-    """Return up to which entry the store has a shard's state: none that is applied later lies before that."""
+    """Return the shard's applied index in the store. Entries applied later have higher indexes."""
     return decode_applied(store.get(applied_key(shard, generation)))

@@ -1,20 +1,19 @@
-"""Gives room of the log back: what is still needed of its oldest files is carried forward, then they may go.
+"""Segment compaction: copies the live bodies of the oldest segments to the log's tail, then releases those segments.
 
-Rule 1. Nothing of Raft goes here: only files are touched of which every entry lies at or before its shard's durable
-base.
-Rule 2. The store's word on where bytes lie is changed only for a copy that is synced; and only deleted for an entry
-that lies before the durable base and that nothing refers to in a state the store already has.
-Rule 3. A file is given up (`Flushes.release`) only when no word points there any more. It goes with the flush after.
-Rule 4. Carrying forward must pay: the oldest files go together while what they still hold is at most `carry_share` of
-them. Otherwise nothing is copied: a file of which more is needed stays where it is. The less room there is, the more
-may be copied for it.
-Rule 5. No pass copies more than half of what is free: its first byte comes back only after its last copy, and what
-finds no room until then would never come to that. While files that were given up are still there, all passes together
-copy no more than one may: whoever holds the files may do so for hours, and the copies would fill the disk.
-Rule 6. Nothing is looked at twice that is gone for good: a pass begins where the last one found the first place.
+- Raft state is never removed here. A segment is eligible only if all its entries are at or below their shards' durable
+  bases.
+- A location in the store is redirected only to a synced copy. It is deleted only if its entry is at or below the
+  durable base and a state already in the store no longer refers to it.
+- A segment is released (`Flushes.release`) only when no location points to it. It is deleted after the next flush.
+- Copying must be worthwhile. The oldest segments are compacted together if their live bytes are at most `carry_share`
+  of their size; otherwise nothing is copied. The threshold rises as free space falls.
+- A pass copies at most half of the free space. It frees nothing until its last copy, so a pass that ran out of space
+  would never finish. While released segments remain on disk, all passes share that one budget: a pin may last for
+  hours, and the copies would fill the disk.
+- A pass starts at the first location found by the previous pass, so the deleted prefix is never rescanned.
 
-Everything runs in small slices, driven by `step`; a slice that breaks off has changed nothing that the next cannot take
-up, for all that is known is read again from the store.
+`step` runs the work in small slices. An interrupted pass is harmless, because the next one rereads everything from the
+store.
 """
 
 from __future__ import annotations
@@ -35,28 +34,30 @@ from tallymq.txn.model.types import View
 from tallymq.txn.queries import lookup
 
 READ_BYTES = 256 * 1024
-"""Of a body read in one slice."""
+"""Most bytes of a body read in one slice."""
 COPIES_BYTES_MAX = 8 << 20
 COPIES_MAX = 1_024
-"""Copied before their round is waited for and their places are written, in one slice."""
+"""Limits of one batch of copies. The batch is synced, and then its locations are written in one slice."""
 SEGMENTS_AT_ONCE = 16
 SEGMENTS_SHARE = 8
-"""So many of the oldest files are looked at in one pass, or this part of all: each pass reads every place there is, and
-a log would outgrow passes that always gave back the same."""
+"""A pass considers `SEGMENTS_AT_ONCE` of the oldest segments, or this fraction of all if that is more.
+
+Every pass reads all locations, so a log could outgrow passes that freed a fixed amount.
+"""
 ENTRIES_MAX = 65_536
-"""Needed entries remembered in one pass beside those of the oldest file, some 20 MB."""
+"""Most live entries that a pass tracks beyond those of the oldest segment, about 20 MB."""
 FREE_SHARE = 2
-"""At most this part of the free room is taken by the copies of one pass."""
+"""The copies of one pass use at most the free space divided by this."""
 COPIED_BYTES_MAX = 4 << 30
-"""Copied in one pass: nothing of it comes back before the last copy."""
+"""Most bytes copied in one pass. No space is freed until the last copy."""
 CARRY_SHARE_SHORT = 0.5
-"""The least `carry_share` while the disk fills up: a byte is written for each that comes back."""
+"""Minimum `carry_share` while the disk is filling up: one byte is written per byte freed."""
 CARRY_SHARE_PRESSED = 0.9
-"""The same while something waits for room: nine are written for one."""
+"""Minimum `carry_share` while work is blocked on space: nine bytes are written per byte freed."""
 DAMAGED_MAX = 64
-"""Damaged bodies of which one pass tells, those of the oldest files: few are asked for at once."""
+"""Most damaged bodies reported per pass, oldest segments first. Repair requests only a few at a time."""
 DAMAGED_KNOWN_MAX = 65_536
-"""Damaged bodies that are remembered, so that no other pass reads them."""
+"""Most damaged bodies remembered so that later passes do not reread them."""
 
 
 class State(Protocol):
@@ -64,19 +65,19 @@ class State(Protocol):
 
     @property
     def generation(self) -> int:
-        """Which generation of the state is shown."""
+        """The current state generation."""
 
     @property
     def view(self) -> View:
-        """The state."""
+        """A read view of the state."""
 
     def flush_writes(self) -> bool:
-        """Bring all of it into the store; False while that is stalled."""
+        """Write all buffered changes to the store. Returns False while the store is stalled."""
 
 
 @dataclass(slots=True)
 class _Survey:
-    """What the store says of all files: needed bytes, the needed entries of the oldest, and what Raft still needs."""
+    """The result of scanning the locations: live bytes per segment, the oldest live entries, and what Raft needs."""
 
     window: frozenset[int]
     oldest: int
@@ -88,19 +89,19 @@ class _Survey:
     raft_last: dict[tuple[int, int], int] = field(default_factory=dict)
 
     def keep(self, shard: int, index: int, location: Location) -> None:
-        """An entry before the base whose bytes are needed."""
+        """Record an entry at or below the base whose body is needed."""
         segment = location.segment
         self.live_bytes[segment] = self.live_bytes.get(segment, 0) + location.length
         if segment not in self.window:
             return
         self.entries.setdefault(segment, []).append((shard, index, location))
-        # However much the oldest has, the dead ones behind it are to go with it.
+        # The oldest segment is exempt from the limit, so that dead segments after it can be released with it.
         self.later += segment != self.oldest
         if self.later > ENTRIES_MAX:
             self._narrow()
 
     def _narrow(self) -> None:
-        """Look at fewer files: without the newest ones that have a quarter of what is remembered, and those behind."""
+        """Shrink the window to exclude the newest segments that hold a quarter of the tracked entries."""
         newest = max(self.window)
         while self.later > ENTRIES_MAX * 3 // 4:
             newest = max(self.entries)
@@ -108,23 +109,25 @@ class _Survey:
         self.window = frozenset(each for each in self.window if each < newest)
 
     def entries_until(self, last: int) -> list[tuple[int, int, Location]]:
-        """Return what is needed of the files up to this one, oldest file first."""
+        """Return the live entries of the segments through `last`, oldest segment first."""
         return [entry for segment in sorted(self.entries) if segment <= last for entry in self.entries[segment]]
 
     def keep_for_raft(self, shard: int, index: int, location: Location) -> None:
-        """An entry behind the base."""
+        """Record an entry above the base."""
         self.raft_first = min(self.raft_first, location.segment)
         self.raft_last[shard, location.segment] = index
 
 
 class _Switched(Exception):
-    """The state of a shard is being switched: this pass ends."""
+    """A shard's state generation is being switched, which ends the pass."""
 
 
 class Reclaiming:
-    """One node's. `carry_share`: how much of the oldest files may be copied to give them up, 0 to 1.
+    """Segment compaction for one node.
 
-    `on_prefix(shard, index)` lets Raft forget a prefix; the log's base has moved when it returns.
+    Args:
+        carry_share: The largest live fraction, from 0 to 1, at which the oldest segments are compacted.
+        on_prefix: Called with a shard and index to compact the Raft log. The base has moved when it returns.
     """
 
     def __init__(
@@ -142,28 +145,30 @@ class Reclaiming:
         self._on_prefix = on_prefix
         self._pass: Iterator[bool] | None = None
         self.kept_bytes = 0
-        """So much of the log's end is kept whole for followers that are behind; it changes where they come or go."""
+        """Bytes at the log's tail kept intact for lagging followers. Changes as followers come and go."""
         self.on_damaged: Callable[[int, int], None] = lambda shard, index: None
-        """Told of needed entries whose damage keeps a file, of the same in each pass until they are repaired: shard and
-        index. Whoever is told may forget it, or find nobody to ask; a repair is followed by a flush, and that by a
-        pass."""
+        """Called with the shard and index of a damaged live body that blocks a segment, in every pass until it is
+        repaired.
+
+        The callee may drop the request or find no peer. A repair triggers a flush, which triggers a pass.
+        """
         self.is_short = False
-        """Whether the disk fills up."""
+        """Whether the disk is filling up."""
         self.is_pressed = False
-        """Whether something waits for room."""
+        """Whether work is blocked on free space."""
         self.free_bytes = 1 << 62
-        """Of the disk, as last looked at, without what was copied since."""
+        """Free space at the last measurement, minus the bytes copied since."""
         self.carried_bytes = 0
-        # Files that were given up and may still be there, each with what had been copied until then.
+        # Released segments that may still exist, each with the total bytes copied up to its release.
         self._given_up: deque[tuple[int, int]] = deque()
         self._carried_before = 0
         self.damaged_segment = 0
-        """A file that cannot go because needed bytes in it are damaged; 0 if there is none."""
-        # Where bodies lay that could not be read, by shard and index; a repair has them elsewhere.
+        """A segment that cannot be released because a live body in it is damaged, or 0."""
+        # Locations of unreadable bodies, by shard and index. A repair changes the location.
         self._damaged: dict[tuple[int, int], Location] = {}
 
     def step(self) -> bool | None:
-        """Do one slice. True: more at once; False: more after a round; None: this pass is over."""
+        """Run one slice. Return True to continue at once, False to continue after a group commit, None when done."""
         if self._pass is None:
             self._pass = self._run()
         try:
@@ -173,7 +178,7 @@ class Reclaiming:
             return None
 
     def _run(self) -> Iterator[bool]:
-        # The scan's start as it is now: what is applied after this look at the store may lie before a later one.
+        # Capture the recovery start now: entries applied after this scan of the store may precede a later one.
         numbers = self._numbers()
         window = frozenset(numbers[: max(SEGMENTS_AT_ONCE, len(numbers) // SEGMENTS_SHARE)])
         survey = _Survey(window, numbers[0], self._log.flushes.start_segment)
@@ -191,14 +196,14 @@ class Reclaiming:
         self._log.flushes.release(chosen)
         self._given_up.append((chosen, self.carried_bytes))
 
-    # What is there
+    # Scanning locations
 
     def _numbers(self) -> list[int]:
-        """Return the files that were not given up, oldest first. Others may be there for long: somebody pins them."""
+        """Return the unreleased segments, oldest first. Released ones may remain for long if they are pinned."""
         return [number for number in self._log.segments.numbers() if number > self._log.flushes.released]
 
     def _look_at(self, shard: int, survey: _Survey) -> Iterator[bool]:
-        """Sort a shard's locations: needed by Raft, needed by the state, or by nobody, then they go."""
+        """Classify a shard's locations as needed by Raft or by the state, and delete the rest."""
         generation = (yield from self._state(shard)).generation
         memory = self._log.durable(shard).memory
         applied = stored_applied(self._store, shard, generation)
@@ -208,11 +213,11 @@ class Reclaiming:
         while not is_last:
             state = yield from self._state(shard)
             base_index = self._log.durable(shard).base.index
-            # The log grows meanwhile, and each page is to be bounded.
+            # Reread the last index, because the log grows meanwhile and each page must stay bounded.
             page = look(self._store, state.view, shard, after, last_place(self._store, self._log, shard, generation))
             gone = [index for index, _ in page.places if index <= base_index and index not in page.needed]
             if gone and not self._store.write([(location_key(shard, index), None) for index in gone]):
-                # The same page again, as it is then: to begin anew may cost hours.
+                # Reread this page and retry. Restarting the pass could cost hours.
                 yield True
                 continue
             for index, location in page.places:
@@ -229,10 +234,10 @@ class Reclaiming:
         note_first_place(self._store, shard, memory, known, min(first, applied + 1))
 
     def _state(self, shard: int) -> Generator[bool, None, State]:
-        """Return a shard's state once the store has all of it: what it does not need then it will not after a crash.
+        """Return a shard's state once it is all in the store, so that a crash cannot make a dead body live again.
 
-        The present one counts until the record that begins another is durable: on a full disk only what goes here may
-        make room for that.
+        The current generation counts until the record that replaces it is durable. On a full disk, only compaction may
+        be able to free the space for that record.
         """
         while not (state := self._states[shard]).flush_writes():
             yield False
@@ -240,10 +245,10 @@ class Reclaiming:
             raise _Switched
         return state
 
-    # What may go
+    # Choosing segments
 
     def _drop_prefixes(self, numbers: list[int], survey: _Survey) -> None:
-        """Let Raft forget what lies in files that neither a start nor a follower within bounds will read again."""
+        """Compact the Raft logs past segments that neither recovery nor a follower within the lag limit will read."""
         until = self._kept_from(numbers)
         ends: dict[int, int] = {}
         for (shard, segment), last in survey.raft_last.items():
@@ -255,7 +260,7 @@ class Reclaiming:
                 self._on_prefix(shard, index)
 
     def _kept_from(self, numbers: list[int]) -> int:
-        """Return the oldest file that is kept whole for Raft."""
+        """Return the oldest segment that is kept intact for Raft."""
         kept, until = 0, self._log.flushes.start_segment
         for number in reversed(numbers):
             if kept >= self.kept_bytes:
@@ -264,11 +269,11 @@ class Reclaiming:
         return min(until, numbers[0] if numbers else until)
 
     def _choose(self, numbers: list[int], survey: _Survey) -> int:
-        """Return up to which file all may go, 0 if none."""
+        """Return the last segment to compact in this pass, or 0 for none."""
         limit = min(survey.start_segment, survey.raft_first)
         least_share = CARRY_SHARE_PRESSED if self.is_pressed else CARRY_SHARE_SHORT if self.is_short else 0
         share = max(self._carry_share, least_share)
-        # Copies go into the newest file first, whose room the disk counts as taken.
+        # Copies first fill the newest segment's preallocated space, which the disk counts as used.
         free_bytes = max(self.free_bytes + self._log.flushes.reserved_bytes, 0)
         live_max = max(min(free_bytes // FREE_SHARE, COPIED_BYTES_MAX) - self._held_bytes(), 0)
         chosen = size = live = 0
@@ -282,16 +287,16 @@ class Reclaiming:
         return chosen
 
     def _held_bytes(self) -> int:
-        """Return how much was copied out of files that were given up and are still there."""
+        """Return the bytes copied out of segments that are released but not yet deleted."""
         first = self._log.segments.numbers()[0]
         while self._given_up and self._given_up[0][0] < first:
             self._carried_before = self._given_up.popleft()[1]
         return self.carried_bytes - self._carried_before if self._given_up else 0
 
-    # Carrying forward
+    # Copying live bodies
 
     def _carry(self, entries: list[tuple[int, int, Location]]) -> Iterator[bool]:
-        """Copy what is needed; each batch of copies is synced before the store is told."""
+        """Copy the live bodies. Each batch is synced before its locations are updated."""
         self.damaged_segment = 0
         damaged = 0
         copies: list[tuple[BodyCopy, Location]] = []
@@ -299,7 +304,7 @@ class Reclaiming:
         for shard, index, location in entries:
             state = yield from self._state(shard)
             if not lookup.is_body_needed(state.view, index):
-                # Since the look at it; the store has the state that says so.
+                # The body became dead after the scan, and the store already has the state that says so.
                 gone = [(location_key(shard, index), None)]
                 while self._is_at(shard, index, location) and not self._store.write(gone):
                     yield False
@@ -326,14 +331,14 @@ class Reclaiming:
         yield from self._point_at(copies)
 
     def doubt_damage(self) -> None:
-        """Read one damaged body again in the next pass: the disk may only have had a bad moment."""
+        """Retry one damaged body in the next pass, in case the read error was transient."""
         if self._damaged:
             del self._damaged[next(iter(self._damaged))]
 
     def _body(self, shard: int, index: int, location: Location) -> Generator[bool, None, tuple[int, bytes] | None]:
-        """Return where in the entry's payload the bytes held begin, and these; None: they are damaged.
+        """Return the stored bytes of an entry and their offset in its payload, or None if they are damaged.
 
-        That is found out once, until `doubt_damage`: a disk that goes bad may hold the loop for half a minute.
+        Damage is remembered until `retry_damaged`, because a read from a failing disk can block the loop for 30 s.
         """
         if self._damaged.get((shard, index)) == location:
             return None
@@ -351,7 +356,7 @@ class Reclaiming:
         return reader.start, bytes(body)
 
     def _point_at(self, copies: list[tuple[BodyCopy, Location]]) -> Iterator[bool]:
-        """Wait for the copies to be durable, then tell the store where the bytes are now."""
+        """Wait until the copies are durable, then point the store's locations to them."""
         while any(copy.round > self._log.round_synced for copy, _ in copies):
             yield False
         pairs: list[Pair] = [copy.pair() for copy, location in copies if self._is_at(copy.shard, copy.index, location)]
@@ -359,6 +364,6 @@ class Reclaiming:
             yield False
 
     def _is_at(self, shard: int, index: int, location: Location) -> bool:
-        """Whether the store still says that an entry's bytes are there: a repair, or another snapshot, may differ."""
+        """Return whether the store still has this location for the entry. A repair or snapshot may have changed it."""
         value = self._store.get(location_key(shard, index))
         return value is not None and decode_location(value) == location

@@ -1,11 +1,10 @@
-"""The scrub: reads everything in the log that is still needed, and finds what the disk has lost before somebody asks.
+"""The scrub reads all live data in the log to find damage before a reader does.
 
-Rule 1. It goes by what the store says must be there, not by what the files say is: damage may have hit the very bytes
-that say where a record is.
-Rule 2. It reads what is on the medium, not what a cache remembers of it, and leaves no trace in the cache.
-Rule 3. What it finds it only reports. The repair asks the other nodes; nothing is served, freed or decided by a scrub.
-Rule 4. How far it came is in the store: a pass goes on after a start, for a log may be larger than what can be read
-between two. What it says twice, or not before the next pass, does no harm.
+- It follows the locations in the store and not the record headers, because the headers may be what is damaged.
+- It reads from the device, neither using nor filling the page cache.
+- It only reports damage. Repair fetches the bytes from peers; the scrub serves, frees and decides nothing.
+- Its progress is saved in the store, so a pass resumes after a restart: the log may be too large to read in one run. A
+  duplicate report, or one delayed until the next pass, is harmless.
 """
 
 from __future__ import annotations
@@ -26,15 +25,15 @@ from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.segments import segment_name
 
 WINDOW_BYTES = 128 << 10
-"""Read at once: small records lie beside each other."""
+"""Read-ahead size. Small records are usually adjacent."""
 WORK_BYTES = 512 << 10
-"""Of bodies checked in one piece of work, unless one is larger."""
+"""Most body bytes checked in one unit of work, unless a single body is larger."""
 _POSITION = struct.Struct(">HQQ")
 
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """The bytes of one entry, and where they should be; None: the store does not know, though they are needed."""
+    """A body to check. `location` is None if the body is needed but the store has no location for it."""
 
     shard: int
     index: int
@@ -43,7 +42,7 @@ class Item:
 
 @dataclass(slots=True)
 class Work:
-    """What is to be checked in one go, outside of the loop: it touches nothing but files. `damaged` is its outcome."""
+    """A unit of work that touches only files and runs outside the event loop. `damaged` holds the result."""
 
     items: list[Item]
     salts: dict[int, int]
@@ -51,7 +50,7 @@ class Work:
     read_bytes: int = 0
 
     def run(self, disk: Disk) -> None:
-        """Read all of it; what is not what was written is in `damaged` afterwards. Raises OSError for other faults."""
+        """Verify every item and add the invalid ones to `damaged`. Raises OSError for errors other than data loss."""
         medium = _Medium(disk, self.salts)
         try:
             for item in self.items:
@@ -63,7 +62,7 @@ class Work:
 
 
 class Scrubbing:
-    """One node's pass over its log. `next` says what to check, `done` takes what came of it; both on the loop."""
+    """One node's scrub pass. `next` returns work and `done` takes its result; both run on the event loop."""
 
     def __init__(self, log: NodeLog, store: Store, states: Mapping[int, State]) -> None:
         self._log = log
@@ -74,7 +73,7 @@ class Scrubbing:
         self.damaged_bodies = 0
 
     def next(self) -> Work | None:
-        """Return the next piece of work, which may be empty; None: the pass is over."""
+        """Return the next unit of work, which may be empty, or None when the pass is complete."""
         shards = [shard for shard in sorted(self._states) if shard >= self._shard]
         if not shards:
             return None
@@ -107,19 +106,19 @@ class Scrubbing:
         return work
 
     def done(self, work: Work) -> list[Item]:
-        """Return what is damaged and still where it was looked for."""
+        """Return the damaged items that are still needed and have not moved."""
         self.read_bytes += work.read_bytes
         found = [item for item in work.damaged if self._is_there(item)]
         self.damaged_bodies += len(found)
         return found
 
     def finish(self, now_ms: int) -> None:
-        """The pass is over at this time by the machine's clock; the next one begins at the beginning."""
+        """Record that the pass ended at this wall-clock time, and rewind for the next pass."""
         self.finished_ms = now_ms
         self._move(0, 0)
 
     def _is_there(self, item: Item) -> bool:
-        """Whether the store says of it what it said: it may have been carried away, repaired, or be needed no more."""
+        """Return whether the item is still needed at that location. Compaction or repair may have moved it."""
         state = self._states[item.shard]
         page = look(self._store, state.view, item.shard, item.index - 1, item.index)
         if dict(page.places).get(item.index) != item.location:
@@ -128,17 +127,17 @@ class Scrubbing:
 
     def _load(self) -> tuple[int, int, int]:
         value = self._store.get(scrub_key())
-        # What is no position costs a pass from the beginning, and no node its start.
+        # An invalid position only restarts the pass. It must not prevent the node from starting.
         return (0, 0, 0) if value is None or len(value) != _POSITION.size else _POSITION.unpack(value)
 
     def _move(self, shard: int, after: int) -> None:
         self._shard, self._after = shard, after
-        # A stalled store does not take it: then a start goes on from further back.
+        # If the store is stalled this write is dropped, and a restart resumes from further back.
         self._store.write([(scrub_key(), _POSITION.pack(min(shard, 0xFFFF), after, self.finished_ms))])
 
 
 class _Medium:
-    """The files of the log as they are on the medium; serves small reads out of one large one. Used in one thread."""
+    """Reads segments directly from the device, serving small reads from a read-ahead buffer. Single-threaded."""
 
     def __init__(self, disk: Disk, salts: Mapping[int, int]) -> None:
         self._disk = disk
@@ -171,7 +170,7 @@ class _Medium:
             except OSError as error:
                 if error.errno not in LOST:
                     raise
-            # A disk tries for up to half a minute to read a bad block, each time: nobody is to meet it on the way.
+            # Each read of a bad block can take 30 s, so stop reading ahead within this range.
             self._bad_until = offset + max(length, WINDOW_BYTES)
         return file.read(offset, length)
 

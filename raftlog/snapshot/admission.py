@@ -1,13 +1,14 @@
-"""Which new copies of shards a node's disk takes: those that fit.
+"""Admits a new replica only if it fits on the node's disk.
 
-Where a node comes or goes the others get copies, too, and give theirs up only once somebody else has got them. All
-shards share one log: if that finds no room, none of them can be written here any more, nor anything be given up.
+When a node joins or leaves, other nodes receive replicas too, and they drop their old ones only after those are placed
+elsewhere. All shards share one log, so if it runs out of space no shard can write or be removed here.
 
-Rule 1: a new copy begins where it fits beside what is still to come of others, and leaves room for what is written
-meanwhile. Else its sender asks again later.
-Rule 2: what has begun goes on, also where new messages are refused. Where only what frees room is taken for longer than
-a moment it is given up, for it keeps files of the log. It begins again by rule 1: nothing comes in a circle.
-Rule 3: nobody counts on a new copy. What has a state or a vote here, and the metadata, never wait for room.
+- A transfer starts only if it fits beside the outstanding bytes of other transfers, with a margin for concurrent
+  writes. Otherwise the sender retries later.
+- A started transfer continues even while new messages are rejected. If the disk accepts only space-freeing commands for
+  more than a moment, the transfer is aborted, because it retains log segments. It must then be admitted again, so it
+  cannot loop.
+- No quorum depends on a new replica. Replicas with state or a vote, and the metadata shard, never wait for space.
 """
 
 from __future__ import annotations
@@ -20,17 +21,26 @@ from tallymq.raftlog.errors import Taken
 LOG = logging.getLogger(__name__)
 
 MARGIN_SHARE = 20
-"""This part of the disk is left free, or so much as `MARGIN_COPIES` of what comes: little fits on a full disk, too."""
+"""The margin is the disk size divided by this, or `MARGIN_COPIES` times the replica's size if that is less, so that a
+small replica fits on a nearly full disk.
+"""
 MARGIN_COPIES = 16
 FULL_MS_MAX = 5_000
-"""So long what came is kept where only what frees room is taken: a short dip is to cost nothing."""
+"""How long a partial transfer survives while only space-freeing commands are accepted. A brief dip costs nothing."""
 REFUSES_MS = 60_000
-"""So long after a refusal a copy counts as waiting. Its sender asks again after two election time-outs, or later, where
-others have its slot."""
+"""How long a replica counts as waiting after a rejection.
+
+The sender retries after two election timeouts, or later if its slots are busy.
+"""
 
 
 class Intake:
-    """One node's. `taken()`: what its disk still takes, None for everything; `free_bytes()`: what copies may have."""
+    """Replica admission for one node.
+
+    Args:
+        taken: Returns which commands the disk still accepts, or None for all.
+        free_bytes: Returns the space available to new replicas.
+    """
 
     def __init__(
         self,
@@ -41,13 +51,13 @@ class Intake:
     ) -> None:
         self._taken, self._free_bytes, self._now_ms = taken, free_bytes, now_ms
         self._margin_bytes = disk_bytes // MARGIN_SHARE
-        # What is still to come of each shard's copy.
+        # Outstanding bytes of each shard's transfer.
         self._coming: dict[int, int] = {}
         self._had_room_ms = now_ms()
         self._refused_ms = self._had_room_ms - REFUSES_MS
 
     def may_come(self, shard: int, size_bytes: int, *, has_begun: bool) -> bool:
-        """Whether a copy of about that size has begun, or fits. If so it has its room until it `ended`."""
+        """Admit a transfer of about this size if it has started or fits, and reserve its space until `ended`."""
         if shard not in self._coming:
             left_bytes = self._free_bytes() - sum(self._coming.values()) - size_bytes
             fits = self._taken() is None and left_bytes >= min(self._margin_bytes, MARGIN_COPIES * size_bytes)
@@ -59,27 +69,27 @@ class Intake:
 
     @property
     def refuses(self) -> bool:
-        """Whether a copy waits for room: its sender asks again and again."""
+        """Whether a replica is waiting for space while its sender keeps retrying."""
         return self._now_ms() - self._refused_ms < REFUSES_MS
 
     def came(self, shard: int, size_bytes: int) -> None:
-        """So much of a copy is here."""
+        """Record that this many bytes of a transfer have arrived."""
         self._coming[shard] = max(self._coming.get(shard, 0) - size_bytes, 0)
 
     def may_go_on(self) -> bool:
-        """Whether more is taken of what has begun."""
+        """Return whether started transfers may continue."""
         if self._taken() not in (None, Taken.KNOWN):
             return False
         self._had_room_ms = self._now_ms()
         return True
 
     def may_stay(self, shard: int) -> bool:
-        """Whether what came of it is kept; ask once a second."""
+        """Return whether a partial transfer may be kept. Call once a second."""
         if self.may_go_on() or self._now_ms() - self._had_room_ms < FULL_MS_MAX:
             return True
         LOG.warning("what came of a copy of shard %d is given up for want of room; it begins again once it fits", shard)
         return False
 
     def ended(self, shard: int) -> None:
-        """Nothing of this shard's is on its way here any more."""
+        """Release the reservation of a shard whose transfer has ended."""
         self._coming.pop(shard, None)

@@ -1,6 +1,6 @@
-"""What the sender of a snapshot cannot read and the others are asked for: waited for, but seconds in all.
+"""Lets a snapshot's sender wait, for a few seconds in total, for the repair of bodies that it cannot read.
 
-What did not come in that time is left out: the receiver asks for it as soon as it has the state.
+A body that is not repaired in time is omitted, and the receiver requests it after installing the state.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from collections.abc import Callable
 from tallymq.raftlog.snapshot.repair import Repair
 
 WAIT_MS_MAX = 5_000
-"""With one view of the state, whatever number of bodies is damaged: other followers wait."""
+"""Total wait per view of the state, however many bodies are damaged, because other followers are queued."""
 
 
 class Awaited:
-    """One body at a time. `index` is the last that was asked for: where it was first it cannot be read."""
+    """Waits for one body at a time. `index` is the last one requested, whose original location is unreadable."""
 
     def __init__(self, repair: Repair, now_ms: Callable[[], int]) -> None:
         self.index = 0
@@ -24,7 +24,7 @@ class Awaited:
         self._left_ms = WAIT_MS_MAX
 
     def ask(self, index: int) -> bool:
-        """Have the others asked for a body; False if they were, or if there is no time left to wait for it."""
+        """Request the repair of a body. Return False if it was already requested or the wait budget is spent."""
         if index == self.index or self._left_ms <= 0:
             return False
         self.index, self._since_ms = index, self._now_ms()
@@ -32,13 +32,13 @@ class Awaited:
         return True
 
     def is_coming(self, index: int) -> bool:
-        """Whether to wait for this body: somebody was asked for it, and there is time left."""
+        """Return whether to keep waiting for this body: a request is in flight and time remains."""
         if index != self.index or self._since_ms is None:
             return False
         return self._repair.is_asked(index) and self._now_ms() - self._since_ms < self._left_ms
 
     def waited(self) -> None:
-        """There is nothing to wait for any more."""
+        """End the current wait and charge it to the budget."""
         if self._since_ms is not None:
             self._left_ms -= self._now_ms() - self._since_ms
             self._since_ms = None

@@ -1,4 +1,4 @@
-"""Puts the parts of bodies together at the receiving end, and believes none of them before its checksum."""
+"""Reassembles bodies from chunks on the receiver, and accepts each only after verifying its checksum."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from tallymq.raftlog.wal.bodies import BodyCopy
 
 
 class VoidSnapshot(Exception):
-    """What came cannot be part of a snapshot; nothing of it is kept."""
+    """The received data is not a valid snapshot, and all of it is discarded."""
 
 
 class Landing(msgspec.Struct, frozen=True):
-    """Bodies on their way to the disk: once `round` is synced, the store may refer to them."""
+    """Bodies appended to the log. The store may refer to them once `group_commit` is synced."""
 
     round: int
     number: int
@@ -24,12 +24,12 @@ class Landing(msgspec.Struct, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        """Of the bodies."""
+        """Total size of the bodies."""
         return sum(copy.length for copy in self.copies)
 
 
 class Assembly:
-    """One body at a time, by ascending index. Holds at most one whole body."""
+    """Reassembles one body at a time, by ascending index. Buffers at most one body."""
 
     def __init__(self, bodies_after: int = 0) -> None:
         self.last_index = bodies_after
@@ -37,20 +37,20 @@ class Assembly:
 
     @property
     def is_open(self) -> bool:
-        """Whether a body was begun and not ended."""
+        """Whether a body is partly received."""
         return bool(self._parts)
 
     def take(self, piece: BodyPiece, stage: Stage) -> bytes | None:
-        """Take the next part; return the body if that was its last. Raises VoidSnapshot for what does not fit."""
+        """Add the next chunk and return the body if it is complete. Raises InvalidSnapshot for an invalid chunk."""
         if not self.last_index < piece.index <= stage.index:
             raise VoidSnapshot
         if piece.damaged:
-            # The sender cannot read it, nor had it from others in time.
+            # The sender could neither read the body nor repair it in time.
             self.last_index = piece.index
             self._parts.clear()
             return None
         if piece.offset == 0:
-            # Also once more: the sender found it damaged on the way, and got it from others.
+            # This may be a restart: the sender found damage midway and repaired the body.
             self._parts.clear()
         if not (self._follows(piece) and piece.term <= stage.term):
             raise VoidSnapshot

@@ -1,9 +1,9 @@
-"""Bytes of what nodes say about snapshots: `crc32c | header length | protobuf header | raw bytes`, all little-endian.
+"""Wire format of snapshot messages: `crc32c | header length | protobuf header | raw bytes`, little-endian.
 
-Rule 1: a peer may be hostile: every length, count and number is checked before it is used, and nothing is copied that
-was not. What does not fit is a DecodeError; nothing of the frame was used then.
-Rule 2: the checksum covers the whole frame, so what a node's memory or a link without TLS spoilt is found here.
-Rule 3: keys are those of the rules, without a shard's prefix: no peer can name a key outside the state it sends.
+- Peers are untrusted. Every length, count and number is checked before it is used or anything is copied by it. An
+  invalid frame raises DecodeError, and no part of it is used.
+- The checksum covers the whole frame, which catches corruption in memory or on a link without TLS.
+- Keys are state machine keys without the shard prefix, so a peer cannot address keys outside the state it sends.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from tallymq.raftlog.transport.codec import NUMBER_MAX, DecodeError
 FORMAT_VERSION = 1
 HEADER_BYTES_MAX = 1 << 20
 PIECES_MAX = 4096
-"""Bodies, or pairs, in one message."""
+"""Most bodies or pairs in one message."""
 KEY_BYTES_MAX = 4096
-"""Of the rules' keys: names of topics and groups, and some numbers."""
+"""Longest state machine key. Keys consist of topic and group names and a few numbers."""
 MEMBER_BYTES_MAX = 128
 DIGEST_BYTES = 32
 
@@ -121,7 +121,7 @@ def _fill_pieces(header: snapshot_pb2.Pieces, message: Pieces) -> list[bytes]:
 
 
 def decode_snapshot(payload: Payload) -> Envelope:
-    """Read the payload of one frame. Raises DecodeError for anything that `encode_snapshot` would not have made."""
+    """Decode one frame's payload. Raises DecodeError for anything that `encode_snapshot` could not have produced."""
     whole = memoryview(payload)
     if len(whole) > FRAME_BYTES_MAX or len(whole) < _CRC.size + _LENGTH.size:
         raise DecodeError(f"a snapshot's frame of {len(whole)} bytes")
@@ -168,7 +168,7 @@ def _message(header: snapshot_pb2.SnapshotFrame, raw: memoryview) -> SnapshotMes
 
 
 def _answer(kind: str | None, header: snapshot_pb2.SnapshotFrame) -> SnapshotMessage:
-    """Read what a follower says."""
+    """Decode a follower's reply."""
     attempt = header.attempt
     match kind:
         case "want":

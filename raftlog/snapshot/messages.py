@@ -1,4 +1,4 @@
-"""What nodes say to each other about snapshots and damaged bodies. Values; `snapshot_codec` has their bytes."""
+"""Peer messages for snapshot transfer and body repair. `codec` defines their wire format."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from tallymq.raftlog.raft.messages import Struct
 
 
 class Offer(Struct, frozen=True):
-    """Leader to follower: the state after entry `index` of term `base_term` can be had.
+    """Leader to follower: offers the state after entry `index` of term `base_term`.
 
-    `stamped_ms` is the newest time stamped up to it; `configuration` the shard's members then, opaque here;
-    `state_format` what the state holds (`state_format.STATE_FORMAT`); `size_bytes` about how much it is, 0 if that is
-    not known.
+    Attributes:
+        configuration: The shard's encoded membership at that index.
+        stamped_ms: The latest timestamp up to that index.
+        state_format: The state's format version (`state_format.STATE_FORMAT`).
+        size_bytes: The estimated size, or 0 if unknown.
     """
 
     attempt: int
@@ -24,7 +26,7 @@ class Offer(Struct, frozen=True):
 
 
 class Want(Struct, frozen=True):
-    """Follower to leader: bodies up to an entry, and pairs up to a key ("" for none), are there already."""
+    """Follower to leader: resume after this body index and this key (empty for none), which are already stored."""
 
     attempt: int
     bodies_after: int = 0
@@ -32,9 +34,9 @@ class Want(Struct, frozen=True):
 
 
 class BodyPiece(Struct, frozen=True):
-    """Part of the bytes an entry carries: `data` lies at `offset` of the body, which begins at `start` of the payload.
+    """A chunk of a body. `data` is at `offset` in the body, and the body is at `start` in the entry's payload.
 
-    `crc32c` is of the whole body, and counts with its last part only; `damaged`: the parts that came are void.
+    `crc32c` covers the whole body and is valid only in the last chunk. `damaged` cancels the body's earlier chunks.
     """
 
     index: int
@@ -48,12 +50,12 @@ class BodyPiece(Struct, frozen=True):
 
     @property
     def is_last(self) -> bool:
-        """Whether the body ends with this part."""
+        """Whether this is the body's last chunk."""
         return self.offset + len(self.data) == self.total_length
 
 
 class Pieces(Struct, frozen=True):
-    """Leader to follower: bodies by ascending index, or pairs of the rules' state by ascending key; never both."""
+    """Leader to follower: either bodies by ascending index or state pairs by ascending key, never both."""
 
     attempt: int
     number: int
@@ -62,7 +64,7 @@ class Pieces(Struct, frozen=True):
 
 
 class Ending(Struct, frozen=True):
-    """Leader to follower: that was all; how many pairs the state has, and the digest of them."""
+    """Leader to follower: ends the transfer, with the count and digest of the state's pairs."""
 
     attempt: int
     number: int
@@ -71,33 +73,33 @@ class Ending(Struct, frozen=True):
 
 
 class Ack(Struct, frozen=True):
-    """Follower to leader: all up to this number is stored."""
+    """Follower to leader: all messages through `number` are stored."""
 
     attempt: int
     number: int
 
 
 class Installed(Struct, frozen=True):
-    """Follower to leader: applied up to here, through this snapshot or before it."""
+    """Follower to leader: the follower has applied through `index`, from this snapshot or earlier."""
 
     attempt: int
     index: int
 
 
 class Refused(Struct, frozen=True):
-    """Follower to leader: what came is void, or there is no room for it now."""
+    """Follower to leader: the snapshot is invalid, or cannot be accepted now."""
 
     attempt: int
 
 
 class BodyWanted(Struct, frozen=True):
-    """Asks any member for the bytes of an entry."""
+    """Requests the bytes of an entry from any member."""
 
     index: int
 
 
 class BodyFound(Struct, frozen=True):
-    """The answer: the bytes from `start` of its payload; `found` False: they cannot be had there either."""
+    """Reply to `BodyWanted`: the payload bytes from `start`. `found` is False if the peer cannot supply them."""
 
     index: int
     entry_term: int = 0
@@ -107,7 +109,7 @@ class BodyFound(Struct, frozen=True):
 
 
 def size_bytes(message: Pieces | Ending) -> int:
-    """Return the raw bytes of a message."""
+    """Return the size of a message's raw bytes."""
     if isinstance(message, Ending):
         return 0
     bodies = sum(len(body.data) for body in message.bodies)
@@ -118,7 +120,7 @@ SnapshotMessage = Offer | Want | Pieces | Ending | Ack | Installed | Refused | B
 
 
 class Envelope(Struct, frozen=True):
-    """A message with who says it to whom, in member ids, about which shard, in which term."""
+    """A message with its shard, the member IDs of its sender and recipient, and the term."""
 
     shard: int
     from_member: str

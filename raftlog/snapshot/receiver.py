@@ -1,14 +1,14 @@
-"""The receiving end of a snapshot: collects it beside the state in use, checks it, and switches by one synced record.
+"""Receives a snapshot: stages it beside the live state, verifies it and switches to it with one synced record.
 
-Rule 1: until the base is durable the old state is the state; from then on the new one is. There is no time between.
-Rule 2: nothing is acknowledged to the sender that a crash would leave half done: bodies are synced before the store
-refers to them, and the record of how far it came is written with what came.
-Rule 3: a snapshot not above what is applied here is not needed; term and vote are never touched by one.
-Rule 4: what comes is believed only as far as it was checked: order, bounds, checksums, and at the end the digest of
-what the store gives back.
-Rule 5: what nobody goes on with goes, for it keeps every later file of the log. A node that was taken out while it was
-away does not know that it is out: it had its name from the leader alone.
-Rule 6: who takes no snapshot, for its shard has stopped or its log is full, says so: the sender keeps files for it.
+- The switch is atomic. The old state is live until the base record is durable, and the new state from then on.
+- Nothing is acknowledged that a crash could leave half done. Bodies are synced before the store refers to them, and the
+  progress record is written in the same batch as the data it describes.
+- A snapshot at or below the applied index is not needed. A snapshot never changes the term or vote.
+- Received data is trusted only as far as it is verified: order, bounds, checksums, and finally the digest of the pairs
+  read back from the store.
+- An abandoned transfer is discarded, because it retains every later log segment. A node that was removed while offline
+  does not know of its removal, as only the leader had told it its member ID.
+- A receiver whose shard has stopped or whose log is full rejects the offer, because the sender retains segments for it.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ from tallymq.raftlog.wal.payloads import Base
 
 STALLED_RETRY_MS = 20
 WAITING_MAX = 64
-"""Messages that came and wait for the disk or the store; the sender's window allows fewer."""
+"""Most messages queued for the disk or store. The sender's window allows fewer."""
 
 
 class Phase(Enum):
-    """What a receiver does."""
+    """The phases of receiving a snapshot."""
 
     IDLE = "idle"
     COLLECTING = "collecting"
@@ -56,7 +56,7 @@ class Phase(Enum):
 
 
 class Receiver:
-    """One shard's receiving end. Driven by messages, ticks and syncs."""
+    """The snapshot receiver of one shard. Driven by messages, ticks and syncs."""
 
     def __init__(self, parts: Parts, settings: SnapshotSettings, repair: Repair) -> None:
         self._parts = parts
@@ -71,7 +71,7 @@ class Receiver:
         self._stored = 0
         self._waiting: deque[Pieces | Ending] = deque()
         self._unsynced: deque[Landing] = deque()
-        # The last round with a body of any stage, also of one that is given up.
+        # The last group commit with a body from any transfer, including an abandoned one.
         self._bodies_round = 0
         self._assembly = Assembly()
         self._ending: Ending | None = None
@@ -82,10 +82,10 @@ class Receiver:
         self._ticked_ms = 0
         self._begun_ms = parts.now_ms()
 
-    # What comes in
+    # Incoming messages
 
     def take(self, peer: str, envelope: Envelope) -> None:
-        """Take a leader's word."""
+        """Handle a message from the leader."""
         if isinstance(envelope.message, Offer):
             self._take_offer(peer, envelope.term, envelope.message)
         elif isinstance(envelope.message, Pieces | Ending):
@@ -101,7 +101,7 @@ class Receiver:
             return
         self._from = (peer, term, offer.attempt)
         if self.phase in (Phase.CHECKING, Phase.FLUSHING):
-            # Nearly there. Whoever leads now hears of it.
+            # The current snapshot is almost installed. The result goes to the current leader.
             return
         if not STATE_FORMAT_MIN <= offer.state_format <= STATE_FORMAT_MAX:
             self._say(Refused(offer.attempt))
@@ -111,7 +111,7 @@ class Receiver:
             self._say(Installed(offer.attempt, parts.replica.applied_index))
             return
         if self._unsynced or parts.log.round_synced < self._bodies_round:
-            # Disk or store take nothing now, or not at once: it would be sent and written once more with each offer.
+            # The disk or store is stalled or slow. Accepting would resend and rewrite the same bodies on every offer.
             if parts.log.is_full:
                 self._say(Refused(offer.attempt))
             return
@@ -119,23 +119,23 @@ class Receiver:
             self._say(Refused(offer.attempt))
             return
         if self._begin(offer) and self.stage is not None:
-            # Else the store is stalled, and the offer is made again.
+            # Otherwise the store is stalled, and the leader repeats the offer.
             self._say(Want(offer.attempt, self.stage.bodies_after, self.stage.pairs_after))
 
     def _begin(self, offer: Offer) -> bool:
-        """Go on with what is there of this snapshot, or begin it; False: the store is stalled."""
+        """Resume or start staging this snapshot. Return False if the store is stalled."""
         stage, parts = self.stage, self._parts
         if (raised := raised_to(parts.store, offer.state_format)) and not parts.store.write(raised):
             return False
         if stage is None or (stage.index, stage.term) != (offer.index, offer.base_term):
-            # Bodies never change, and what a later state needs of them an earlier one needed too. They may have taken
-            # days: where the store stalls now, they are there for the next offer.
+            # Keep the bodies: they are immutable, and an earlier state needs all of its bodies that a later one needs.
+            # They may have taken days to arrive, so they also stay for the next offer if the store stalls now.
             kept = replace(stage, pairs_after=b"") if stage is not None and stage.index <= offer.index else None
             generation = parts.replica.generation + 1
             bodies_after = max(kept.bodies_after if kept is not None else 0, parts.replica.applied_index)
             begun = Stage(offer.index, offer.base_term, generation, bodies_after, offer.stamped_ms, offer.configuration)
             self.phase, self.stage = Phase.IDLE, kept
-            # Nothing of the former one is to be written, also where this one cannot begin yet.
+            # Drop the previous snapshot's queued data, even if this one cannot start yet.
             self._reset()
             if not self._make_way(begun, kept):
                 parts.intake.ended(parts.shard)
@@ -147,13 +147,13 @@ class Receiver:
         return True
 
     def _make_way(self, begun: Stage, kept: Stage | None) -> bool:
-        """Sweep what an earlier stage left but for the bodies of `kept`, then write the record of what begins."""
+        """Delete the remains of an earlier stage, except the bodies of `kept`, then write the new stage record."""
         parts, replica = self._parts, self._parts.replica
         self._swept = sweep(parts.store, parts.shard, replica.generation, replica.applied_index, kept=kept)
         return self._swept and parts.store.write([(stage_key(parts.shard), encode_stage(begun))])
 
     def _reset(self) -> None:
-        """Forget what came and is not stored."""
+        """Drop received data that is not stored yet."""
         self._waiting.clear()
         self._unsynced.clear()
         self._ending = None
@@ -165,26 +165,26 @@ class Receiver:
         if self.phase is not Phase.COLLECTING or (peer, term, message.attempt) != self._from:
             return
         if message.number != self._expected or not self._has_room():
-            # Something before it was lost: the sender hears nothing, and offers again.
+            # A message was lost or cannot be buffered. The sender gets no ack and repeats its offer.
             return
         if not self._parts.place.heard_leader(peer, term):
             return
         self._expected += 1
         self._parts.intake.came(self._parts.shard, size_bytes(message))
-        # Many may come at once: each has its turn.
+        # Many messages may arrive at once. Each is processed in its own time slice.
         self._waiting.append(message)
 
     def _has_room(self) -> bool:
-        """Whether the disk has, and what waits is no more than a sender's window, or what a hostile one gets."""
+        """Return whether the disk has space and the backlog is within the limits, which also bound a hostile sender."""
         if self._parts.is_new and not self._parts.intake.may_go_on():
             return False
         held = sum(size_bytes(message) for message in self._waiting) + sum(item.size_bytes for item in self._unsynced)
         return len(self._waiting) < WAITING_MAX and held <= 2 * self._settings.window_bytes
 
-    # What is made of it
+    # Processing
 
     def tick(self) -> None:
-        """Do the next slice of what there is to do."""
+        """Run the next slice of work."""
         self._ticked_ms = self._parts.now_ms()
         if self.phase not in (Phase.IDLE, Phase.SWITCHING) and self._parts.place.is_stopped:
             self._void()
@@ -204,7 +204,7 @@ class Receiver:
 
     @property
     def next_deadline_ms(self) -> int:
-        """When `tick` has something to do at the latest."""
+        """The latest time at which `tick` must run."""
         has_more = self._has_synced() or self._has_next()
         if self.phase is Phase.CHECKING or (has_more and not self._is_stalled):
             return self._ticked_ms
@@ -214,28 +214,28 @@ class Receiver:
 
     @property
     def retry_ms(self) -> int:
-        """When to look again at what waits for the store."""
+        """When to retry work that is waiting for the store."""
         return self._ticked_ms + STALLED_RETRY_MS
 
     def _is_overtaken(self) -> bool:
-        """Whether this node came as far without the snapshot."""
+        """Return whether this node has applied up to the snapshot's index without it."""
         return self.stage is not None and self.stage.index <= self._parts.replica.applied_index
 
     def _may_stay(self) -> bool:
-        """Whether what came is of use, and there is room for it."""
+        """Return whether the staged data is still useful and there is space for it."""
         heard_ms = max(self._parts.place.heard_leader_ms, self._begun_ms)
         if self._is_overtaken() or self._ticked_ms - heard_ms >= self._settings.progress_ms_max:
-            # Whom no leader speaks to for so long is probably no member.
+            # A node that hears from no leader for this long is probably not a member.
             return False
         return not self._parts.is_new or self._parts.intake.may_stay(self._parts.shard)
 
     @property
     def is_busy(self) -> bool:
-        """Whether a snapshot is coming in."""
+        """Whether a snapshot is being received."""
         return self.phase is not Phase.IDLE
 
     def synced(self) -> None:
-        """Make use of what has become durable."""
+        """Process whatever has become durable."""
         if self.phase is Phase.SWITCHING:
             if self._parts.log.round_synced >= self._round:
                 self._switched()
@@ -255,12 +255,12 @@ class Receiver:
         return bool(self._unsynced) and self._unsynced[0].round <= self._parts.log.round_synced
 
     def _has_next(self) -> bool:
-        """Whether the next that waits may be taken: bodies are, while others are on their way to the disk."""
+        """Return whether the next queued message can be processed. Only bodies can while earlier ones are unsynced."""
         first = self._waiting[0] if self._waiting else None
         return first is not None and (not self._unsynced or (isinstance(first, Pieces) and bool(first.bodies)))
 
     def _advance(self) -> None:
-        """Take the next that waits, if disk and store allow; what came during a slow sync is the work of many turns."""
+        """Process one queued message if the disk and store allow. A backlog from a slow sync takes many slices."""
         try:
             if self._has_next() and self._take_next(self._waiting[0]):
                 self._waiting.popleft()
@@ -268,7 +268,7 @@ class Receiver:
             self._void()
 
     def _take_next(self, message: Pieces | Ending) -> bool:
-        """Take one message; False: not yet."""
+        """Process one message. Return False if it must be retried."""
         if isinstance(message, Pieces) and message.bodies:
             self._take_bodies(message)
             return True
@@ -291,7 +291,7 @@ class Receiver:
                 copies.append(log.append_body_copy(self._parts.shard, piece.index, piece.term, piece.start, body))
             elif piece.damaged:
                 self._repair.left_out(piece.index)
-        # Whatever came before is synced no later than this.
+        # All earlier bodies are synced no later than this group commit.
         self._bodies_round = log.round_open if copies else self._bodies_round
         self._unsynced.append(Landing(self._bodies_round, message.number, tuple(copies), self._assembly.last_index))
 
@@ -308,7 +308,7 @@ class Receiver:
         return True
 
     def _store(self, pairs: list[Pair], **changes: object) -> bool:
-        """Write pairs and how far that brings the stage, as one."""
+        """Write the pairs and the updated stage record in one batch."""
         stage = self.stage
         assert stage is not None
         further = replace(stage, **changes)
@@ -318,10 +318,10 @@ class Receiver:
             self.stage = further
         return not self._is_stalled
 
-    # The end
+    # Verification and installation
 
     def _check(self) -> None:
-        """Read a slice of what was stored; at the end it must be what was sent."""
+        """Read back a slice of the staged pairs. At the end, their digest must match the sender's."""
         stage, ending = self.stage, self._ending
         assert stage is not None
         assert ending is not None
@@ -343,7 +343,7 @@ class Receiver:
             self.phase = Phase.FLUSHING
 
     def _switch(self) -> None:
-        """Everything is on the disk: append the base that makes it the state."""
+        """Append the base record that installs the staged state, which is now fully durable."""
         parts, stage = self._parts, self.stage
         assert stage is not None
         if self._is_overtaken():
@@ -357,7 +357,7 @@ class Receiver:
         self.phase = Phase.SWITCHING
 
     def _switched(self) -> None:
-        """The base is durable: from here on the new state is the state."""
+        """Make the new state live, now that the base record is durable."""
         parts, stage = self._parts, self.stage
         assert stage is not None
         parts.replica.switch(stage.generation)
@@ -368,7 +368,7 @@ class Receiver:
         self._say(Installed(self._from[2], stage.index))
 
     def _void(self) -> None:
-        """What came is not what it should be: keep nothing of it, not even what was stored before."""
+        """Reject the snapshot and discard all of it, including what was stored earlier."""
         self._drop_stage()
         self._say(Refused(self._from[2]))
 
@@ -377,19 +377,19 @@ class Receiver:
             self.begin_anew()
 
     def begin_anew(self) -> None:
-        """Keep nothing of what came, and sweep what does not belong to the present state."""
+        """Discard the stage, and schedule the deletion of everything outside the live state."""
         self.phase, self.stage, self._swept = Phase.IDLE, None, False
         self._parts.intake.ended(self._parts.shard)
         self._reset()
 
-    # What goes out
+    # Outgoing messages
 
     def _acknowledge(self, number: int) -> None:
         self._stored = number
         self._say(Ack(self._from[2], number))
 
     def _keep_talking(self) -> None:
-        """The sender should know that there is work going on."""
+        """Repeat the last ack, so that the sender knows the receiver is still working."""
         if self._parts.now_ms() - self._said_ms >= self._settings.retry_ms // 2:
             self._say(Ack(self._from[2], self._stored))
 

@@ -1,14 +1,14 @@
-"""Damaged bodies: what a node cannot read of its own log it asks of the others, one after the other.
+"""Repairs bodies that are unreadable in the local log by requesting them from one peer after another.
 
-Rule 1: only bytes of entries that are applied here: what Raft still has to agree on is not repaired by asking.
-Rule 2: what comes covers exactly what was damaged, and is believed if it has the checksum that the state states of it.
-Where Raft or the scrub asks, no checksum is known (the damage may be in the record's own): then the other node's is
-believed, for an entry of one index and term that is applied on both is the same bytes. Nobody answers with another.
-Rule 3: a repair is a body copy: synced first, then the store is told where the bytes are now. No vote depends on it.
-Rule 4: few at a time, each node asked once until someone wants to read the body again; who was silent comes late, and
-who is not connected last.
-Rule 5: what a snapshot left out is asked for so slowly that a link holds the answers: it drops what is too much. Where
-somebody was silent all are asked once more.
+- Only locally applied entries are repaired. Entries that Raft has yet to commit are never fetched this way.
+- The replacement covers exactly the damaged bytes and must match the checksum in the state. For requests from Raft or
+  the scrub no checksum is known, as the record's own may be damaged. The peer's bytes are then trusted: an entry with
+  the same index and term that both nodes have applied is identical, and peers serve only applied entries.
+- A repair is a body copy, synced before the store's location is updated. No vote depends on it.
+- Few repairs run at once, and each peer is asked once until the body is read again. Peers that timed out are asked
+  later, and disconnected ones last.
+- Bodies omitted from a snapshot are requested slowly enough for the link to buffer the replies, because it drops any
+  excess. If a peer timed out, all peers are asked once more.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ LOG = logging.getLogger(__name__)
 
 WANTED_MAX = 256
 LEFT_OUT_MAX = 65_536
-"""Bodies that a snapshot came without; what is more the scrub finds."""
+"""Most bodies tracked as omitted from a snapshot. The scrub finds any others."""
 LEFT_OUT_AT_ONCE = 3
-"""Of these so many may be on their way here: as many of the largest entries as a link has room for."""
+"""Most omitted bodies in flight: the number of maximum-size entries that a link can buffer."""
 UNSYNCED_RETRY_MS = 20
 
 
 @dataclass(slots=True)
 class _Repairing:
-    """A body that is asked for: of all that was held of an entry, or for the bytes of one batch, or both."""
+    """A repair in progress, of an entry's stored bytes, of one batch in it, or both."""
 
     index: int
     reference: Reference | None
@@ -48,57 +48,57 @@ class _Repairing:
     asked: str = ""
     asked_ms: int = 0
     was_silent: bool = False
-    """Whether somebody who is connected did not answer."""
+    """Whether a connected peer failed to reply."""
     again: bool = False
-    """Whether all are to be asked once more then."""
+    """Whether to ask all peers once more in that case."""
     copies: list[BodyCopy] = field(default_factory=list)
 
 
 class Repair:
-    """One shard's damaged bodies. Driven by messages, ticks and syncs."""
+    """Body repair for one shard. Driven by messages, ticks and syncs."""
 
     def __init__(self, parts: Parts, settings: SnapshotSettings, rate: Rate) -> None:
         self._parts = parts
         self._settings = settings
         self._rate = rate
         self._wanted: dict[int, _Repairing] = {}
-        # Each with whether all may be asked for it once more.
+        # Each omitted index, and whether it has a retry left.
         self._left_out: deque[tuple[int, bool]] = deque()
-        # When the answer of those who were asked last and said nothing was given up.
+        # When each peer's last request timed out, if the peer has not replied since.
         self._silent_ms: dict[str, int] = {}
         self._ticked_ms = 0
         self.repaired_count = 0
         self.unrepaired_count = 0
 
     def damaged(self, reference: Reference) -> None:
-        """Somebody wanted to read these bytes, and they are not what was stored."""
+        """Repair a batch that a reader found damaged."""
         self._want(reference.index, reference)
 
     def unreadable(self, index: int) -> None:
-        """What is held of an entry could not be read; `body_sought` of the shard's consensus is told what became of it.
+        """Repair an unreadable entry, and report the outcome to Raft's `body_sought`.
 
-        It is forgotten where too much is asked for already, or the entry is not applied: say it again.
+        The request is dropped if too many are pending or the entry is not applied, so the caller must repeat it.
         """
         self._want(index, None)
 
     def left_out(self, index: int) -> None:
-        """A snapshot comes without this body: the others are asked for it as soon as its state is the one here."""
+        """Record a body omitted from a snapshot. It is requested once the snapshot is installed."""
         if len(self._left_out) < LEFT_OUT_MAX:
             self._left_out.append((index, True))
 
     def is_asked(self, index: int) -> bool:
-        """Whether somebody who is connected was asked for it, and did not say yet that it is not to be had there."""
+        """Return whether a request for this body is in flight to a connected peer."""
         repairing = self._wanted.get(index)
         return repairing is not None and repairing.asked != ""
 
     def forget(self) -> None:
-        """Ask for nothing any more: the state is another one."""
+        """Cancel all repairs, because the state has been replaced."""
         self._wanted.clear()
         self._left_out.clear()
 
     @property
     def is_busy(self) -> bool:
-        """Whether the others are being asked for anything."""
+        """Whether any repair is in progress."""
         return bool(self._wanted)
 
     def _want(self, index: int, reference: Reference | None, *, again: bool = False) -> None:
@@ -109,7 +109,7 @@ class Repair:
         self._ask_next(self._wanted[index])
 
     def take(self, peer: str, envelope: Envelope) -> None:
-        """Take a question, or an answer."""
+        """Handle a request or a reply."""
         message = envelope.message
         if isinstance(message, BodyWanted):
             self._answer(peer, envelope.term, message.index)
@@ -117,7 +117,7 @@ class Repair:
             self._take_body(peer, message)
 
     def tick(self) -> None:
-        """Ask the next node where one did not answer."""
+        """Move timed-out requests on to the next peer."""
         self._ticked_ms = now_ms = self._parts.now_ms()
         for repairing in list(self._wanted.values()):
             if not repairing.copies and now_ms - repairing.asked_ms >= self._settings.retry_ms:
@@ -128,13 +128,13 @@ class Repair:
         self.synced()
 
     def synced(self) -> None:
-        """Tell the store of the copies that are durable; then there may be room to ask for more."""
+        """Store the locations of durable copies, then request more omitted bodies if the limits allow."""
         self._take_copies()
         for _ in range(WANTED_MAX):
             if not self._may_ask_for_more():
                 return
             index, again = self._left_out.popleft()
-            # Another snapshot may have brought it.
+            # Another snapshot may have delivered it.
             if self._location(index) is None:
                 self._want(index, None, again=again)
 
@@ -153,7 +153,7 @@ class Repair:
                 if not self._parts.store.write([copy.pair() for copy in repairing.copies]):
                     return
                 self._parts.log.repaired(self._parts.shard, index)
-                # The damaged record may lie where the next start would scan; after a flush it does not.
+                # Recovery might scan the damaged record. A flush moves the recovery start past it.
                 self._parts.flushes.request()
                 self.repaired_count += 1
                 LOG.warning(
@@ -167,7 +167,7 @@ class Repair:
 
     @property
     def next_deadline_ms(self) -> int:
-        """When `tick` has something to do at the latest."""
+        """The latest time at which `tick` must run."""
         if self._may_ask_for_more():
             return self._ticked_ms
         if not self._wanted:
@@ -176,12 +176,12 @@ class Repair:
             return self._ticked_ms + UNSYNCED_RETRY_MS
         return min(repairing.asked_ms for repairing in self._wanted.values()) + self._settings.retry_ms
 
-    # Asking
+    # Requesting
 
     def _ask_next(self, repairing: _Repairing) -> None:
         index = repairing.index
         if not repairing.to_ask:
-            # Whoever wants to read it again starts anew.
+            # The next read of the body starts a new repair.
             self.unrepaired_count += 1
             del self._wanted[index]
             if repairing.was_silent and repairing.again:
@@ -194,7 +194,7 @@ class Repair:
                 repairing.asked = peer
                 repairing.to_ask.remove(peer)
                 return
-        # Nobody left is connected: each gets its time to come back.
+        # No remaining peer is connected. Allow one retry interval per peer for it to reconnect.
         repairing.to_ask.popleft()
 
     def _take_body(self, peer: str, found: BodyFound) -> None:
@@ -211,7 +211,7 @@ class Repair:
         repairing.copies.append(copy)
 
     def _fitting(self, repairing: _Repairing, found: BodyFound) -> tuple[int, bytes] | None:
-        """Return the part that takes the place of what is damaged; None if what came does not cover it or is wrong."""
+        """Return the offset and bytes that replace the damaged ones, or None if the reply is wrong or too short."""
         reference = repairing.reference
         if reference is not None:
             begin = reference.start - found.start
@@ -221,13 +221,13 @@ class Repair:
         own = self._location(repairing.index)
         if own is None:
             return found.start, found.data
-        # Raft may still read the entry from here: it must be all that was there.
+        # Raft may still read the entry from here, so the copy must cover everything that was stored.
         cut = own.start - found.start
         data = found.data[cut : cut + own.length] if cut >= 0 else b""
         return (own.start, data) if len(data) == own.length and own.term == found.entry_term else None
 
     def _is_needed(self, index: int) -> bool:
-        """Whether Raft or the state needs it: what neither does must not come to have a place again."""
+        """Return whether Raft or the state needs the body. An unneeded body must never get a location again."""
         parts = self._parts
         return index > parts.log.base_index(parts.shard) or is_body_needed(parts.replica.view, index)
 
@@ -235,16 +235,16 @@ class Repair:
         value = self._parts.store.get(location_key(self._parts.shard, index))
         return None if value is None else decode_location(value)
 
-    # Answering
+    # Serving
 
     def _answer(self, peer: str, term: int, index: int) -> None:
         now_ms = self._parts.now_ms()
         if self._rate.wait_ms(now_ms) > self._settings.retry_ms:
-            # It will ask somebody else, or again.
+            # The requester will retry or ask another peer.
             return
         try:
             if index > self._parts.replica.applied_index:
-                # Not agreed on as far as this node knows: it may be another entry than the one that is asked for.
+                # Not known to be committed here, so the local entry may differ from the requested one.
                 raise LookupError(index)
             body = self._parts.log.open_body(self._parts.shard, index)
             data = body.read(body.length)

@@ -1,17 +1,17 @@
-"""The sending end of snapshots of one shard: from a leader to followers that need what its log no longer has.
+"""Sends a shard's snapshots from the leader to followers that need entries the log no longer has.
 
-Rule 1: the loop is never held: one call reads and sends one message, the work of a few milliseconds.
-Rule 2: what is on its way unanswered fits a window; what is sent a second fits the node's rate; one follower at a time.
-Rule 3: a link that breaks costs what was on its way: the offer is made again and the follower says what it has. Who
-owes an answer and is silent for too long, or answers and comes no further, is given up: nothing is kept for it for
-ever. While nothing is on its way it owes none: what nobody needs any more may take this node minutes to pass over.
-Rule 4: the bodies may take days, the pairs do not. So the view of the store, and the log behind it, are kept for a
-minute; if the bodies take longer, a new view is taken once they are there. The follower keeps them, and lacks few.
-Rule 5: a view in which too much was deleted at one place would hold the loop there. It is given up, and the
-tombstones are swept for the next one (`snapshot_tombstones`).
-Rule 6: nothing begins anew for ever, unless the shard is written twice as fast as it is sent. Where a view was given up
-the next one may last, or pass over, twice as much. And the log is kept for who is sent entries, too, until the disk
-fills up: after a snapshot a follower lacks what was logged while that came.
+- The event loop is never blocked for long. One call reads and sends one message, a few milliseconds of work.
+- Unacknowledged data is limited by a window, and throughput by the node's rate limit. One follower is served at a time.
+- A broken link loses only what was in flight: the leader repeats the offer and the follower reports what it has. A
+  follower that owes a reply and stays silent, or replies without progress, times out, so nothing is retained forever.
+  No reply is owed while nothing is in flight, because skipping dead data can take the leader minutes.
+- Bodies may take days to send, but pairs do not. The store view, and the log after it, are therefore held for a minute.
+  If the bodies take longer, a new view is taken once they are sent. The follower keeps them and lacks only a few.
+- A view with a long run of tombstones would block the loop. It is dropped, and the tombstones are swept before the next
+  view (`tombstones`).
+- A transfer cannot restart forever unless the shard is written twice as fast as it is sent. Each dropped view doubles
+  the next one's time limit or tombstone limit. The log is also retained for followers that receive entries, until the
+  disk fills up, because after a snapshot a follower lacks what was logged during the transfer.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ LOG = logging.getLogger(__name__)
 NOT_SENT_RETRY_MS = 20
 PEERS_MAX = 16
 IN_FLIGHT_MAX = 32
-"""Messages on their way, however small: half of what a follower lets wait for its disk."""
+"""Most messages in flight, however small. This is half of what a follower queues for its disk."""
 CHECKED_PER_MS = 10
-"""Pairs that a follower reads back at the end, at the least."""
+"""The lowest rate at which a follower is assumed to verify pairs at the end."""
 
 
 @dataclass(slots=True)
 class _Sending:
-    """One follower's snapshot on its way."""
+    """A snapshot transfer to one follower."""
 
     peer: str
     source: Source
@@ -60,7 +60,7 @@ class _Sending:
     attempt: int
     heard_ms: int
     moved_ms: int
-    # Since when the follower owes an answer, unless it gave one later.
+    # When the follower began to owe a reply, unless it has replied since.
     asked_ms: int = 0
     streaming: bool = False
     ended: bool = False
@@ -72,7 +72,7 @@ class _Sending:
 
 
 class Sender:
-    """One shard's sending end. Driven by messages and ticks."""
+    """The snapshot sender of one shard. Driven by messages and ticks."""
 
     def __init__(self, parts: Parts, settings: SnapshotSettings, rate: Rate, slots: Slots, repair: Repair) -> None:
         self._parts = parts
@@ -91,17 +91,17 @@ class Sender:
         self.sent_bytes = 0
         self.damaged_bodies = 0
 
-    # What happens
+    # Events
 
     def behind(self, peer: str) -> None:
-        """A follower needs what the log has no more; called by the leader's consensus."""
+        """Queue a follower that needs compacted entries. Called by Raft on the leader."""
         has_room = len(self._behind) < PEERS_MAX
-        # Asked first: what an earlier leadership of this node still sends to it is void, and of no use to it.
+        # Check leadership first. That cancels a transfer from an earlier term, which is useless to the follower.
         if self._is_leading() and peer not in self._behind and not self._is_sending_to(peer) and has_room:
             self._behind.append(peer)
 
     def take(self, peer: str, envelope: Envelope) -> None:
-        """Take a follower's word about the snapshot it is sent."""
+        """Handle a follower's reply to the snapshot being sent."""
         sending, message = self._sending, envelope.message
         if sending is None or sending.peer != peer or envelope.term != self._parts.place.term:
             return
@@ -119,17 +119,17 @@ class Sender:
             self._end(0)
 
     def connected(self, node: str) -> None:
-        """What was on its way to the follower on this node may be lost: offer again, at once."""
-        # Who leads no more has no say, and would speak for a term that is another's.
+        """Repeat the offer at once after a reconnect to `node`, because messages in flight may be lost."""
+        # A former leader must not send, or it would speak for another leader's term.
         sending = self._sending if self._is_leading() else None
-        # What is not measured yet is offered as soon as it is.
+        # A snapshot whose size is still being estimated is offered when that is done.
         if sending is not None and sending.source.is_measured and node_of(sending.peer) == node:
             self._offer(sending)
 
     def floor(self, *, is_short: bool = False) -> int:
-        """The entry after which the leader's log must keep everything for followers that are behind; 0: nobody.
+        """Return the index after which the leader must retain its log for lagging followers, or 0 if there are none.
 
-        `is_short`: the disk fills up, so that only who is being sent the state counts.
+        If `is_short`, the disk is filling up and only a follower that is receiving a snapshot counts.
         """
         parts, sending = self._parts, self._sending
         floors = [sending.source.index] if sending is not None and sending.source.has_view else []
@@ -142,15 +142,15 @@ class Sender:
         return min(floors, default=0)
 
     def stop(self) -> None:
-        """Send nothing more; called also where leadership is lost."""
+        """Cancel all transfers. Also called on losing leadership."""
         self._sweep = None
         self._behind.clear()
         self._release()
 
-    # What is due
+    # Timers
 
     def tick(self) -> None:
-        """Do the next slice."""
+        """Run the next slice of work."""
         self._ticked_ms = self._parts.now_ms()
         if not self._is_leading():
             self.stop()
@@ -170,7 +170,7 @@ class Sender:
     def _go_on(self, sending: _Sending) -> None:
         now_ms, source = self._parts.now_ms(), sending.source
         if sending.streaming and not sending.in_flight and sending.unsent is None:
-            # It owes no answer.
+            # The follower owes no reply.
             sending.heard_ms = now_ms
         if source.has_view and not source.bodies_done and now_ms - source.made_ms >= self._view_ms_max:
             source.give_up_view()
@@ -186,12 +186,12 @@ class Sender:
 
     @property
     def next_deadline_ms(self) -> int:
-        """When `tick` has something to do at the latest."""
+        """The latest time at which `tick` must run."""
         now_ms, sending = self._parts.now_ms(), self._sending
         if self._sweep is not None:
             return self._ticked_ms + (NOT_SENT_RETRY_MS if self._sweep.is_stalled else 0)
         if sending is None:
-            # There may be no slot, or a stalled store.
+            # Waiting for a free slot or for a stalled store.
             return self._ticked_ms + NOT_SENT_RETRY_MS if self._behind else NEVER_MS
         if not sending.source.is_measured:
             return now_ms
@@ -201,12 +201,12 @@ class Sender:
             return now_ms + self._rate.wait_ms(now_ms)
         return min(max(sending.heard_ms, sending.asked_ms) + self._settings.retry_ms, self._stuck_ms(sending))
 
-    # Inside
+    # Internals
 
     def _is_leading(self) -> bool:
         place = self._parts.place
         if place.is_leader and self._term != place.term:
-            # A later leadership of this node: what was begun in an earlier one is void.
+            # This node leads in a new term, so cancel any transfer from an earlier one.
             self._release()
             self._term, self._led_ms = place.term, self._parts.now_ms()
         return place.is_leader
@@ -215,10 +215,10 @@ class Sender:
         return self._sending is not None and self._sending.peer == peer
 
     def _is_swept(self) -> bool:
-        """Do what is to be done before there is another view; whether there is nothing."""
+        """Advance the tombstone sweep and its flush. Return True once a new view may be taken."""
         if self._sweep is None:
             return self._parts.flushes.done(self._ticket)
-        # As much as of the pairs in one turn: there may be millions.
+        # Use the same budget per slice as for pairs, because there may be millions of tombstones.
         end_ms = self._parts.now_ms() + PAIRS_MS_MAX
         for _ in range(PAIRS_MAX // KEYS_READ):
             if not self._sweep.step():
@@ -229,11 +229,11 @@ class Sender:
         return False
 
     def _begin(self) -> None:
-        """Take the next follower, a slot, and a reader of the store as it is now."""
+        """Start a transfer to the next follower, taking a slot and a view of the store."""
         parts = self._parts
         if not self._behind or not self._may_offer():
             return
-        # What lies on top of a stalled store would be missing.
+        # The view would miss writes that are still buffered for a stalled store.
         if not parts.replica.flush_writes() or not self._slots.take():
             return
         peer = self._behind.popleft()
@@ -244,23 +244,23 @@ class Sender:
             self._slots.give_back()
             parts.place.snapshot_done(peer, 0)
             return
-        # What is written from now on the view would pass over, too, for as long as it lies in the same table in memory.
+        # Flush, or the view would also have to skip later writes for as long as they share its memtable.
         parts.flushes.request()
         self._sending = _Sending(peer, source, base_term, 0, parts.now_ms(), parts.now_ms())
 
     def _may_offer(self) -> bool:
-        """Whether the state is as new as any that an earlier leader offered: for an older one a follower drops bodies.
+        """Return whether the state is as new as any earlier leader's offer. An older one makes a follower drop bodies.
 
-        But where others are lost this leader needs that very follower to be ready: so it does not wait for long.
+        The wait is short, because if other members are lost the leader needs this very follower to become ready.
         """
         return self._parts.place.is_ready or self._parts.now_ms() - self._led_ms >= self._settings.retry_ms
 
     def _needs_view(self, sending: _Sending) -> bool:
-        """Whether all bodies are there, and the view was given up meanwhile."""
+        """Return whether all bodies have arrived and the view was dropped meanwhile."""
         return not sending.source.has_view and sending.source.bodies_done and not sending.in_flight
 
     def _begin_anew(self, sending: _Sending) -> None:
-        """Offer the state as it is now, next; the follower goes on with the bodies it has."""
+        """Restart with the current state, ahead of other followers. The follower keeps the bodies it has."""
         self._release()
         self._behind.appendleft(sending.peer)
 
@@ -295,7 +295,7 @@ class Sender:
         return waits and now_ms - max(sending.heard_ms, sending.asked_ms) >= self._settings.retry_ms
 
     def _stuck_ms(self, sending: _Sending) -> int:
-        """Return when a follower that comes no further is given up: to check what it has takes as long as that is."""
+        """Return when a follower without progress times out, allowing for verification in proportion to the state."""
         checking_ms = sending.source.digest.pairs // CHECKED_PER_MS if sending.ended else 0
         return sending.moved_ms + self._settings.progress_ms_max + checking_ms
 
@@ -318,7 +318,7 @@ class Sender:
             self._begin_anew(sending)
             return
         if message is None:
-            # What the follower has, or nobody needs any more, was passed over: progress, if it is the first time.
+            # Data that is dead or already on the follower was skipped. That counts as progress the first time.
             if sending.source.position > sending.position:
                 sending.position, sending.moved_ms = sending.source.position, now_ms
             return
@@ -331,7 +331,7 @@ class Sender:
         self._rate.spend(size, now_ms)
         self.sent_bytes += size
         if not sending.in_flight:
-            # It may have been silent for long: there was nothing to answer.
+            # Restart the reply timer: the follower had nothing to answer until now.
             sending.asked_ms = now_ms
         sending.in_flight.append((message.number, size))
         sending.in_flight_bytes += size
@@ -374,7 +374,7 @@ class Sender:
 
 
 def _answered(sending: _Sending, number: int) -> bool:
-    """Account for what arrived; whether that is more than was known before."""
+    """Remove the acknowledged messages from the window, and return whether there were any."""
     before = len(sending.in_flight)
     while sending.in_flight and sending.in_flight[0][0] <= number:
         sending.in_flight_bytes -= sending.in_flight.popleft()[1]

@@ -1,4 +1,4 @@
-"""What snapshots may take of a node, and what they ask of it."""
+"""Snapshot limits, and the interfaces that snapshots need from the rest of the node."""
 
 from __future__ import annotations
 
@@ -20,14 +20,19 @@ NEVER_MS = 1 << 62
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotSettings:
-    """Times in milliseconds, sizes in bytes.
+    """Limits of snapshot transfer.
 
-    `bytes_per_s` bounds what a node sends of all snapshots together, `sends_max` how many it sends at once. A message
-    carries about `message_bytes`, the work of a few milliseconds on either side; `window_bytes` may be on their way
-    unanswered. Unanswered for `retry_ms`, an offer is made again; after `patience_ms` the snapshot is given up, and
-    after `progress_ms_max` also where the follower answers and comes no further: checking millions of pairs takes it
-    minutes, but what is kept here for it must not be kept for ever. After as long without a leader's word a follower
-    drops what came of one. While bodies are sent, the first view of the state is kept for `view_ms_max`.
+    Attributes:
+        bytes_per_s: Send rate limit for all of a node's snapshots together.
+        sends_max: Most snapshots that a node sends at once.
+        message_bytes: Approximate message size, a few milliseconds of work on either side.
+        window_bytes: Most unacknowledged bytes in flight.
+        retry_ms: The offer is repeated after this long without a reply.
+        patience_ms: The transfer is aborted after this long without a reply.
+        progress_ms_max: The transfer is aborted after this long without progress. Verifying millions of pairs takes
+            minutes, but the leader must not retain its log forever. A follower also drops a partial snapshot after this
+            long without hearing from a leader.
+        view_ms_max: How long the first view of the state is held while bodies are being sent.
     """
 
     bytes_per_s: int = 64 << 20
@@ -47,7 +52,7 @@ class SnapshotSettings:
 
 
 class Place(Protocol):
-    """What a snapshot asks of the shard's consensus."""
+    """What snapshots need from the shard's Raft instance."""
 
     @property
     def is_leader(self) -> bool:
@@ -55,71 +60,75 @@ class Place(Protocol):
 
     @property
     def is_ready(self) -> bool:
-        """Whether this node leads and has applied an entry of its own term: its state lacks nothing older."""
+        """Whether this node leads and has applied an entry of its own term, so its state has all earlier ones."""
 
     @property
     def term(self) -> int:
-        """The present term."""
+        """The current term."""
 
     @property
     def is_stopped(self) -> bool:
-        """Whether the shard stopped on this node, and takes nothing any more."""
+        """Whether the shard has stopped on this node and accepts nothing more."""
 
     @property
     def membership(self) -> str:
-        """What this node is in the shard: "voter", "learner" or "none"."""
+        """This node's role in the shard: "voter", "learner" or "none"."""
 
     @property
     def heard_leader_ms(self) -> int:
-        """When a leader last spoke to this node; long ago if none has since the start."""
+        """When this node last heard from a leader; far in the past if it has not since startup."""
 
     def heard_leader(self, peer: str, term: int) -> bool:
-        """Follow the leader of `term`, which is heard of; False: this node knows a later term."""
+        """Follow `peer` as the leader of `term`. Return False if this node knows a later term."""
 
     def may_restore(self, index: int) -> bool:
-        """Whether the base of a snapshot may be appended in this turn; nothing is taken or applied until `restored`."""
+        """Return whether a snapshot's base may be appended now. If so, Raft is suspended until `restored`."""
 
     def restored(self, applied_index: int) -> None:
-        """Go on from a base that is durable, with the state at it."""
+        """Resume from a durable base, with the state at that index."""
 
     def peer_copies(self) -> Sequence[PeerCopy]:
-        """On the leader: what it knows of the others' copies; elsewhere nothing."""
+        """Return the leader's view of the other replicas. Empty on a non-leader."""
 
     def snapshot_done(self, peer: str, index: int) -> None:
-        """The follower has what lies up to `index`; 0: it could not be brought there."""
+        """Report that the follower has everything through `index`, or with 0 that the transfer failed."""
 
     def body_sought(self, index: int, *, found: bool) -> None:
-        """The others were asked for an entry that could not be read here."""
+        """Report the outcome of repairing an entry that was unreadable here."""
 
     @property
     def is_left_over(self) -> bool:
-        """Whether this node is out of the shard and its copy is still there."""
+        """Whether this node was removed from the shard but still has its replica."""
 
     def give_up(self) -> None:
-        """Append the record that begins the log anew without it."""
+        """Append the record that resets the log and discards the replica."""
 
     def given_up(self) -> None:
-        """Go on with an empty log, which is durable, and an empty state."""
+        """Resume with an empty state and an empty log, now that the reset is durable."""
 
 
 class Flushes(Protocol):
-    """Flushes of the store, done by whoever has a thread."""
+    """Store flushes, which the host runs in a thread."""
 
     def request(self) -> int:
-        """Ask for a flush that begins after this call; returns the ticket to ask with."""
+        """Request a flush that starts after this call. Return a ticket for `done`."""
 
     def done(self, ticket: int) -> bool:
-        """Whether that flush is over, and all that was written before it on stable storage."""
+        """Return whether that flush has completed, making all earlier writes durable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parts:
-    """One shard of a node, as its snapshots see it.
+    """The dependencies of one shard's snapshots.
 
-    `send(peer, envelope, urgent)` is False where nothing was sent. `configuration(index)` gives the shard's members as
-    of an applied entry, encoded. `installed()` is called once the state is another one.
-    `member()` is this node's member id, which a change of the members may give it anew; `peers()` gives the others'.
-    `is_removable`: the copy goes once this node is out of the shard; where it is not, the whole node is out with it.
+    Attributes:
+        member: Returns this node's member ID, which a membership change may replace.
+        configuration: Returns the shard's encoded membership at an applied index.
+        send: Called with a peer, an envelope and whether it is urgent. Returns False if nothing was sent.
+        installed: Called after the state has been replaced.
+        peers: Returns the other members' IDs.
+        is_removable: Whether the replica is discarded when this node leaves the shard. If not, leaving the shard means
+            that the whole node is removed.
     """
 
     shard: int
@@ -139,12 +148,12 @@ class Parts:
 
     @property
     def is_new(self) -> bool:
-        """Whether there is no state here yet, and nobody counts on one: then a copy waits for room."""
+        """Whether this replica has no state yet and no quorum depends on it, so it may wait for space."""
         return self.replica.applied_index == 0 and self.shard != METADATA_SHARD and self.place.membership != "voter"
 
 
 class Rate:
-    """How many bytes a second all snapshots of a node may send, evened out over a tenth of one."""
+    """The send rate limiter shared by a node's snapshots. Allows a burst of 100 ms."""
 
     def __init__(self, bytes_per_s: int, now_ms: int) -> None:
         self._bytes_per_s = bytes_per_s
@@ -155,23 +164,23 @@ class Rate:
         self._free_at_ms = max(self._free_at_ms, now_ms - 100.0) + 1000 * size_bytes / self._bytes_per_s
 
     def wait_ms(self, now_ms: int) -> int:
-        """Return how long to wait before the next message; 0: it may leave."""
+        """Return how long to wait before the next message, or 0 if it may be sent now."""
         return max(0, math.ceil(self._free_at_ms - now_ms))
 
 
 class Slots:
-    """How many snapshots a node sends at once."""
+    """Limits how many snapshots a node sends at once."""
 
     def __init__(self, count: int) -> None:
         self._free = count
 
     def take(self) -> bool:
-        """Take one, if there is one."""
+        """Take a slot. Return False if none is free."""
         if self._free == 0:
             return False
         self._free -= 1
         return True
 
     def give_back(self) -> None:
-        """Give one back."""
+        """Return a slot."""
         self._free += 1

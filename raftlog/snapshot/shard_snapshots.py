@@ -1,20 +1,18 @@
-"""Snapshots of one shard: how a follower behind the leader's log, a new or a wiped one, gets the state and its bodies.
+"""Snapshots of one shard: how a lagging, new or wiped follower gets the state and its bodies.
 
-Nothing here knows a clock, a thread or a socket. It is driven like everything else in this room: `received`, `tick` at
-`next_deadline_ms`, `synced` after the log's `note_synced`. The ideas, a file each:
-- `snapshot_source`     what is sent, read from one consistent view of the store;
-- `snapshot_awaited`    what is damaged there and comes from another node, if that takes no more than seconds;
-- `snapshot_sender`     one follower at a time, within a window and a rate;
-- `snapshot_tombstones` what was deleted, and would hold the loop there;
-- `snapshot_receiver`   collected beside the state in use, checked, switched by one synced record;
-- `snapshot_intake`     which new copies fit on the disk;
-- `snapshot_stage`      how far it came, and what is swept away;
-- `repair`              a single damaged body, asked of the others;
-- `removal`             a copy that was taken away from the node: the state of nothing, switched to in the same way;
-- `snapshot_codec`      the bytes.
-docs/decisions/0009-snapshots.md tells why each step stands a crash.
+This replaces pysyncobj's snapshot mechanism. It uses no clock, thread or socket. The host calls `received` for each
+message, `tick` by `next_deadline_ms`, and `synced` after the log's `note_synced`.
 
-This is override O5, snapshots (decision 0003).
+- `source` reads the data, taking the pairs from one consistent view of the store.
+- `awaited` waits briefly for the repair of a body that the source cannot read.
+- `sender` serves one follower at a time, within a window and a rate limit.
+- `tombstones` clears runs of deleted keys that would block the event loop.
+- `receiver` stages and verifies the snapshot, and installs it with one synced record.
+- `admission` decides which new replicas fit on the disk.
+- `stage` records the receiver's progress and deletes leftovers.
+- `repair` fetches a single damaged body from peers.
+- `removal` discards a removed replica by switching to an empty state in the same way.
+- `codec` defines the wire format.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ __all__ = ["Parts", "Rate", "Slots", "SnapshotSettings", "Snapshots"]
 
 
 class Snapshots:
-    """Both ends of one shard on one node. `rate` and `slots` are shared by all shards of the node."""
+    """The sender and receiver of one shard on one node. All shards of the node share `rate` and `slots`."""
 
     def __init__(self, parts: Parts, settings: SnapshotSettings, rate: Rate, slots: Slots) -> None:
         self._member = parts.member
@@ -42,11 +40,11 @@ class Snapshots:
         self._removal = Removal(parts)
 
     def behind(self, peer: str) -> None:
-        """A follower needs a snapshot; called where this node leads."""
+        """Queue a snapshot for a follower. Called on the leader."""
         self.sender.behind(peer)
 
     def received(self, peer: str, envelope: Envelope) -> None:
-        """Take a word of a peer; what is said to or by another member, or about another shard, is dropped."""
+        """Handle a peer's message. It is dropped if its shard, sender or recipient does not match."""
         is_for_this = (envelope.shard, envelope.from_member, envelope.to_member) == (self._shard, peer, self._member())
         if not is_for_this or self._removal.is_under_way:
             return
@@ -58,11 +56,11 @@ class Snapshots:
             self.sender.take(peer, envelope)
 
     def connected(self, node: str) -> None:
-        """A link came up: what was on its way over it may be lost."""
+        """Handle a reconnect, after which messages in flight may be lost."""
         self.sender.connected(node)
 
     def tick(self) -> None:
-        """Do what is due: one slice at most of each end."""
+        """Run at most one slice of work for each part."""
         self.sender.tick()
         if self._removal.is_due and self.receiver.phase is not Phase.SWITCHING:
             self._removal.begin()
@@ -75,18 +73,18 @@ class Snapshots:
         if self._removal.synced():
             self.receiver.begin_anew()
             self.repair.forget()
-            # In this very turn, before anybody looks at what is left.
+            # Delete the old state at once, before anything can read its remains.
             self.receiver.tick()
         elif not self._removal.is_under_way:
             self.receiver.synced()
             self.repair.synced()
 
     def damaged(self, reference: Reference) -> None:
-        """Somebody read these bytes, and they are not what was stored: have them repaired."""
+        """Repair a batch that a reader found damaged."""
         self.repair.damaged(reference)
 
     def unreadable(self, index: int) -> None:
-        """What is held of an applied entry cannot be read: have it repaired."""
+        """Repair an applied entry that is unreadable."""
         self.repair.unreadable(index)
 
     @property
@@ -96,7 +94,7 @@ class Snapshots:
 
     @property
     def next_deadline_ms(self) -> int:
-        """When `tick` has something to do at the latest."""
+        """The latest time at which `tick` must run."""
         if self._removal.is_under_way:
             return self.sender.next_deadline_ms
         due_ms = min(self.sender.next_deadline_ms, self.receiver.next_deadline_ms, self.repair.next_deadline_ms)
@@ -104,7 +102,7 @@ class Snapshots:
 
     @property
     def is_switching(self) -> bool:
-        """Whether the shard's base is on its way to the disk: its consensus is suspended until it is there."""
+        """Whether the shard's new base is appended but not durable. Raft is suspended until it is."""
         return self.receiver.phase is Phase.SWITCHING or self._removal.is_under_way
 
     def stop(self) -> None:

@@ -1,14 +1,14 @@
-"""What a snapshot is made of, read piece by piece from the log and from one consistent view of the store.
+"""Reads a snapshot's content incrementally, from the log and from one consistent view of the store.
 
-First the bodies that the state refers to, by ascending index, then the pairs of the state, by ascending key. The state
-after an entry is the same on every node, so a receiver may go on with what it has of it, whoever sends.
+It yields the bodies that the state refers to by ascending index, then the state's pairs by ascending key. The state at
+an index is the same on every node, so a receiver can resume with any sender.
 
-Rule 1: one call is a bounded piece of work, however much was deleted or is not needed any more.
-Rule 2: which bodies are needed, and where they lie, the present state says: what it does not need who applies the
-entries up to now will not need either. So sending them, for days perhaps, holds nothing back but the file of the one
-that is being read. Only the pairs need the view.
-Rule 3: for a body that cannot be read here the others are asked (`snapshot_awaited`): whoever has it may give its copy
-up as soon as the receiver counts.
+- Each call does bounded work, however much data is deleted or dead.
+- The current state, not the view, says which bodies are needed and where they are. A body that is dead now is also dead
+  for a follower that applies the entries up to now. Sending bodies may take days, and thus pins segments only while one
+  body is being read. Only the pairs need the view.
+- An unreadable body is requested from peers (`awaited`), because the peer that has it may discard its replica as soon
+  as the receiver counts toward the quorum.
 """
 
 from __future__ import annotations
@@ -31,22 +31,25 @@ from tallymq.raftlog.wal.flushes import Pin
 from tallymq.txn.queries.lookup import is_body_needed, needed_bodies
 
 PAIRS_READ = 8
-"""At once: few, so that one read of large values stays small, or of some between which much was deleted."""
+"""Pairs per read. Kept low so that a read stays short with large values or many tombstones between keys."""
 PAIRS_MS_MAX = 2
-"""No more is read at once when that has taken so long."""
+"""Time limit for reading pairs in one call."""
 PAIRS_MAX = 192
-"""In one message: 0.9 ms of CPU to read and encode, p99 1.2, worst seen 7 of 315 (512 pairs: p99 8.5)."""
+"""Most pairs per message.
+
+Reading and encoding take 0.9 ms of CPU (p99 1.2, worst of 315: 7; with 512 pairs, p99 8.5).
+"""
 BODIES_MAX = 64
-"""In one message: opening a body costs a read of the disk."""
+"""Most bodies per message. Opening a body costs a disk read."""
 INDEXES_READ = 256
 RUNS_READ = 16
-"""At once, of those that tell how much it is."""
+"""Size samples read per call."""
 STATE_SHARE = 8
-"""The pairs, and what the log writes around bodies, are taken for this part of the bodies."""
+"""The pairs and the log's record overhead are estimated as the size of the bodies divided by this."""
 
 
 class Digest:
-    """What all pairs of a state add up to: their number and a SHA-256; each pair counts once, by ascending key."""
+    """The count and SHA-256 of a state's pairs. Each pair is added once, by ascending key."""
 
     def __init__(self) -> None:
         self._hash = hashlib.sha256()
@@ -54,19 +57,19 @@ class Digest:
         self.last_key = b""
 
     def add(self, key: bytes, value: bytes) -> None:
-        """Take the next pair; one that was taken before changes nothing."""
+        """Add the next pair. A pair that was already added is ignored."""
         if key > self.last_key:
             self._hash.update(b"%b%b%b%b" % (len(key).to_bytes(4, "big"), key, len(value).to_bytes(4, "big"), value))
             self.last_key = key
             self.pairs += 1
 
     def value(self) -> bytes:
-        """Return the 32 bytes."""
+        """Return the 32-byte digest."""
         return self._hash.digest()
 
 
 class SnapshotView:
-    """The rules' keys of one generation, as they were when the reader was made."""
+    """The state machine keys of one generation, as seen by a store reader."""
 
     def __init__(self, reader: StoreReader, shard: int, generation: int) -> None:
         self._reader = reader
@@ -91,19 +94,19 @@ class SnapshotView:
 
 
 class Source:
-    """One snapshot being read. `index` is the entry after which the state is as it is sent."""
+    """Reads one snapshot, the state after entry `index`."""
 
     def __init__(self, parts: Parts, repair: Repair, tombstones_max: int) -> None:
         self._parts = parts
         generation = parts.replica.generation
-        # The next shard's state begins with what was deleted there: it is not this one's to pass over.
+        # Bound the view, so that it does not scan the tombstones at the start of the next shard's state.
         self._reader = parts.store.snapshot(state_range_end(parts.shard, generation), tombstones_max)
         applied = self._reader.get(applied_key(parts.shard, generation))
         self.index = decode_applied(applied)
         self.stamped_ms = decode_stamped(applied)
         self.made_ms = parts.now_ms()
         self.has_view = True
-        """Whether pairs can be read: a view that was given up is to be had again, by another source."""
+        """Whether pairs can be read. Once the view is dropped, a new source is needed."""
         self.damaged_bodies = 0
         self.digest = Digest()
         self._pin: Pin | None = None
@@ -113,52 +116,52 @@ class Source:
         self._runs = about_bytes(parts.store, parts.replica.view, parts.shard, self._bodies_after + 1, self.index)
         self._found_bytes = 0
         self.is_measured = False
-        """Whether `size_bytes` says how much all of it is."""
+        """Whether the `size_bytes` estimate is complete."""
 
     def seek(self, bodies_after: int, pairs_after: bytes) -> None:
-        """Go on after this body and this key: the receiver has what is before them."""
+        """Resume after this body index and this key. The receiver has everything up to them."""
         parts = self._parts
-        # Before the first place nothing is needed: the store would pass over all that was deleted there.
+        # No body is needed below the first location, and the store would scan all the tombstones there.
         first = first_place(parts.store, parts.shard, parts.log.durable(parts.shard).memory)
         self._bodies_after = max(bodies_after, first - 1)
         self._indexes: list[int] = []
         self._body: BodyReader | None = None
         self._body_index = self._crc = 0
         self._send_after = pairs_after
-        # What was not sent by this source must be read all the same: the digest is of everything.
+        # Pairs that this source has not read must still be read, because the digest covers all of them.
         self._pairs_after = min(pairs_after, self.digest.last_key)
         self.is_done = False
 
     def measure(self) -> None:
-        """Find out more of how much it is."""
+        """Continue estimating the snapshot's size."""
         runs = list(islice(self._runs, RUNS_READ))
         self._found_bytes += sum(runs)
         self.is_measured = len(runs) < RUNS_READ
 
     @property
     def size_bytes(self) -> int:
-        """About how much was found so far."""
+        """The size estimate so far."""
         needed_bytes = min(self._found_bytes, self._parts.log.segments.size_bytes)
         return needed_bytes + needed_bytes // STATE_SHARE
 
     @property
     def position(self) -> tuple[int, bytes]:
-        """How far it was read: bodies, then pairs."""
+        """The read position in the bodies, then in the pairs."""
         return self._bodies_after, self.digest.last_key
 
     @property
     def rest(self) -> tuple[bytes, bytes]:
-        """From which key of the store the pairs go on, and where they end."""
+        """The store key range of the pairs not yet read."""
         shard, generation = self._parts.shard, self._parts.replica.generation
         return state_key(shard, generation, self._pairs_after), state_range_end(shard, generation)
 
     def give_up_view(self) -> None:
-        """Let the store forget what only this snapshot needs."""
+        """Close the view, so that the store can drop data that only this snapshot needs."""
         self._reader.close()
         self.has_view = False
 
     def close(self) -> None:
-        """Hold nothing any more."""
+        """Release the view and the pin."""
         self.give_up_view()
         self._unpin()
 
@@ -166,13 +169,13 @@ class Source:
 
     @property
     def bodies_done(self) -> bool:
-        """Whether there are no more bodies."""
+        """Whether all bodies have been read."""
         return self._body is None and not self._indexes and self._bodies_after >= self.index
 
     def bodies(self, bytes_max: int) -> tuple[BodyPiece, ...]:
-        """Return the next parts of bodies; none may be among those looked at. `pairs` come after `bodies_done`."""
+        """Return the next body chunks, possibly none in this call. Call `pairs` once `bodies_done` is true."""
         if self._body is None and not self._indexes:
-            # Enough for one call: there may be a needed one among thousands that are gone.
+            # This is enough for one call: there may be only one needed body among thousands of dead ones.
             self._look()
             return ()
         pieces: list[BodyPiece] = []
@@ -194,18 +197,18 @@ class Source:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the next body cannot be read here, and may come from another node yet."""
+        """Whether the next body is unreadable here and its repair is still awaited."""
         return bool(self._indexes) and self._awaited.is_coming(self._indexes[-1])
 
     def _look(self) -> None:
-        """Find out which of the next indexes have needed bodies; maybe none, and others behind them."""
+        """Find the needed bodies among the next indexes. There may be none here and more later."""
         until = min(self._bodies_after + SPAN, self.index)
         self._indexes = needed_bodies(self._parts.replica.view, self._bodies_after, INDEXES_READ, until)[::-1]
         if not self._indexes:
             self._bodies_after = until
 
     def _body_piece(self, bytes_max: int) -> BodyPiece | None:
-        """Read on in the body that is open, or open the next of those found; None where there is none, or not yet."""
+        """Return the next chunk of the open or next body, or None if none is available now."""
         try:
             body = self._body or self._open_next()
             if body is None:
@@ -215,10 +218,10 @@ class Source:
         except BodyDamaged:
             self._body = None
             if self._awaited.ask(self._body_index):
-                # Once more from its beginning: what was sent of it may be what was damaged.
+                # Restart the body, because the chunks already sent may be the damaged part.
                 self._indexes.append(self._body_index)
                 return self._body_piece(bytes_max)
-            # What nobody needs any more since it was looked for may be gone.
+            # A body that became dead since the lookup may simply be deleted, which is not damage.
             self.damaged_bodies += is_body_needed(self._parts.replica.view, self._body_index)
             return BodyPiece(self._body_index, 1, 0, 0, 0, b"", 0, damaged=True)
         self._crc = google_crc32c.extend(self._crc, data)
@@ -233,7 +236,7 @@ class Source:
         self._crc = 0
         if self._body_index == self._awaited.index:
             self._awaited.waited()
-        # What is not read of it in this call is read later, also if it was copied elsewhere by then.
+        # Pin the segment: later calls read the rest from here, even if compaction has moved the body.
         self._unpin()
         self._pin = self._parts.log.flushes.pin()
         self._body = self._parts.log.open_body(self._parts.shard, self._body_index)
@@ -242,9 +245,9 @@ class Source:
     # Pairs
 
     def pairs(self, bytes_max: int) -> tuple[tuple[bytes, bytes], ...]:
-        """Return the next pairs; none while `is_done` is False means: what was read the receiver has already.
+        """Return the next pairs. An empty result before `is_done` means that the receiver already has those read.
 
-        Raises TooManyTombstones where the way to the next one is too long for this view.
+        Raises TooManyTombstones if the next pair lies beyond more tombstones than this view allows.
         """
         pairs: list[tuple[bytes, bytes]] = []
         size = read = 0

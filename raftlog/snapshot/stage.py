@@ -1,7 +1,7 @@
-"""How far a snapshot has come that is not installed: a record in the store, written with whatever it speaks of.
+"""The progress record of a snapshot that is not installed yet, written in one batch with the data it describes.
 
-Since the store comes back as a prefix of its writes, the record never promises a pair or a body that is not there. What
-no record speaks of, and what a switch left behind, is swept.
+The store recovers to a prefix of its writes, so the record never claims a pair or body that is missing. `sweep` deletes
+data that no record describes, and the remains of a replaced state.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ _GENERATIONS_LOOKED_AT = 64
 
 
 class Stage(msgspec.Struct, frozen=True):
-    """A snapshot on its way in: of the state after entry `index`, into `generation`.
+    """A partly received snapshot of the state after entry `index`, staged in `generation`.
 
-    All bodies up to `bodies_after` and all pairs up to `pairs_after` (none if empty) are there.
+    All bodies through `bodies_after` and all pairs through `pairs_after` (none if empty) are stored.
     """
 
     index: int
@@ -55,7 +55,7 @@ def encode_stage(stage: Stage) -> bytes:
 
 
 def decode_stage(value: bytes) -> Stage | None:
-    """Read what `encode_stage` made; None for what another version wrote: it is fetched again."""
+    """Decode a stage record. Return None for another version's format; the snapshot is then fetched again."""
     if len(value) < _HEAD.size:
         return None
     version, index, term, generation, bodies, stamped_ms, configuration, pairs = _HEAD.unpack_from(value)
@@ -66,7 +66,7 @@ def decode_stage(value: bytes) -> Stage | None:
 
 
 def load_stage(store: Store, shard: int, generation: int, applied_index: int) -> Stage | None:
-    """Return the stage that may be gone on with: it leads to the next generation, and further than what is applied."""
+    """Return the stage if it can be resumed: it targets the next generation and is above the applied index."""
     value = store.get(stage_key(shard))
     stage = None if value is None else decode_stage(value)
     if stage is None or stage.generation != generation + 1 or stage.index <= applied_index:
@@ -83,10 +83,10 @@ def sweep(
     *,
     kept: Stage | None = None,
 ) -> bool:
-    """Delete what belongs neither to the present generation nor to `stage`. False: the store is stalled, try again.
+    """Delete what belongs neither to the live generation nor to `stage`. Return False if the store is stalled: retry.
 
-    Of `kept`, which speaks of no pairs, the bodies stay. Each step is a write of its own and may be the last that a
-    crash leaves: the record goes, or speaks of less, before what it speaks of.
+    The bodies of `kept`, a stage without pairs, are preserved. Each step is a separate write and may be the last to
+    survive a crash, so the record is deleted or reduced before the data it describes.
     """
     record = None if kept is None else encode_stage(kept)
     if stage is None and store.get(stage_key(shard)) != record and not store.write([(stage_key(shard), record)]):
@@ -96,11 +96,10 @@ def sweep(
     if generation > 0:
         ranges.append(state_range(shard, 0, generation - 1))
     if stage is None and kept is None:
-        # Bodies of entries that this node has not applied: only a stage brings those.
+        # Only a stage can have stored bodies of entries that this node has not applied.
         ranges.append(location_range(shard, applied_index + 1))
-    # Of a copy that was given up, or that a snapshot took the place of, nothing stays. To look first for what there is
-    # would be to pass over all that had ever been deleted there, for seconds; behind the mark of a deleted range there
-    # is nothing to pass.
+    # Delete a discarded or replaced state without checking first for keys. The check could scan old tombstones for
+    # seconds, whereas a range tombstone is skipped at once.
     surplus = _surplus_applied(store, shard, generation)
     is_left = len(surplus) > 0 or (generation > 0 and applied_index == 0)
     for start, end in ranges:
@@ -110,7 +109,7 @@ def sweep(
 
 
 def _surplus_applied(store: Store, shard: int, generation: int) -> list[Pair]:
-    """Return what deletes the applied indexes of other generations: they go last, and say that there is a state."""
+    """Return deletions for other generations' applied indexes. They mark that a state exists, so they go last."""
     kept = applied_key(shard, generation)
     found = store.range(applied_key(shard, 0), applied_key(shard, GENERATION_MAX), _GENERATIONS_LOOKED_AT)
     return [(key, None) for key, _ in found if key != kept]

@@ -1,10 +1,10 @@
-"""Sweeps tombstones, the marks of deleted keys, out of the way of views of the state that would hold the loop there.
+"""Clears long runs of tombstones that would block the event loop while a snapshot's view is read.
 
-RocksDB passes over each of them until it merges its files. What is marked as deleted as a whole it passes over at once,
-and the next flush drops what that hides.
+RocksDB skips point tombstones one by one until compaction. It skips a range tombstone at once, and the next flush drops
+whatever that covers.
 
-Rule 1: one step is a bounded look. Where it does not reach the end of a part, that is divided.
-Rule 2: only what was found empty in the same step is marked: nothing can have been written there since.
+- Each step is a bounded scan. A range whose end it cannot reach is split in two.
+- Only a range found empty in the same step is deleted, so nothing can have been written to it since.
 """
 
 from __future__ import annotations
@@ -13,25 +13,25 @@ from tallymq.raftlog.errors import TooManyTombstones
 from tallymq.raftlog.storage.store import Store
 
 TOMBSTONES_MAX = 3_072
-"""So many in a row are passed over at once, one that was merged with nothing yet counts twice: 0.5 ms."""
+"""Most consecutive tombstones skipped at once, about 0.5 ms. One that was never compacted counts twice."""
 KEYS_READ = 8
-"""At once: few, for RocksDB counts anew what it passes over before each of them."""
+"""Keys per read. Kept low because RocksDB restarts its tombstone count at each key."""
 _DIGITS = 8
 
 
 class TombstoneSweep:
-    """From one key of the store up to another. `step` until it is False."""
+    """Sweeps one key range of the store. Call `step` until it returns False."""
 
     def __init__(self, store: Store, start: bytes, end: bytes) -> None:
         self._store = store
         self._start = start
-        # Where the parts end that were divided, the smallest last.
+        # A stack of the ends of the split ranges, smallest last.
         self._ends = [end]
         self.is_stalled = False
-        """Whether the store took nothing: not at once again."""
+        """Whether the store rejected the last write, so the caller should wait before retrying."""
 
     def step(self) -> bool:
-        """Look at the next keys; False: that was all."""
+        """Scan the next keys. Return False when the sweep is complete."""
         start, end = self._start, self._ends[-1]
         try:
             found = self._store.range(start, end, KEYS_READ, TOMBSTONES_MAX)
@@ -39,7 +39,7 @@ class TombstoneSweep:
             self._ends.append(middle(start, end))
             return True
         if len(found) == KEYS_READ:
-            # What was passed over here, if anything, a view passes over, too.
+            # Any tombstones skipped here are few enough for a view to skip as well.
             self._start = found[-1][0] + b"\0"
             return True
         is_divided = len(self._ends) > 1
@@ -50,7 +50,7 @@ class TombstoneSweep:
 
 
 def middle(start: bytes, end: bytes) -> bytes:
-    """Return a key between two that have many between them, half-way by their first digits that differ."""
+    """Return the key halfway between two distant keys, judged by their first differing bytes."""
     length = _DIGITS
     while True:
         low, high = (int.from_bytes(key[:length].ljust(length, b"\0"), "big") for key in (start, end))

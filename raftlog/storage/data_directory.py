@@ -1,10 +1,10 @@
-"""A node's folder: held by one process at a time, and marked with whose it is before anything is stored in it.
+"""A node's data directory: locked by one process at a time, and stamped with its owner before it holds any data.
 
-tallymq.lock   held with flock while a process uses the folder
-node.json      cluster, its founders, node, numbers of shards and of their copies, and format version, written once, at
-               the first start
-starts.json    which start of the directory this is, see `starts`
-log/           the segments of the log
+tallymq.lock   held with flock while a process uses the directory
+node.json      format version, cluster, node, bootstrap members, shard count and replication factor; written once,
+               at the first start
+starts.json    the start counter, see `starts`
+log/           the log segments
 state/         the store
 """
 
@@ -32,9 +32,9 @@ from tallymq.raftlog.storage.disk import free_bytes, synchronize_folder
 
 FORMAT_VERSION = 1
 SPREAD_FORMAT_VERSION = 2
-"""Of a cluster whose shards are on some of the nodes only: a version that does not know that would found others."""
+"""Used when shards are on only some of the nodes. A version unaware of that would bootstrap different members."""
 LOST_AND_FOUND = "lost+found"
-"""Lies wherever a disk of its own begins: ext4 makes it."""
+"""ext4 creates this at the root of every file system."""
 _LOCK = "tallymq.lock"
 _IDENTITY = "node.json"
 _IDENTITY_BYTES_MAX = 64 * 1024
@@ -43,7 +43,7 @@ _MIB = 1 << 20
 
 @dataclass(frozen=True)
 class DirectoryIdentity:
-    """What the settings say a data directory belongs to."""
+    """The identity that the settings expect the data directory to have."""
 
     folder: Path
     node: str
@@ -53,7 +53,7 @@ class DirectoryIdentity:
     founders: Sequence[str]
 
     def check(self) -> bool:
-        """Return whether the folder was set up before, for this node. Only reads; raises DirectoryRefused."""
+        """Return whether the directory is already set up for this node. Read-only; raises DirectoryRefused."""
         found = _read_identity(self.folder)
         if found is None:
             return False
@@ -69,8 +69,8 @@ class DirectoryIdentity:
                 "start with the other folder or the other name."
             )
         shard_count = found.get("shard_count")
-        # Without it nobody knows how many shards there are, and with too few some would be left out without a word. No
-        # release wrote a folder that does not say; so such a file was changed by hand, or is damaged.
+        # Too low a shard count would silently omit shards. Every release writes the count, so a file without it was
+        # edited or damaged.
         if not isinstance(shard_count, int) or isinstance(shard_count, bool):
             raise DirectoryDamaged(
                 f"The file {self.folder / _IDENTITY} does not say how many shards this node has (shard_count)."
@@ -85,7 +85,7 @@ class DirectoryIdentity:
         return True
 
     def _check_copies(self, copies: object) -> None:
-        """Refuse another number of copies: who the founding members of a shard are follows from it."""
+        """Reject a changed replication factor, because it determines each shard's initial members."""
         if not isinstance(copies, int) or isinstance(copies, bool):
             raise DirectoryDamaged(
                 f"The file {self.folder / _IDENTITY} does not say how many copies a shard has (copies)."
@@ -97,10 +97,10 @@ class DirectoryIdentity:
             )
 
     def _check_founders(self, founders: object) -> None:
-        """Refuse other founders than those it was set up with.
+        """Reject a changed set of bootstrap members.
 
-        Until the log names members the founders are the members: with fewer of them than before this node could be a
-        majority of its own, and acknowledge what the others never hear of.
+        They are the membership until the log holds a configuration. With fewer of them, this node could form a quorum
+        alone and acknowledge writes that the others never see.
         """
         if not isinstance(founders, list) or not all(isinstance(name, str) for name in founders):
             raise DirectoryDamaged(
@@ -123,7 +123,7 @@ class DirectoryIdentity:
 
 
 class DataDirectory:
-    """An opened data directory. Every error of opening is a DirectoryRefused whose text is one clear sentence."""
+    """An open data directory. Opening fails only with DirectoryRefused, whose message is one clear sentence."""
 
     def __init__(
         self,
@@ -136,18 +136,22 @@ class DataDirectory:
         copies: int = VOTERS_MAX,
         free_bytes_min: int = 0,
     ) -> None:
-        """Lock the folder, made if missing, and check whose it is; a refused one keeps what it held.
+        """Create the directory if missing, lock it and check its identity. A rejected directory keeps its contents.
 
-        `founders`: names of the nodes that founded the cluster, none where this node joined it. DirectoryInUse,
-        DirectoryOfAnotherNode (also where it was made with other founders, or other numbers of shards or of copies),
-        DirectoryFormatUnknown, or, for a folder that is new, DirectoryFull where fewer than `free_bytes_min` bytes of
-        disk are free. One that has data is opened however little room there is: only then can it give some back.
+        `founders` names the bootstrap members, and is empty if this node joined an existing cluster.
+
+        Raises:
+            DirectoryInUse: Another process holds the lock.
+            DirectoryOfAnotherNode: The node, cluster, bootstrap members, shard count or replication factor differ.
+            DirectoryFormatUnknown: The format is unknown, or the directory holds unrelated files.
+            DirectoryFull: The directory is new and less than `free_bytes_min` is free. An existing one opens however
+                full the disk is, because only a running node can reclaim space.
         """
         self.folder = folder
         self._identity = DirectoryIdentity(folder, node, cluster, shard_count, copies, founders)
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            # Before the lock is made, and never removed again: a folder of somebody else's stays as it was.
+            # Check before creating the lock file, which is never removed, so an unrelated directory is left untouched.
             refuse_foreign(folder)
             self._lock: int | None = _lock(folder)
         except OSError as error:
@@ -162,12 +166,12 @@ class DataDirectory:
 
     @property
     def log_folder(self) -> Path:
-        """Where the segments are."""
+        """The directory of the log segments."""
         return self.folder / "log"
 
     @property
     def state_folder(self) -> Path:
-        """Where the store is."""
+        """The directory of the store."""
         return self.folder / "state"
 
     def _check_room(self, free_bytes_min: int) -> None:
@@ -179,7 +183,7 @@ class DataDirectory:
             )
 
     def mark_set_up(self) -> None:
-        """Write whose folder this is, durably; called once store and log exist, so that their loss is noticed later."""
+        """Durably write the identity file. Call once the store and log exist, so that losing them is detected."""
         identity: dict[str, object] = {
             "format": FORMAT_VERSION,
             "cluster": self._identity.cluster,
@@ -203,7 +207,7 @@ class DataDirectory:
         self.is_new = False
 
     def close(self) -> None:
-        """Let another process use the folder; idempotent."""
+        """Release the lock. Idempotent."""
         if self._lock is not None:
             lock, self._lock = self._lock, None
             os.close(lock)
@@ -212,11 +216,11 @@ class DataDirectory:
 _OF_AN_UNFINISHED_SETUP = frozenset(
     {_LOCK, f"{_IDENTITY}.draft", "log", "state", "node.toml", "certificates", LOST_AND_FOUND}
 )
-"""`node.toml` and `certificates` lie there before a node that joins a cluster is set up."""
+"""A joining node has `node.toml` and `certificates` before its directory is set up."""
 
 
 def refuse_foreign(folder: Path) -> None:
-    """Refuse a folder that was not set up and holds what no node leaves there before it is."""
+    """Reject a directory that has no identity file and contains unrelated files."""
     names = {path.name for path in folder.iterdir()}
     strange = sorted(names - _OF_AN_UNFINISHED_SETUP)
     if strange and _IDENTITY not in names:
@@ -248,7 +252,7 @@ def _read_identity(folder: Path) -> dict[str, Any] | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        # Perhaps of rights alone: nothing is lost as far as anybody knows.
+        # This may be only a permission problem, so do not report damage.
         raise DirectoryRefused(f"The file {folder / _IDENTITY} cannot be read: {error.strerror}.") from error
     except (ValueError, RecursionError) as error:
         raise DirectoryDamaged(f"The file {folder / _IDENTITY} cannot be read.") from error

@@ -1,4 +1,4 @@
-"""The disk as the log sees it: files by name in one folder. The real one is here; a simulator brings its own."""
+"""The log's disk interface, a flat directory of files, and its implementation. The simulator has its own."""
 
 from __future__ import annotations
 
@@ -13,35 +13,34 @@ from typing import Protocol
 
 from tallymq.raftlog.storage import system_calls
 
-# IOV_MAX of Linux and macOS: more pieces than this in one call are refused by the kernel.
+# IOV_MAX on Linux and macOS. The kernel rejects more buffers than this in one call.
 PIECES_MAX = 1024
 DIRECT_BYTES = 4096
-"""What reads past the cache are aligned to."""
+"""Alignment of direct reads."""
 _LOST_NAMES = ("EIO", "ENODATA", "EILSEQ", "EREMOTEIO", "EBADMSG", "EUCLEAN")
 LOST = frozenset(getattr(errno, name) for name in _LOST_NAMES if hasattr(errno, name))
-"""With one of these a read ends where the disk has lost what was written; any other error is no word on that.
+"""Read errors that mean the disk has lost data. Other errors say nothing about the data.
 
-Linux says EIO of all that goes through its cache. Past it a bad sector is ENODATA, a checksum that the device keeps
-EILSEQ, a fault of its own EREMOTEIO. Where the file system's record of a file is lost, it is one of the last two.
+Linux reports EIO for all buffered reads. For direct reads, a bad sector is ENODATA, a device checksum failure EILSEQ
+and a device fault EREMOTEIO. The last two names mean that the file system's metadata for the file is corrupt.
 """
 
 SMALL_WRITE_BYTES_MAX = 16 << 10
-"""Of more, to write it twice costs about what the sync saves."""
+"""Above this size, writing the blocks twice costs about as much as it saves in the sync."""
 SMALL_WRITES_MIN = 32
-"""Small writes in a row before zeros are written ahead: among large ones, all would be written twice."""
+"""Consecutive small writes before zero-filling starts. Mixed with large writes, everything would be written twice."""
 ZEROS_BYTES = 128 << 10
-"""Written ahead at a time: to sync them takes about as long as two small writes do."""
+"""Bytes zero-filled at a time. Syncing them takes about as long as two small writes."""
 _ZERO_PAGE = bytes(mmap.PAGESIZE)
 
 
 class DiskFile(Protocol):
-    """One open file. Offsets and lengths are bytes. Every method raises OSError as the operating system does."""
+    """An open file. Offsets and lengths are in bytes. Every method may raise OSError."""
 
     def write(self, offset: int, pieces: Sequence[bytes], uncached: Sequence[range] = ()) -> None:
-        """Write all pieces, one after the other, from `offset`; nothing is durable before `synchronize`.
+        """Write the buffers consecutively at `offset`. Nothing is durable until `synchronize`.
 
-        `uncached`: ascending stretches of the file, among what is written, that nobody is likely to read. It is advice
-        and changes nothing that can be read.
+        `uncached` lists ascending file ranges within the write that are unlikely to be read. It is only a caching hint.
         """
 
     def read(self, offset: int, length: int) -> bytes:
@@ -51,73 +50,72 @@ class DiskFile(Protocol):
         """Block until every write so far, and the length, are on stable storage. May be called from any thread."""
 
     def allocate(self, length: int) -> None:
-        """Reserve room up to `length`; the file is at least that long afterwards, zeros where nothing was written."""
+        """Preallocate the file to at least `length` bytes. Unwritten parts read as zeros."""
 
     def truncate(self, length: int) -> None:
-        """Cut the file, or lengthen it with zeros."""
+        """Shorten the file, or extend it with zeros."""
 
     def length(self) -> int:
         """Return the file's length."""
 
     def close(self) -> None:
-        """Give the handle back; idempotent. Nothing is synced by it."""
+        """Close the file without syncing. Idempotent."""
 
 
 class Disk(Protocol):
-    """One folder of files. Names hold no separators."""
+    """One directory of files. Names contain no separators."""
 
     def create(self, name: str) -> DiskFile:
-        """Make an empty file and open it; FileExistsError where there is one."""
+        """Create and open an empty file. Raises FileExistsError if it exists."""
 
     def open(self, name: str) -> DiskFile:
-        """Open an existing file for reading and writing; FileNotFoundError where there is none."""
+        """Open a file for reading and writing. Raises FileNotFoundError if it is missing."""
 
     def open_past_cache(self, name: str) -> DiskFile:
-        """Open a file for reading what is on the medium, past what the operating system remembers of it.
+        """Open a file for reads that bypass the page cache, or for normal reads if the file system cannot do that.
 
-        FileNotFoundError where there is none. Where the file system cannot do that, it is opened as any other.
+        Raises FileNotFoundError if it is missing.
         """
 
     def names(self) -> list[str]:
         """Return the names of all files, sorted."""
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file another name, replacing what had it."""
+        """Rename a file, replacing any file with the new name."""
 
     def remove(self, name: str) -> None:
         """Remove a file."""
 
     def synchronize_names(self) -> None:
-        """Block until files made, renamed and removed so far stay so after a power cut. Any thread may call it."""
+        """Block until all creations, renames and deletions so far are durable. May be called from any thread."""
 
     def free_bytes(self) -> int:
-        """Return how much room an ordinary process has left on this disk."""
+        """Return the free space available to an unprivileged process."""
 
 
 class RealFile:
-    """A file of the operating system.
+    """An operating system file.
 
-    While small writes go into room that it has allocated, it writes zeros ahead of them. That changes nothing that can
-    be read. But the first write to a block changes the file system's own records, which a sync has to write as well:
-    that is half of what it takes (decision 0054).
+    During a run of small writes into preallocated space, it zero-fills the blocks ahead, which does not change what is
+    read. The first write to a block also updates file system metadata, and syncing that takes half of a sync's time.
 
-    What nobody is likely to read leaves the system's cache once it is synced (decision 0055).
+    Ranges that are unlikely to be read are dropped from the page cache once they are synced.
     """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        # Between these lies what was allocated through this handle, and never written.
+        # The range that was preallocated through this handle and never written.
         self._blank_start = self._blank_end = 0
         self._small_writes = 0
-        # Who writes appends, and the thread that syncs pops: a deque needs no lock for that.
+        # The writer appends and the sync thread pops, which is safe on a deque without a lock.
         self._uncached: deque[range] = deque()
 
     def write(self, offset: int, pieces: Sequence[bytes], uncached: Sequence[range] = ()) -> None:
-        """Write all pieces with as few system calls as the kernel allows; what is `uncached` by its own."""
+        """Write all buffers with as few system calls as possible, but write `uncached` ranges separately."""
         end = offset + sum(map(len, pieces))
         is_past_written = end > self._blank_start
         if is_past_written:
-            # Before writing: a write that fails may be done in part, and zeros must never go over that.
+            # Advance first: a failed write may be partly done, and zeros must never overwrite it.
             self._blank_start = end
         if uncached and system_calls.HAS_FADVISE:
             self._write_apart(offset, pieces, uncached)
@@ -128,7 +126,7 @@ class RealFile:
             self._write_zeros()
 
     def _write_apart(self, offset: int, pieces: Sequence[bytes], uncached: Sequence[range]) -> None:
-        """Write the stretches by themselves: Linux caches a write in large units, and gives up whole ones only."""
+        """Write the uncached ranges separately, because Linux caches a write in large folios and evicts them whole."""
         pages = [stretch for stretch in map(_whole_pages, uncached) if stretch]
         borders = [border for stretch in pages for border in (stretch.start, stretch.stop)]
         for start, part in _cut(offset, pieces, borders):
@@ -145,7 +143,7 @@ class RealFile:
             offset += wanted
 
     def _write_zeros(self) -> None:
-        """Write zeros ahead, page by page: Linux caches a larger write as one piece, which a block makes dirty."""
+        """Zero-fill ahead, page by page. Linux caches a larger write as one folio, which any later block dirties."""
         size = len(_ZERO_PAGE)
         end = min(self._blank_start + ZEROS_BYTES, self._blank_end)
         try:
@@ -153,7 +151,7 @@ class RealFile:
                 os.pwrite(self._descriptor, _ZERO_PAGE, offset)
                 self._blank_start = offset + size
         except OSError:
-            # The caller's own write is done. If the disk is at fault, its next one will say so.
+            # The caller's write has succeeded. If the disk is faulty, the next write will report it.
             self._blank_end = 0
 
     def _write_rest(self, offset: int, rest: bytes) -> None:
@@ -164,7 +162,7 @@ class RealFile:
             offset += written
 
     def read(self, offset: int, length: int) -> bytes:
-        """Read with as many calls as it takes."""
+        """Read, continuing after short reads."""
         data = os.pread(self._descriptor, length, offset)
         while data and len(data) < length:
             more = os.pread(self._descriptor, length - len(data), offset + len(data))
@@ -175,7 +173,7 @@ class RealFile:
 
     def synchronize(self) -> None:
         """Sync the file, which releases the GIL; then drop the `uncached` ranges from the page cache."""
-        # Counted first: what is written meanwhile is not clean by then, and would stay in the cache.
+        # Count first: ranges written during the sync are still dirty afterwards and would stay cached.
         stretch_count = len(self._uncached)
         if system_calls.HAS_FDATASYNC:
             os.fdatasync(self._descriptor)
@@ -183,12 +181,12 @@ class RealFile:
             system_calls.synchronize(self._descriptor)
         for _ in range(stretch_count):
             stretch = self._uncached.popleft()
-            # Advice that is refused takes nothing from what the sync has done.
+            # A rejected hint does not affect the sync.
             with suppress(OSError):
                 os.posix_fadvise(self._descriptor, stretch.start, len(stretch), os.POSIX_FADV_DONTNEED)
 
     def allocate(self, length: int) -> None:
-        """Reserve the space, so that a round within `length` cannot find the disk full."""
+        """Preallocate space, so that a write within `length` cannot find the disk full."""
         before = self.length()
         system_calls.allocate(self._descriptor, length)
         self._blank_start, self._blank_end = before, length
@@ -199,7 +197,7 @@ class RealFile:
         os.ftruncate(self._descriptor, length)
 
     def length(self) -> int:
-        """Return what fstat says."""
+        """Return the size from fstat."""
         return os.fstat(self._descriptor).st_size
 
     def close(self) -> None:
@@ -210,14 +208,14 @@ class RealFile:
 
 
 def _whole_pages(stretch: range) -> range:
-    """Return the pages that lie within: to write part of one may make the system read the rest."""
+    """Return the whole pages within a range. Writing part of a page may make the kernel read the rest."""
     first_page = (stretch.start + mmap.PAGESIZE - 1) // mmap.PAGESIZE
     end_page = stretch.stop // mmap.PAGESIZE
     return range(first_page * mmap.PAGESIZE, end_page * mmap.PAGESIZE)
 
 
 def _cut(offset: int, pieces: Sequence[bytes], borders: Sequence[int]) -> Iterator[tuple[int, list[memoryview]]]:
-    """Cut pieces that lie from `offset` at the ascending `borders`; yield each part's offset and pieces."""
+    """Split buffers that start at `offset` at the ascending `borders`. Yield each part's offset and buffers."""
     ahead = deque(borders)
     part_start = position = offset
     part: list[memoryview] = []
@@ -234,7 +232,7 @@ def _cut(offset: int, pieces: Sequence[bytes], borders: Sequence[int]) -> Iterat
 
 
 class DirectFile(RealFile):
-    """A file that is read past the page cache: whole blocks, into memory that begins at a page."""
+    """A file read with direct I/O, in whole blocks and into page-aligned memory."""
 
     def read(self, offset: int, length: int) -> bytes:
         """Read the blocks that hold these bytes."""
@@ -251,7 +249,7 @@ class DirectFile(RealFile):
 
 
 class RealDisk:
-    """A folder of the operating system; made, and its own name synced, where it is missing."""
+    """An operating system directory. If missing, it is created and its parent is synced."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -260,11 +258,11 @@ class RealDisk:
             synchronize_folder(folder.parent)
 
     def create(self, name: str) -> RealFile:
-        """Make a file that only this user may read."""
+        """Create a file that only this user can access."""
         return RealFile(os.open(self._folder / name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
 
     def open(self, name: str) -> RealFile:
-        """Open a file that exists."""
+        """Open an existing file."""
         return RealFile(os.open(self._folder / name, os.O_RDWR | os.O_CLOEXEC))
 
     def open_past_cache(self, name: str) -> RealFile:
@@ -295,24 +293,24 @@ class RealDisk:
         synchronize_folder(self._folder)
 
     def free_bytes(self) -> int:
-        """Ask statvfs."""
+        """Return the free space from statvfs."""
         return free_bytes(self._folder)
 
 
 def free_bytes(folder: Path) -> int:
-    """Return the room that an ordinary process has on the disk of `folder`, in bytes."""
+    """Return the free bytes available to an unprivileged process on the disk of `folder`."""
     status = os.statvfs(folder)
     return status.f_bavail * status.f_frsize
 
 
 def total_bytes(folder: Path) -> int:
-    """Return how large the disk of `folder` is, in bytes."""
+    """Return the size in bytes of the disk of `folder`."""
     status = os.statvfs(folder)
     return status.f_blocks * status.f_frsize
 
 
 def synchronize_folder(folder: Path) -> None:
-    """Make the names in a folder durable."""
+    """Make a directory's entries durable."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         system_calls.synchronize(descriptor)

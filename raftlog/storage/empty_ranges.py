@@ -1,11 +1,11 @@
-"""Where nothing is: stretches of the store's keys that somebody looked over, and found none.
+"""The empty-range cache: key ranges of the store that a scan found empty.
 
-The store keeps a mark for each deleted key until it merges its files, and whoever looks for the next key passes over
-all of them: 150 ns each, 47 ms for 300,000, and the node's loop waits. So what was passed over once is remembered.
+RocksDB keeps a tombstone for each deleted key until compaction, and a seek skips them one by one: 150 ns each, or 47 ms
+for 300,000, with the event loop blocked. The cache makes later scans skip such a range at once.
 
-Rule: no key lies in a gap. One that is written there ends it; deleting changes nothing. Where somebody asks which
-sections there are (`txn.keys.section_end`), what lies behind the key's own is a gap still: something comes to one of
-them at any time, and all that is gone of the others would be passed over each time.
+Invariant: a cached range contains no key. A write inside a range ends it at that key, and a delete changes nothing. For
+keys that are scanned across sections (`keys.section_end` of the state machine), the part after the written key's
+section stays cached. Otherwise each write to one section would force a rescan of the others' tombstones.
 """
 
 from __future__ import annotations
@@ -16,25 +16,24 @@ from collections import OrderedDict
 from tallymq.txn.model.keys import section_end
 
 GAPS_MAX = 16_384
-"""Some five megabytes, however many shards a node has. Then the one that was of no use for longest is forgotten, and
-found again if it is needed."""
+"""About 5 MB, regardless of the shard count. The least recently used range is evicted, and rediscovered if needed."""
 
 
 class Gaps:
-    """The gaps of one store, none of which touches another."""
+    """The known empty ranges of one store. They never touch or overlap."""
 
     def __init__(self) -> None:
         self._starts: list[bytes] = []
-        # By start; whichever was of use last comes last.
+        # Keyed by start, with the most recently used last.
         self._ends: OrderedDict[bytes, bytes] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._starts)
 
     def between(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """Return from where to where to look first for what lies at `start` or behind it, up to `end`.
+        """Return the first range within `start` to `end` that must be scanned.
 
-        Behind that comes a gap, or the end.
+        It ends at the next cached range or at `end`.
         """
         starts, ends = self._starts, self._ends
         number = bisect_right(starts, start)
@@ -44,7 +43,7 @@ class Gaps:
         return start, min(end, starts[number]) if number < len(starts) else end
 
     def looked(self, start: bytes, until: bytes) -> None:
-        """Note that nothing lies between `start` and `until`."""
+        """Record that there is no key from `start` up to, but excluding, `until`."""
         starts, ends = self._starts, self._ends
         first, last = bisect_left(starts, start), bisect_right(starts, until)
         if first and start <= ends[starts[first - 1]]:
@@ -61,7 +60,7 @@ class Gaps:
             del starts[bisect_left(starts, oldest)]
 
     def written(self, prefix: bytes, key: bytes) -> None:
-        """Note that a shard's `key` is there from now on; `prefix` is what its keys begin with in the store."""
+        """Record that a shard's `key` now exists. `prefix` is the shard's key prefix in the store."""
         starts, ends, whole = self._starts, self._ends, prefix + key
         number = bisect_right(starts, whole)
         if not number or whole >= (until := ends[starts[number - 1]]):

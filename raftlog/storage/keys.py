@@ -1,6 +1,6 @@
-"""Every key of the store: one column family, so the first byte says what kind of thing a key is.
+"""The store's key layout. There is one column family, and a key's first byte gives its type.
 
-Numbers are big-endian, so that keys sort as their numbers do.
+Numbers are big-endian, so keys sort numerically.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ GENERATION_MAX = (1 << 32) - 1
 
 
 def log_mark_key() -> bytes:
-    """Return the key of the log's mark: where the scan at the next start begins, and what lies before it."""
+    """Return the key of the log checkpoint; see `wal.checkpoint`."""
     return _LOG_MARK
 
 
 def state_format_key() -> bytes:
-    """Return the key of the number that says what the states in this store hold; see `state_format`."""
+    """Return the key of the state format version; see `apply.state_format`."""
     return _STATE_FORMAT
 
 
@@ -45,17 +45,17 @@ def applied_key(shard: int, generation: int = 0) -> bytes:
 
 
 def applied_range() -> tuple[bytes, bytes]:
-    """Return the first applied key there can be, and the first key after all of them."""
+    """Return the half-open range of all applied keys."""
     return _APPLIED, _LOCATION
 
 
 def location_key(shard: int, index: int) -> bytes:
-    """Return the key under which the log finds the entry of a shard; see `tallymq.raftlog.storage.locations`."""
+    """Return the key of an entry's location in the log; see `locations`."""
     return _LOCATION + _SHARD_INDEX.pack(shard, index)
 
 
 def location_range(shard: int, first: int, last: int = INDEX_MAX) -> tuple[bytes, bytes]:
-    """Return the range of location keys of a shard's entries from `first` up to `last`, both among them."""
+    """Return the range of a shard's location keys from `first` through `last`."""
     if last < INDEX_MAX:
         end = location_key(shard, last + 1)
     else:
@@ -64,27 +64,27 @@ def location_range(shard: int, first: int, last: int = INDEX_MAX) -> tuple[bytes
 
 
 def location_index(key: bytes) -> int:
-    """Return the index of the entry that a location's key is for."""
+    """Return the entry index in a location key."""
     return int(_SHARD_INDEX.unpack(key[1:])[1])
 
 
 def first_place_key(shard: int) -> bytes:
-    """Return the key of the entry before which a shard has no places any more; see `entry_locations`."""
+    """Return the key of the index below which a shard has no locations; see `maintenance.entry_locations`."""
     return _FIRST_PLACE + shard.to_bytes(2, "big")
 
 
 def scrub_key() -> bytes:
-    """Return the key of how far the scrub of the log has come; see `tallymq.raftlog.maintenance.scrubbing`."""
+    """Return the key of the scrub's progress; see `maintenance.scrubbing`."""
     return _SCRUB
 
 
 def encode_index(index: int, memory: int = 0) -> bytes:
-    """Return the value stored under `first_place_key`; `memory`: the shard's, for which it holds."""
+    """Return the value stored under `first_location_key`. It is valid only for the given storage ID."""
     return _INDEX_MEMORY_VALUE.pack(index, memory) if memory else _INDEX_VALUE.pack(index)
 
 
 def decode_index(value: bytes) -> tuple[int, int]:
-    """Read what `encode_index` made."""
+    """Return the index and storage ID encoded by `encode_index`."""
     if len(value) == _INDEX_MEMORY_VALUE.size:
         index, memory = _INDEX_MEMORY_VALUE.unpack(value)
         return index, memory
@@ -92,22 +92,22 @@ def decode_index(value: bytes) -> tuple[int, int]:
 
 
 def stage_key(shard: int) -> bytes:
-    """Return the key of how far a snapshot of the shard has come that is not installed yet."""
+    """Return the key of the progress record of a snapshot that is not installed yet."""
     return _STAGE + shard.to_bytes(2, "big")
 
 
 def configuration_key(shard: int, generation: int, index: int) -> bytes:
-    """Return the key of an applied entry that says who the members are; its value is the entry's payload."""
+    """Return the key of an applied configuration entry. The value is the entry's payload."""
     return _CONFIGURATION + _SHARD_GENERATION_INDEX.pack(shard, generation, index)
 
 
 def configuration_index(key: bytes) -> int:
-    """Return the index of the entry that a configuration's key is for."""
+    """Return the entry index in a configuration key."""
     return int(_SHARD_GENERATION_INDEX.unpack(key[1:])[2])
 
 
 def state_key(shard: int, generation: int, key: bytes) -> bytes:
-    """Return the store's key for the rules' `key` in one generation of a shard's state."""
+    """Return the store key for the state machine's `key` in one generation of a shard."""
     return _STATE + _SHARD_GENERATION.pack(shard, generation) + key
 
 
@@ -118,22 +118,22 @@ def state_range_end(shard: int, generation: int) -> bytes:
 
 
 def state_range(shard: int, first: int, last: int) -> tuple[bytes, bytes]:
-    """Return the range of all state keys of a shard's generations from `first` up to `last`, both among them."""
+    """Return the range of a shard's state keys in generations `first` through `last`."""
     return state_key(shard, first, b""), state_range_end(shard, last)
 
 
 def encode_applied(index: int, stamped_ms: int = 0) -> bytes:
-    """Return the value stored under `applied_key`: the applied index and the newest time stamped up to it."""
+    """Return the value stored under `applied_key`: the applied index and the latest timestamp up to it."""
     return _APPLIED_VALUE.pack(index, stamped_ms)
 
 
 def decode_applied(value: bytes | None) -> int:
-    """Return the applied index; 0 where nothing was applied yet."""
+    """Return the applied index, or 0 if nothing is applied."""
     return 0 if value is None else int(_APPLIED_VALUE.unpack(value)[0])
 
 
 def decode_stamped(value: bytes | None) -> int:
-    """Return the newest stamped time up to the applied index, Unix milliseconds; 0 where nothing had one."""
+    """Return the latest timestamp up to the applied index in Unix milliseconds, or 0 if there is none."""
     return 0 if value is None else int(_APPLIED_VALUE.unpack(value)[1])
 
 

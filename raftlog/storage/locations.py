@@ -1,4 +1,4 @@
-"""Where the bytes of an entry lie in the log: what the store keeps under `location_key`."""
+"""The location of an entry's bytes in the log, as stored under `location_key`."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ _ENTRY = struct.Struct(">QQIQ")
 _COPY = struct.Struct(">QQIQI")
 
 COPY_START = struct.Struct("<I")
-"""What a body copy's payload begins with: where in the entry's payload its bytes were."""
+"""The prefix of a body copy's payload: the offset of the copied bytes in the entry's payload."""
 
 
 class Location(NamedTuple):
-    """Segment number, offset of the record in its file, bytes of the entry's payload in it, and the entry's term.
+    """A record's segment and file offset, the number of the entry's payload bytes in it, and the entry's term.
 
-    `copied_from` None: the record is the entry itself. Otherwise it is a body copy, which holds the part of the payload
-    that begins there.
+    If `copied_from` is None, the record is the entry itself. Otherwise it is a body copy that holds the payload from
+    that offset on.
     """
 
     segment: int
@@ -27,12 +27,12 @@ class Location(NamedTuple):
 
     @property
     def start(self) -> int:
-        """Where in the entry's payload the bytes held begin."""
+        """Offset of the stored bytes in the entry's payload."""
         return self.copied_from or 0
 
     @property
     def prefix_bytes(self) -> int:
-        """What the record's payload has before them."""
+        """Bytes that precede the stored bytes in the record's payload."""
         return 0 if self.copied_from is None else COPY_START.size
 
 
@@ -44,5 +44,5 @@ def encode_location(location: Location) -> bytes:
 
 
 def decode_location(value: bytes) -> Location:
-    """Read what `encode_location` made."""
+    """Decode a value written by `encode_location`."""
     return Location(*(_ENTRY if len(value) == _ENTRY.size else _COPY).unpack(value))

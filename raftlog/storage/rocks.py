@@ -1,7 +1,7 @@
-"""The one door to RocksDB: one column family, no write-ahead log, explicit options at each opening.
+"""The RocksDB adapter: one column family, RocksDB's own WAL disabled, and explicit options at every open.
 
-The log replays what was not flushed (docs/decisions/0002-log-format.md), so a write costs no disk. Reads are not
-cached here: a point read was measured at 2-3 microseconds, which a cache in Python would hardly beat.
+The node's log replays whatever was not flushed, so a write does no disk I/O. Reads are not cached here: a point read
+measures 2-3 microseconds, which a cache in Python would hardly beat.
 """
 
 from __future__ import annotations
@@ -36,13 +36,19 @@ _WRITE_BUFFER_BYTES = 32 * _MIB
 _UNMERGED_FILES = 4
 _FIRST_LEVEL_BYTES = 64 * _MIB
 MERGE_BYTES_MAX = _UNMERGED_FILES * _WRITE_BUFFER_BYTES + _FIRST_LEVEL_BYTES
-"""About so much room one merge of files takes at most, until it ends: the first takes all flushed files, which are no
-larger than a write buffer, and all of the level below that they overlap. More only where merges are late."""
-_DELETED_WINDOW = 32_768
-"""Keys in a row; half of them deleted cost whoever passes over them 2.5 ms. With a quarter of that quiet nodes would
-merge after each flush, too."""
+"""Approximate peak temporary space of one compaction.
 
-# What rocksdict 0.3.29 says when a write with `no_slowdown` meets a stall (provoked by a test).
+The first level's compaction reads all flushed files, each at most a write buffer, and the files they overlap one level
+down. It needs more only if compaction is behind.
+"""
+_DELETED_WINDOW = 32_768
+"""Sliding window of the deletion collector, in keys.
+
+Scanning a window that is half tombstones takes 2.5 ms. With a quarter of this, even quiet nodes would compact after
+every flush.
+"""
+
+# The error text of rocksdict 0.3.29 when a `no_slowdown` write meets a stall. A test provokes it.
 _STALLED = "Write stall"
 _NO_ROOM = "No space left"
 _PASSED = "Too many internal keys skipped"
@@ -50,7 +56,7 @@ _PASSED = "Too many internal keys skipped"
 
 @dataclass(frozen=True, kw_only=True)
 class RocksSettings:
-    """Bounds of memory, in bytes, and how many unmerged files are borne before a write is refused as stalled."""
+    """Memory limits in bytes, and the number of level-0 files at which writes stall."""
 
     write_buffer_bytes: int = _WRITE_BUFFER_BYTES
     write_buffer_count: int = 4
@@ -59,15 +65,15 @@ class RocksSettings:
 
 
 class RocksStore:
-    """A `Store` on RocksDB. Raises StoreFull where the disk is full, StoreFailed for anything else that goes wrong."""
+    """A `Store` on RocksDB. Raises StoreFull if the disk is full and StoreFailed for any other failure."""
 
     def __init__(self, folder: Path, *, create: bool, settings: RocksSettings | None = None) -> None:
-        """Open the store in `folder`; only with `create` may it be missing, so a wrong path never looks empty."""
+        """Open the store in `folder`. It must exist unless `create` is set, so a wrong path never looks empty."""
         if not create and not (folder / "CURRENT").exists():
             raise StoreFailed(f"There is no store in {folder}, though the node was set up before.")
         self._options = WriteOptions()
         self._options.no_slowdown = True
-        # A property, whatever rocksdict's stub says: calling it leaves the write-ahead log on.
+        # This is a property, despite rocksdict's stub. Calling it leaves RocksDB's WAL enabled.
         self._options.disable_wal = True  # type: ignore[method-assign,assignment]
         self._readers: WeakSet[_RocksReader] = WeakSet()
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -79,7 +85,7 @@ class RocksStore:
             self._database: Rdict | None = Rdict(str(folder), options=options, column_families={"default": options})
         except Exception as error:
             raise _failure("open", error) from error
-        # Each transaction reads a dozen keys, one by one.
+        # Bound once, because each transaction makes about a dozen point reads.
         self._get: Callable[[bytes], bytes | None] = self._database.get
 
     def get(self, key: bytes) -> bytes | None:
@@ -102,9 +108,9 @@ class RocksStore:
         return _read(iterator, start, end, limit)
 
     def write(self, pairs: Iterable[Pair]) -> bool:
-        """Write one batch to memory; False at once, without waiting, where RocksDB would make the caller wait.
+        """Write one batch to the memtable. Return False at once if RocksDB would block.
 
-        After a flush that found no room RocksDB takes nothing until it has found some: the caller has to wait, too.
+        Also returns False after a flush has failed for lack of space, until RocksDB finds space again.
         """
         batch = WriteBatch(raw_mode=True)
         for key, value in pairs:
@@ -115,7 +121,7 @@ class RocksStore:
         return self._write(batch)
 
     def delete_range(self, start: bytes, end: bytes) -> bool:
-        """Write one mark that covers the range; what it hides goes when RocksDB merges its files."""
+        """Write one range tombstone. Compaction later removes the keys that it covers."""
         if start >= end:
             return True
         batch = WriteBatch(raw_mode=True)
@@ -123,9 +129,9 @@ class RocksStore:
         return self._write(batch)
 
     def snapshot(self, end: bytes, tombstones_max: int = 0) -> StoreReader:
-        """Make one iterator, which sees the store as it is now for as long as it lives: nothing is copied.
+        """Create an iterator, which sees the current state for as long as it lives. Nothing is copied.
 
-        Not rocksdict's own snapshots: what iterates over those reads the present state (0.3.29; tried).
+        rocksdict's own snapshots do not work for this: in 0.3.29 their iterators read the latest state.
         """
         options = ReadOptions()
         options.set_iterate_upper_bound(end)
@@ -147,7 +153,7 @@ class RocksStore:
         return True
 
     def flush(self) -> None:
-        """Write the memory table to a synced file; releases Python's global lock."""
+        """Write the memtable to a synced file. Releases the GIL."""
         try:
             self._open().flush(wait=True)
             if system_calls.F_FULLFSYNC is not None:
@@ -157,7 +163,7 @@ class RocksStore:
             raise _failure("flush", error) from error
 
     def compact(self) -> None:
-        """Merge everything; for after large deletions, in a thread."""
+        """Compact the whole store, for example after large deletions. Run it in a thread."""
         try:
             self._open().compact_range(None, None)
         except Exception as error:
@@ -181,27 +187,27 @@ class RocksStore:
 
 
 class _RocksReader:
-    """A `StoreReader`. RocksDB keeps the files it reads for as long as it is open."""
+    """A `StoreReader`. RocksDB retains the files that it reads while it is open."""
 
     def __init__(self, iterator: RdictIter, end: bytes) -> None:
         self._iterator: RdictIter | None = iterator
-        # Only kept: the iterator reads its end where these very bytes lie, and rocksdict 0.3.29 does not hold them.
-        # Were they freed it would end anywhere, without an error.
+        # Keep this object alive: the iterator's upper bound points into it, and rocksdict 0.3.29 holds no reference. If
+        # it were freed, iteration would silently stop at an arbitrary key.
         self._end = end
 
     def get(self, key: bytes) -> bytes | None:
-        """Read one key as it was."""
+        """Read one key from the snapshot."""
         found = self.range(key, key + b"\0", 1)
         return found[0][1] if found else None
 
     def range(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Read pairs as they were."""
+        """Read pairs from the snapshot."""
         if self._iterator is None:
             raise StoreFailed("The reader of the store is closed.")
         return _read(self._iterator, start, end, limit)
 
     def close(self) -> None:
-        """Give the files back."""
+        """Release the iterator and its files."""
         self._iterator = None
 
 
@@ -217,7 +223,7 @@ def _read(iterator: RdictIter, start: bytes, end: bytes, limit: int) -> list[tup
                 break
             pairs.append((key, iterator.value()))
             if len(pairs) == limit:
-                # The way to the next one may lead over millions that were deleted.
+                # Do not advance: reaching the next key could mean skipping millions of tombstones.
                 break
             iterator.next()
         iterator.status()
@@ -232,8 +238,8 @@ def _options(create: bool, settings: RocksSettings) -> Options:
     table.set_cache_index_and_filter_blocks(True)
     table.set_pin_l0_filter_and_index_blocks_in_cache(True)
     table.set_bloom_filter(10, False)
-    # In pieces: the cache is divided, and what is larger than a part of it is read again, whole, for every key. From a
-    # million keys on in a file that took a hundred times as long.
+    # Partition the index and filters. The block cache is sharded, and a block larger than one cache shard is reread in
+    # full for every key, which made reads 100 times slower in files with a million keys or more.
     table.set_index_type(BlockBasedIndexType.two_level_index_search())
     table.set_partition_filters(True)
     table.set_metadata_block_size(_METADATA_BLOCK_BYTES)
@@ -243,9 +249,9 @@ def _options(create: bool, settings: RocksSettings) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(create)
     options.set_block_based_table_factory(table)
-    # Bodies are not in here, and clients compress them: compression would cost time and save little.
+    # Bodies are in the log, and clients compress them. Compression here would cost time and save little.
     options.set_compression_type(DBCompressionType.none())
-    # The host flushes by log bytes and time; these only bound memory should it not.
+    # The host flushes by log size and by time. These limits only bound memory if it does not.
     options.set_write_buffer_size(settings.write_buffer_bytes)
     options.set_max_write_buffer_number(settings.write_buffer_count)
     options.set_level_zero_file_num_compaction_trigger(_UNMERGED_FILES)
@@ -253,15 +259,15 @@ def _options(create: bool, settings: RocksSettings) -> Options:
     options.set_level_zero_stop_writes_trigger(settings.unmerged_files_stall)
     options.set_soft_pending_compaction_bytes_limit(64 << 30)
     options.set_hard_pending_compaction_bytes_limit(256 << 30)
-    # Else marks of deleted keys stay for hours, and the first look for the first key of what is used up from the front
-    # takes half a second, after a start or once a state was switched; later ones know the gap. It costs a merge after
-    # each flush of a busy node, which the sizes below keep small.
+    # Without this, tombstones remain for hours, and the first seek into a queue-like range takes half a second after a
+    # start or a state switch (later seeks use the empty-range cache). The cost is one compaction per flush on a busy
+    # node, which the sizes below keep small.
     options.add_compact_on_deletion_collector_factory(_DELETED_WINDOW, _DELETED_WINDOW // 2, 0.0)
-    # A merge needs as much room as its files take, and none comes back before its end. With four times these sizes one
-    # took 300 MiB of a nearly full disk, and wrote twice as much in all.
+    # A compaction needs as much space as its input and frees none until it ends. With four times these sizes, one took
+    # 300 MiB of a nearly full disk, and total writes doubled.
     options.set_target_file_size_base(16 * _MIB)
     options.set_max_bytes_for_level_base(_FIRST_LEVEL_BYTES)
-    # Of the levels further down; it does not bound what is taken of the flushed files and the first level.
+    # This bounds only the deeper levels, not a compaction of the flushed files into the first level.
     options.set_max_compaction_bytes(MERGE_BYTES_MAX)
     options.set_max_background_jobs(2)
     options.set_max_open_files(512)

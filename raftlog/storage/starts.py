@@ -1,10 +1,10 @@
-"""How often a process was started with a data directory: by it the peers tell a copy from the one it was made of.
+"""Counts the starts of a data directory, so that peers can detect a duplicated directory.
 
-starts.json   an id, drawn when the file is made, the number of the last start, and what the last starts drew (their
-              runs); rewritten before anyone is talked to. `other_copy_met_by`: a peer that has met another copy
+`starts.json` holds a random directory ID, the number of the last start and the random run IDs of recent starts. It is
+rewritten before any peer is contacted. Its key `other_copy_met_by` names a peer that has seen a duplicate.
 
-A directory is used by one process at a time, so no two starts have the same number, unless it was copied. A copy counts
-on by itself, and soon has the higher number: it is the runs that tell the two apart (decision 0050).
+One process uses a directory at a time, so two starts share a number only if the directory was copied. A duplicate
+counts independently and may soon have the higher number, so it is the run IDs that tell the two apart.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ _NUMBER_MAX = (1 << 63) - 1
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """The directory's id, which start of it this is, what this process alone has drawn, and those before it did.
+    """The directory ID, this start's number, this process's run ID and the run IDs of earlier starts.
 
-    `earlier_runs` has the latest first. A version that does not keep them leaves none.
+    `earlier_runs` is newest first. It is empty after a start by a version that does not record run IDs.
     """
 
     directory: bytes
@@ -47,9 +47,9 @@ class _Record:
 
 
 def count_start(folder: Path) -> Start:
-    """Note durably that a process starts with this directory, which must be locked; blocking.
+    """Durably record a start with this directory, which must be locked. Blocks.
 
-    Raises DirectoryDamaged where the file is not one of ours, DirectoryRefused where it cannot be written.
+    Raises DirectoryDamaged if the file is invalid, and DirectoryRefused if it cannot be written.
     """
     last = _read(folder / STARTS_FILE)
     start = Start(last.directory, last.starts + 1, secrets.token_bytes(ID_BYTES), last.runs)
@@ -58,18 +58,18 @@ def count_start(folder: Path) -> Start:
 
 
 def note_other_copy(folder: Path, peer: str) -> None:
-    """Note durably that a peer has met another copy; blocking. Raises DirectoryRefused where it cannot."""
+    """Durably record that a peer has seen a duplicate directory. Blocks; raises DirectoryRefused on failure."""
     _write(folder, replace(_read(folder / STARTS_FILE), other_copy_met_by=peer))
 
 
 def check_only_copy(folder: Path, node: str) -> None:
-    """Raise DirectoryRefused where another copy was noted, or the file cannot be read; blocking."""
+    """Raise DirectoryRefused if a duplicate was recorded or the file is unreadable. Blocks."""
     if peer := _read(folder / STARTS_FILE).other_copy_met_by:
         raise DirectoryRefused(why_other_copy(folder, node, peer))
 
 
 def why_other_copy(folder: Path, node: str, peer: str) -> str:
-    """Return why a node does not run with this directory, and what to do. Which is the original nobody can tell."""
+    """Explain why the node refuses a duplicated directory and what to do. It cannot tell which is the original."""
     return (
         f"The data directory {folder} is one of two copies that {node} has run with: node {peer} has met the other, "
         f"and what was promised there is not known here. Unless {node} still has the original, and that is not this "
@@ -102,7 +102,7 @@ def _read(path: Path) -> _Record:
     except FileNotFoundError:
         return _Record(secrets.token_bytes(ID_BYTES))
     except OSError as error:
-        # Perhaps of rights alone: nothing is lost as far as anybody knows.
+        # This may be only a permission problem, so do not report damage.
         raise DirectoryRefused(f"The file {path} cannot be read: {error.strerror}.") from error
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         raise _unknown(path) from error

@@ -1,4 +1,4 @@
-"""The store as this room sees it: sorted bytes, written in batches; and one in memory for tests and the simulator."""
+"""The store interface, a sorted byte map written in batches, and an in-memory store for tests and the simulator."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ Pair = tuple[bytes, bytes | None]
 
 
 class StoreReader(Protocol):
-    """The store as it was when the reader was made, whatever is written since. May raise TooManyTombstones."""
+    """A snapshot of the store, unaffected by later writes. Reads may raise TooManyTombstones."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""
@@ -20,13 +20,13 @@ class StoreReader(Protocol):
         """Return at most `limit` pairs with start <= key < end, by ascending key."""
 
     def close(self) -> None:
-        """Let the store forget what was written over since; idempotent."""
+        """Release the snapshot, so that the store can drop overwritten values. Idempotent."""
 
 
 class Store(Protocol):
-    """Sorted pairs of bytes.
+    """A sorted map of bytes to bytes.
 
-    After any crash the content is that of a prefix of the accepted writes, at least up to the last completed `flush`.
+    After a crash it holds a prefix of the accepted writes, including all before the last completed `flush`.
     """
 
     def get(self, key: bytes) -> bytes | None:
@@ -35,19 +35,19 @@ class Store(Protocol):
     def range(self, start: bytes, end: bytes, limit: int, tombstones_max: int = 0) -> list[tuple[bytes, bytes]]:
         """Return at most `limit` pairs with start <= key < end, by ascending key.
 
-        Raises TooManyTombstones where more than `tombstones_max` in a row would be passed over; 0: any number may.
+        Raises TooManyTombstones on meeting more than `tombstones_max` consecutive tombstones. 0 means no limit.
         """
 
     def write(self, pairs: Iterable[Pair]) -> bool:
-        """Write all pairs as one batch, later ones win. False: the store is stalled, nothing was written, try again."""
+        """Write the pairs atomically; later ones win. If stalled, write nothing and return False: retry later."""
 
     def delete_range(self, start: bytes, end: bytes) -> bool:
-        """Delete all keys with start <= key < end as one batch. False as for `write`."""
+        """Atomically delete all keys with start <= key < end. Returns False if stalled, like `write`."""
 
     def snapshot(self, end: bytes, tombstones_max: int = 0) -> StoreReader:
-        """Return a reader of the store as it is now, of all keys before `end`; whoever asks for it closes it.
+        """Return a snapshot of all keys before `end`. The caller must close it.
 
-        `tombstones_max` as for `range`, in all that is asked of it. What was deleted from `end` on does not count.
+        `tombstones_max` applies to every read, as in `range`. Tombstones at or after `end` do not count.
         """
 
     def flush(self) -> None:
@@ -58,7 +58,7 @@ class Store(Protocol):
 
 
 class MemoryStore:
-    """A store that forgets everything when the process ends."""
+    """A store that is lost when the process ends."""
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]] = ()) -> None:
         self._values: dict[bytes, bytes] = dict(pairs)
@@ -69,7 +69,7 @@ class MemoryStore:
         return self._values.get(key)
 
     def range(self, start: bytes, end: bytes, limit: int, tombstones_max: int = 0) -> list[tuple[bytes, bytes]]:
-        """Cut a slice out of the sorted keys; what was deleted is not among them."""
+        """Slice the sorted keys. There are no tombstones."""
         first = bisect_left(self._keys, start)
         last = min(bisect_left(self._keys, end, first), first + max(limit, 0)) if start < end else first
         return [(key, self._values[key]) for key in self._keys[first:last]]
@@ -86,11 +86,11 @@ class MemoryStore:
         return True
 
     def delete_range(self, start: bytes, end: bytes) -> bool:
-        """Delete one by one, in one batch."""
+        """Delete the keys individually, in one batch."""
         return self.write([(key, None) for key, _ in self.range(start, end, len(self._keys))])
 
     def snapshot(self, end: bytes, tombstones_max: int = 0) -> StoreReader:
-        """Copy everything before `end`; what was deleted is not there."""
+        """Copy all pairs before `end`."""
         return MemoryStore(self.range(b"", end, len(self._keys)))
 
     def _delete(self, key: bytes) -> None:
@@ -101,7 +101,7 @@ class MemoryStore:
         """Nothing to do."""
 
     def close(self) -> None:
-        """Nothing to give back."""
+        """Nothing to release."""
 
     def pairs(self) -> Sequence[tuple[bytes, bytes]]:
         """Return everything, by ascending key."""

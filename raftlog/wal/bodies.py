@@ -1,4 +1,4 @@
-"""Bodies outside of Raft: copies of an entry's bytes, and reading what is held of an entry in small pieces."""
+"""Access to message bodies outside Raft: copies of an entry's bytes, and incremental reads."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _LOW = 0xFFFF_FFFF
 
 @dataclass(slots=True)
 class BodyCopy:
-    """A copy on its way into the log. It counts once `round` is synced; `location` is None before it is written."""
+    """A copy being written to the log. Usable once `group_commit` is synced; `location` is None until written."""
 
     shard: int
     index: int
@@ -30,11 +30,11 @@ class BodyCopy:
     location: Location | None = None
 
     def placed(self, position: Position) -> None:
-        """Note where it was written."""
+        """Record where the copy was written."""
         self.location = Location(position.segment, position.offset, self.length, self.term, self.start)
 
     def pair(self) -> tuple[bytes, bytes]:
-        """Return the store's key and value that make it the bytes of its entry; ValueError before it is written."""
+        """Return the store key and value that point the entry to this copy. Raises ValueError if it is not written."""
         if self.location is None:
             raise ValueError(f"the copy of entry {self.index} of shard {self.shard} is not written yet")
         return location_key(self.shard, self.index), encode_location(self.location)
@@ -46,22 +46,22 @@ def copy_pieces(start: int, body: bytes) -> tuple[bytes, bytes]:
 
 
 class Files(Protocol):
-    """The files of a log by number (`segments.Segments`)."""
+    """Read access to a log's segments by number, as `segments.Segments` provides."""
 
     def __contains__(self, number: int) -> bool:
-        """Whether there is such a file."""
+        """Return whether the segment exists."""
 
     def salt(self, number: int) -> int:
-        """Return the salt of a file."""
+        """Return the salt of a segment."""
 
     def read(self, number: int, offset: int, length: int) -> bytes:
         """Return at most `length` bytes, fewer where the file ends."""
 
 
 class BodyReader:
-    """Reads the bytes held of one entry. They count only once `read` gave the last of them: then the record is sound.
+    """Reads the stored bytes of one entry. They are verified only when `read` has returned the last of them.
 
-    `start` is where in the entry's payload they begin, `length` how many there are. Raises BodyDamaged.
+    `start` is their offset in the entry's payload and `length` their size. Raises BodyDamaged.
     """
 
     def __init__(self, segments: Files, shard: int, index: int, location: Location) -> None:
@@ -92,16 +92,16 @@ class BodyReader:
 
     @property
     def offset(self) -> int:
-        """How many bytes were read."""
+        """The number of bytes read so far."""
         return self._read
 
     @property
     def is_done(self) -> bool:
-        """Whether all were read, and found sound."""
+        """Whether all bytes have been read."""
         return self._read == self.length
 
     def read(self, bytes_max: int) -> bytes:
-        """Return the next bytes; the last of them only if the whole record is sound, else BodyDamaged."""
+        """Return the next bytes. The last read verifies the whole record and raises BodyDamaged if it is invalid."""
         location = self._location
         wanted = min(bytes_max, self.length - self._read)
         place = location.offset + HEADER_BYTES + location.prefix_bytes + self._read

@@ -1,7 +1,8 @@
-"""The log's mark in the store: where the scan at the next start begins, and what the log before it had said.
+"""The log checkpoint in the store: where recovery starts scanning, and a summary of the log before that point.
 
-It is written with the store's other pairs right before the store is flushed; docs/decisions/0002-log-format.md tells
-why a crash at any moment between the two does no harm.
+It is written immediately before the store is flushed. A crash between the two is harmless: the store recovers to a
+prefix of its writes, so a surviving checkpoint has all the writes it relies on, and no segment is deleted until the
+flush has completed.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from tallymq.raftlog.wal.payloads import GIVEN_UP, NOWHERE, Base, Position
 
 _VERSION = 2
 _VERSION_LOSS = 3
-"""Only where a shard lost what it had said: an earlier version must not go on there as if nothing were."""
+"""Written only if a shard lost durable state, so that an older version refuses to start instead of ignoring that."""
 _VERSION_GIVEN_UP = 4
-"""Only where a copy was given up: an earlier version would go by what came before that."""
+"""Written only if a replica was discarded, because an older version would use the state from before the discard."""
 _HEAD = struct.Struct("<IQQQIQQI")
 _FIRST = struct.Struct("<Q")
 _MEMORY = struct.Struct("<Q")
@@ -26,7 +27,7 @@ _SHARD = struct.Struct("<HQQQQIHI")
 
 @dataclass(frozen=True, slots=True)
 class ShardMark:
-    """What is known of a shard without reading the log before the scan's start."""
+    """A shard's state, sufficient to skip the log before the recovery start point."""
 
     applied: int
     term: int
@@ -37,10 +38,13 @@ class ShardMark:
 
 @dataclass(frozen=True, slots=True)
 class LogMark:
-    """`start` is a block boundary at which round `start_round` begins, or would begin, after a record of `start_crc`.
+    """A recovery start point and the state of each shard.
 
-    `synced` is the greatest position that was known to be synced. Segments from `first_segment` on must be there: an
-    older one is left over from being freed.
+    Attributes:
+        start: The block boundary at which group commit `start_group_commit` starts or will start.
+        start_crc: The crc of the record before `start`.
+        synced: The highest position known to be synced.
+        first_segment: All segments from this one on must exist. Older ones are left over from a deletion.
     """
 
     start: Position
@@ -51,17 +55,17 @@ class LogMark:
     first_segment: int = 1
 
     def applied(self, shard: int, generation: int) -> int:
-        """Return up to which entry a generation of a shard's state was applied, 0 where it is said of another one."""
+        """Return the shard's applied index, or 0 if the checkpoint describes a different generation."""
         known = self.shards.get(shard)
         return known.applied if known is not None and known.base.generation == generation else 0
 
 
 BEGINNING = LogMark(start=Position(1, 0), start_round=1, start_crc=0, synced=NOWHERE)
-"""The mark of a log whose store was never flushed."""
+"""The checkpoint of a log whose store was never flushed."""
 
 
 def encode_mark(mark: LogMark) -> bytes:
-    """Return the value stored under `log_mark_key`."""
+    """Return the value stored under `checkpoint_key`."""
     memory = max([shard.memory for shard in mark.shards.values()], default=0)
     version = _VERSION_GIVEN_UP if memory >= GIVEN_UP else _VERSION_LOSS if memory else _VERSION
     parts = [
@@ -90,7 +94,7 @@ def encode_mark(mark: LogMark) -> bytes:
 
 
 def decode_mark(value: bytes) -> LogMark:
-    """Read what `encode_mark` made; DirectoryFormatUnknown if a later version wrote it."""
+    """Decode a checkpoint. Raises DirectoryFormatUnknown if a later version wrote it."""
     version, segment, offset, start_round, crc, synced_segment, synced_offset, count = _HEAD.unpack_from(value)
     if not 1 <= version <= _VERSION_GIVEN_UP:
         raise DirectoryFormatUnknown(
@@ -106,7 +110,7 @@ def decode_mark(value: bytes) -> LogMark:
         base = Base(index, base_term, generation, value[at : at + length])
         at += length
         shards[number] = ShardMark(applied, term, voted_for, base)
-    # Version 1 is of a time when no segment was ever freed.
+    # Version 1 predates segment deletion.
     first = 1 if version == 1 else int(_FIRST.unpack_from(value, at)[0])
     if version >= _VERSION_LOSS:
         at += _FIRST.size

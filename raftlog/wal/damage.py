@@ -1,11 +1,11 @@
-"""Reads on past damage, and tells which shards it took something from.
+"""Scans past damage in the log and determines which shards lost records.
 
-Rule 1. Damage is what is missing below a synced mark, or what the disk gives an error for; the first bad record
-behind both ends the log, as ever.
-Rule 2. Whose records are missing is told by counts: a round says how many it holds of each shard, and how many the
-one before it held. Where neither says so nothing is guessed: `is_told` is False. Two rounds in a row that are lost as
-wholes are such a case, also where a file ends between them: the next one speaks for the second alone.
-Rule 3. Behind damage a record counts if it verifies at its place in this file and its round is the one that is due.
+- Damage is data missing below a recorded synced position, or a read error. The first bad record beyond both is a torn
+  tail and ends the log as usual.
+- Losses are attributed by counts: each group commit lists its records per shard, and those of its predecessor. If
+  neither list is available, nothing is guessed and `is_attributed` is False. That includes two consecutive wholly lost
+  group commits, even across a segment boundary, because the next one describes only the second.
+- After damage, a record is accepted if it verifies at its offset in this file and belongs to the expected group commit.
 """
 
 from __future__ import annotations
@@ -21,33 +21,33 @@ from tallymq.raftlog.wal.segments import Segments
 
 
 class _UntoldError(Exception):
-    """Whose records are missing cannot be told."""
+    """The missing records cannot be attributed to shards."""
 
 
 class DamagedLogReader(LogReader):
-    """One pass over a log of which everything below `until` must be there.
+    """One scan of a log in which everything below `until` is required.
 
-    A `Found` names the shards of which records are missing right before it.
+    Each `ScannedRecord` names the shards that lost records immediately before it.
     """
 
     def __init__(self, segments: Segments, mark: LogMark, until: Position) -> None:
         super().__init__(segments, mark)
         self._until = until
-        # Whether `end_crc` is that of the record before: behind damage it is not known.
+        # Whether `end_crc` is the crc of the preceding record. After damage it is unknown.
         self._is_chained = True
         self._pending: frozenset[int] = frozenset()
-        # Whether the next round has to say what the one before it held.
+        # Whether the next group commit must supply the counts of its lost predecessor.
         self._is_asking = False
         self.is_told = True
-        """Whether all that is missing is known to be of the shards that were named."""
+        """Whether every missing record is known to belong to one of the reported shards."""
 
     @property
     def lost_at_end(self) -> frozenset[int]:
-        """Shards of which records are missing behind the last one that was read."""
+        """Shards that lost records after the last record read."""
         return self._pending
 
     def records(self) -> Iterator[Found]:
-        """Yield all sound records in log order; those of named shards mean nothing any more from there on."""
+        """Yield all valid records in log order. The caller must ignore a shard's records after a reported loss."""
         try:
             yield from super().records()
         except _UntoldError:
@@ -96,9 +96,9 @@ class DamagedLogReader(LogReader):
         return record if record is not None and (record.kind, record.index) == (Kind.ROUND, self.round + 1) else None
 
     def _behind_lost_round(self, number: int, start: int, limit: int | None) -> Record | None:
-        """Return the first record of the next round of this file; None if the lost one was the last in it."""
+        """Return the first record of the next group commit in this segment, or None if the lost one was the last."""
         if self._is_asking:
-            # The one before this is lost, too, and this was the one to say what it held.
+            # The previous group commit is lost too, and only this one had its counts.
             raise _UntoldError
         self._is_chained = False
         self._is_asking = True
@@ -107,7 +107,7 @@ class DamagedLogReader(LogReader):
             record = self._round_record(number, block)
             if record is not None:
                 return record
-        # The next file says where this one ends, and after which round.
+        # The next segment records where this one ends, and with which group commit.
         following = self._segments.read_segment_record(number + 1) if limit is not None else None
         if following is None:
             raise _UntoldError
@@ -118,7 +118,7 @@ class DamagedLogReader(LogReader):
         return None
 
     def _round(self, number: int, first: Record, limit: int | None) -> tuple[list[Found], int]:
-        """Read a round whose first record is sound; return its records, and where it ends."""
+        """Read a group commit whose first record is valid. Return its records and its end offset."""
         stated = decode_round(first.payload)
         self._note_previous(stated)
         self.synced = max(self.synced, stated.synced)
@@ -132,7 +132,7 @@ class DamagedLogReader(LogReader):
         gaps = self._read_round(number, found, round_end)
         if gaps:
             missing = _missing(stated, (item.record for item in found))
-            # At each of them: between two a shard may say that it began anew, and be missing something again.
+            # Report the loss at every gap: between two gaps a shard may be reset, and then lose records again.
             for gap in gaps:
                 if gap < len(found):
                     found[gap] = found[gap]._replace(lost=missing)
@@ -148,7 +148,7 @@ class DamagedLogReader(LogReader):
             self._is_asking = False
 
     def _read_round(self, number: int, found: list[Found], round_end: int) -> list[int]:
-        """Add the records behind a round's first; return how many lie before each damage."""
+        """Append the rest of a group commit to `found`. Return the number of records before each damaged range."""
         is_below = Position(number, found[0].record.offset) < self._until
         offset = found[0].record.end
         gaps: list[int] = []
@@ -167,7 +167,7 @@ class DamagedLogReader(LogReader):
         return gaps
 
     def _skip(self, number: int, offset: int, round_end: int) -> int:
-        """Return where to go on behind a bad record: at the next one, if it is where this one says, else at the end."""
+        """Return where to resume after a bad record: after its stated length if a valid record is there, else the end."""
         header = peek_header(self._segments.read(number, offset, HEADER_BYTES))
         if header is not None and offset + HEADER_BYTES + header.length < round_end:
             self.end_crc, self._is_chained = header.crc, True
@@ -178,7 +178,7 @@ class DamagedLogReader(LogReader):
 
 
 def _missing(stated: RoundStart, records: Iterable[Record]) -> frozenset[int]:
-    """Return the shards of which a round holds fewer records than it says."""
+    """Return the shards with fewer records in the group commit than its header lists."""
     if stated.counts is None:
         raise _UntoldError
     read = Counter(record.shard for record in records if record.kind in RAFT_KINDS)

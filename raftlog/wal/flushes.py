@@ -1,10 +1,10 @@
-"""What flushes of the store let the log forget: the place its next scan begins, and whole files at its old end.
+"""Tracks store flushes, which advance the recovery start point and allow old segments to be deleted.
 
-Rule 1. Nothing counts before the flush that was asked for it has completed (`completed`): a mark that a stalled store
-refused, or a flush that failed, has changed nothing.
-Rule 2. A file goes only when the mark of a completed flush says that the log begins after it. That mark restates, for
-every shard, applied index, term, vote, base and configuration as far as they are durable, and the store's writes before
-it include the new place of every body that was in the file. Oldest first, and never past what a pin holds.
+- A checkpoint takes effect only when its flush has completed (`completed`). A checkpoint rejected by a stalled store,
+  or a failed flush, changes nothing.
+- A segment is deleted only when a flushed checkpoint says that the log starts after it. That checkpoint holds every
+  shard's applied index and durable term, vote, base and configuration, and the store writes before it include the new
+  location of every body that was in the segment. Segments are deleted oldest first and never past a pin.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from tallymq.raftlog.wal.writer import RoundWriter
 
 
 class Pin:
-    """While it is held, no file goes that had not been given up when it was taken. `release` is idempotent."""
+    """Prevents the deletion of every segment that was not yet released when the pin was taken."""
 
     def __init__(self, pins: dict[Pin, int], first_segment: int) -> None:
         self._pins = pins
         pins[self] = first_segment
 
     def release(self) -> None:
-        """Let files go again."""
+        """Drop the pin. Idempotent."""
         self._pins.pop(self, None)
 
 
 @dataclass(frozen=True, slots=True)
 class _Asked:
-    """A mark on its way, and how much had been logged when it was made."""
+    """A checkpoint whose flush is in progress, and how much had been logged when it was created."""
 
     mark: LogMark
     bytes_written: int
@@ -45,7 +45,7 @@ class _Asked:
 
 
 class Flushes:
-    """Marks, completed flushes, pins, and files that may go. Everything but `remove` is called on one thread."""
+    """Checkpoints, completed flushes, pins and deletable segments. All methods but `remove` run on one thread."""
 
     def __init__(
         self, disk: Disk, segments: Segments, writer: RoundWriter, rounds: Rounds, recovered: Recovered
@@ -55,7 +55,7 @@ class Flushes:
         self._writer = writer
         self._rounds = rounds
         self._asked: _Asked | None = None
-        # What the store had when it was opened is as good as flushed: it was read from there.
+        # The checkpoint read from the store at startup counts as flushed.
         self._mark = recovered.mark
         self._released = self._mark.first_segment - 1
         self._stated_first = self._mark.first_segment
@@ -66,43 +66,43 @@ class Flushes:
         self.freed_bytes = 0
         self.start_read_bytes = recovered.bytes_read
 
-    # What was logged since
+    # Log growth since the last flush
 
     @property
     def bytes_since(self) -> int:
-        """Bytes of log written since the last completed flush was asked for; what a start had to read counts too."""
+        """Log bytes written since the last flushed checkpoint was created, including those read by recovery."""
         return self._writer.bytes_written - self._bytes_until
 
     @property
     def entries_since(self) -> int:
-        """Entries appended since the last completed flush was asked for; what a start had to read counts too."""
+        """Entries appended since the last flushed checkpoint was created, including those read by recovery."""
         return self._entries - self._entries_until
 
     @property
     def reserved_bytes(self) -> int:
-        """Bytes that can still be logged before another file is made."""
+        """Bytes that can still be logged before a new segment is needed."""
         return self._writer.reserved_bytes
 
     def note_entry(self) -> None:
         """Count an entry."""
         self._entries += 1
 
-    # Marks
+    # Checkpoints
 
     def ask(self, start_round: int, shards: Mapping[int, ShardMark]) -> list[tuple[bytes, bytes]]:
-        """Return the pairs to write right before the store is flushed."""
+        """Create a checkpoint and return the pairs to write immediately before the store is flushed."""
         place = self._round_place(start_round)
         start = place.position
         held = min(self._pins.values(), default=start.segment)
         first = max(self._stated_first, min(self._released + 1, start.segment, held))
         mark = LogMark(start, start_round, place.previous, self._writer.synced_end.position, shards, first)
-        # Never an earlier one again, for those before it may be gone.
+        # Never name an earlier first segment again: the segments before this one may be deleted.
         self._stated_first = first
         self._asked = _Asked(mark, self._writer.bytes_written, self._entries)
         return [(log_mark_key(), encode_mark(mark))]
 
     def completed(self) -> None:
-        """Take note that the flush completed which was begun after the last mark's pairs were written."""
+        """Record the completion of the flush that started after the last checkpoint was written."""
         if self._asked is None:
             return
         asked, self._asked = self._asked, None
@@ -116,55 +116,55 @@ class Flushes:
             return RoundPlace(Position(end.position.segment, round_up(end.position.offset)), end.crc)
         return self._rounds.place(number)
 
-    # Files
+    # Segments
 
     @property
     def start_segment(self) -> int:
-        """The file in which the next start would begin to scan: those before it are kept for bodies alone."""
+        """The segment where recovery would start scanning. Earlier ones are kept only for their bodies."""
         return self._mark.start.segment
 
     @property
     def first_segment(self) -> int:
-        """The oldest file that the last completed flush says is needed."""
+        """The oldest segment required by the last flushed checkpoint."""
         return self._mark.first_segment
 
     @property
     def released(self) -> int:
-        """Up to which file nothing in the store points any more."""
+        """The newest released segment. Nothing in the store points to it or to an earlier one."""
         return self._released
 
     @property
     def is_file_free(self) -> bool:
-        """Whether a flush would let a file go: one that was given up, and that nobody holds any more."""
+        """Whether a flush would make a released and unpinned segment deletable."""
         return min([self._released + 1, *self._pins.values()]) > self.first_segment
 
     def applied(self, shard: int, generation: int) -> int:
-        """Return up to which entry the store is certain to have been flushed, of a generation of a shard's state."""
+        """Return the last index of this generation of the shard that a completed flush covers."""
         return self._mark.applied(shard, generation)
 
     def pin(self) -> Pin:
-        """Hold every file but those that were given up: nothing points there, in a view of the store made now either.
+        """Pin every segment that is not released yet. Neither the store nor a new view of it points to the others.
 
-        To hold them, too, would let pins that overlap again and again keep for ever what the first of them held.
+        If released segments were pinned too, a chain of overlapping pins could retain them forever.
         """
         return Pin(self._pins, self._released + 1)
 
     @property
     def pins(self) -> int:
-        """How many pins are held."""
+        """The number of pins held."""
         return len(self._pins)
 
     def release(self, number: int) -> None:
-        """Give up the files up to `number`: nothing in the store points there any more.
+        """Release the segments through `number`. Nothing in the store may point to them.
 
-        ValueError where the next start might still have to read them.
+        Raises ValueError if recovery might still have to scan them.
         """
         if number >= self.start_segment:
             raise ValueError(f"segment {number} is not before the scan's start in segment {self.start_segment}")
         self._released = max(self._released, number)
 
     def detach(self) -> list[str]:
-        """Return the names of files that may be removed now, oldest first; they cannot be read any more."""
+        """Detach the deletable segments and return their names, oldest first. They can no longer be read."""
         names = []
         for number in self._segments.numbers():
             if number >= self.first_segment:
@@ -174,7 +174,7 @@ class Flushes:
         return names
 
     def remove(self, names: list[str]) -> None:
-        """Remove detached files. Blocking, for a thread; one that is left over goes at the next start."""
+        """Delete detached files. Blocks, so run it in a thread. Recovery deletes any that are left over."""
         for name in names:
             self._disk.remove(name)
         if names:

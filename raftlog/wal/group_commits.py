@@ -1,4 +1,4 @@
-"""Where the log's rounds begin: needed to say, at a flush, from where the next start must scan."""
+"""An index of where group commits start, from which a checkpoint takes its recovery start point."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from tallymq.raftlog.wal.payloads import Position
 
 
 class RoundPlace(msgspec.Struct, frozen=True):
-    """Where a round's first record is, and the crc of the record before it."""
+    """The position of a group commit's first record, and the crc of the preceding record."""
 
     position: Position
     previous: int
 
 
 class Rounds:
-    """The places of consecutive rounds, from the first that may still be asked for; twenty bytes each."""
+    """The starts of consecutive group commits, from the oldest that a checkpoint may need. Uses 20 bytes each."""
 
     def __init__(self, first: int) -> None:
         self._first = first
@@ -27,24 +27,24 @@ class Rounds:
 
     @property
     def next(self) -> int:
-        """Number of the round that is added next."""
+        """Number of the next group commit to be added."""
         return self._first + len(self._segments)
 
     def add(self, place: RoundPlace) -> None:
-        """Add the next round."""
+        """Add the next group commit."""
         self._segments.append(place.position.segment)
         self._offsets.append(place.position.offset)
         self._previous.append(place.previous)
 
     def place(self, round_number: int) -> RoundPlace:
-        """Return where a round begins; IndexError if it was forgotten or is not written."""
+        """Return where a group commit starts. Raises IndexError if it was dropped or is not written yet."""
         at = round_number - self._first
         if not 0 <= at < len(self._segments):
             raise IndexError(f"round {round_number} is not known")
         return RoundPlace(Position(self._segments[at], self._offsets[at]), self._previous[at])
 
     def forget_before(self, round_number: int) -> None:
-        """Forget the rounds before this one."""
+        """Drop all earlier group commits."""
         count = min(max(round_number - self._first, 0), len(self._segments))
         del self._segments[:count]
         del self._offsets[:count]

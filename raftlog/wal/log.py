@@ -1,8 +1,9 @@
-"""The node's log: one sequence of records for all shards, written and synced a round at a time.
+"""The node's log: one sequence of records for all shards, written and synced in numbered group commits.
 
-Rule 1. What is appended counts for nothing until its round is synced; callers ask by round, never by index.
-Rule 2. The log is never rewritten: a truncation is a record.
-Rule 3. A failed sync is final.
+- An appended record counts only once its group commit is synced. Callers track durability by group commit number, never
+  by entry index.
+- The log is append-only. A truncation is itself a record.
+- A failed sync is fatal and is never retried.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ __all__ = ["LogSettings", "NodeLog"]
 
 
 class NodeLog:
-    """One log per node. Everything but `sync` is called on one thread and returns quickly."""
+    """The log of one node. All methods except `sync` run on one thread and return quickly."""
 
     def __init__(
         self, segments: Segments, store: Store, writer: RoundWriter, flushes: Flushes, shards: dict[int, ShardLog]
@@ -40,34 +41,37 @@ class NodeLog:
         self._segments = segments
         self._store = store
         self._writer = writer
-        # A shard that was never heard of has an empty log.
+        # An unknown shard has an empty log.
         self._shards = defaultdict(ShardLog, shards)
         self.round_open = writer.round_open
-        """The round in which what is appended now will be."""
+        """The group commit that new records join."""
         self.round_synced = writer.round_open - 1
-        """The greatest round known to be durable."""
+        """The latest group commit known to be durable."""
         self._recovered_round = self.round_synced
         self._drafts: list[Draft] = []
-        self._copies: dict[int, BodyCopy] = {}  # In the open round, by their place among its drafts.
+        self._copies: dict[int, BodyCopy] = {}  # Body copies in the open group commit, by position in `_drafts`.
         self._sealed = True
         self._flushes = flushes
         self.scan_start = ScanStart(self._shards, self.read_entry)
-        # Of shards that began anew: what is left of what they had said, until others are known to do without it.
+        # After a loss, pin what remains of the shard's old records until no quorum depends on them.
         self._left: dict[int, Pin] = {shard: flushes.pin() for shard, log in shards.items() if has_lost(log.memory)}
 
     @classmethod
     def open(cls, disk: Disk, store: Store, settings: LogSettings) -> NodeLog:
-        """Recover the log and open it for appending; all that it then holds is durable.
+        """Recover the log and open it for appending. Everything it holds on return is durable.
 
-        Raises LogDamaged if something that had been synced is missing, LogFull if there is no room for a segment,
-        DirectoryFormatUnknown if a later version wrote it.
+        Raises:
+            LogDamaged: Synced data is missing.
+            LogFull: There is no space for a new segment.
+            DirectoryFormatUnknown: A later version wrote the log.
         """
         segments = Segments(disk, settings.open_files_max)
         recovered = recover(disk, segments, store, settings.segment_bytes, settings.draw_salt, settings.may_lose)
         writer = RoundWriter(disk, segments, recovered, settings.segment_bytes, settings.draw_salt)
         flushes = Flushes(disk, segments, writer, recovered.rounds, recovered)
         log = cls(segments, store, writer, flushes, recovered.shards)
-        # Durable before anybody is told anything, and stated to be: what was forgotten must stay so.
+        # Sync the loss records, then a seal that covers them, before any peer is contacted: a later recovery must not
+        # bring the discarded state back.
         for shard, base in recovered.lost.items():
             log.append_loss(shard, base, settings.draw_salt() >> 1 or 1)
         for _ in range(2 if recovered.lost else 0):
@@ -75,12 +79,12 @@ class NodeLog:
             log.seal()
         return log
 
-    # --- Appending -----------------------------------------------------------------------------------------------
+    # Appending
 
     def append_entry(self, shard: int, index: int, term: int, payload: Sequence[bytes | memoryview]) -> None:
-        """Append the next entry of a shard to the open round; `index` must be its last index + 1, else ValueError.
+        """Append a shard's next entry to the open group commit. Raises ValueError unless `index` is its last index + 1.
 
-        `payload` is joined here, once for the disk, each follower and the rules.
+        `payload` is joined here once, and the result is shared by the disk write, replication and the state machine.
         """
         self._writer.refuse_if_failed()
         log = self._shards[shard]
@@ -96,7 +100,7 @@ class NodeLog:
         self._flushes.note_entry()
 
     def append_truncate(self, shard: int, from_index: int) -> None:
-        """Withdraw the entries of a shard from an index on; ValueError if one of them was applied or none is there."""
+        """Truncate a shard's log from `from_index` on. Raises ValueError if that entry is applied or missing."""
         self._writer.refuse_if_failed()
         log = self._shards[shard]
         if not log.applied < from_index <= log.last_index:
@@ -106,7 +110,7 @@ class NodeLog:
         self._drafts.append(Draft(Kind.TRUNCATE, shard, 0, from_index, (), 0))
 
     def append_hard_state(self, shard: int, term: int, voted_for: str) -> None:
-        """Set term and vote ("" for none) of a shard; ValueError if the term goes back."""
+        """Set a shard's term and vote ("" for none). Raises ValueError if the term decreases."""
         self._writer.refuse_if_failed()
         log = self._shards[shard]
         if term < log.term:
@@ -116,9 +120,10 @@ class NodeLog:
         self._drafts.append(Draft(Kind.HARD_STATE, shard, term, 0, (voter,), len(voter)))
 
     def append_base(self, shard: int, base: Base) -> None:
-        """Begin the shard's log after `base`: a snapshot of that generation, already in the store, holds what was.
+        """Start the shard's log after `base`. The snapshot of that generation must already be in the store.
 
-        Entries after the base stay if the entry at the base has its term. ValueError if the base goes back.
+        Later entries are kept if the entry at the base has the base's term. Raises ValueError unless the base is above
+        the applied index.
         """
         self._writer.refuse_if_failed()
         log = self._shards[shard]
@@ -127,17 +132,18 @@ class NodeLog:
         if log.last_index > log.applied:
             self.scan_start.note_withdrawn(log, log.applied + 1, self.round_open)
         if log.holds(base.index) and log.term_of(base.index) != base.term:
-            # It needs a record: a scan whose mark states the base already passes the base's over.
+            # This needs its own record: replay skips a base record that its checkpoint already contains.
             self.append_truncate(shard, base.index)
         log.set_base(base, self.round_open)
         payload = encode_base(base)
         self._drafts.append(Draft(Kind.BASE, shard, base.term, base.index, (payload,), len(payload)))
 
     def drop_prefix(self, shard: int, index: int, term: int, configuration: bytes) -> None:
-        """Let Raft forget the entries of a shard up to `index`, of `term`; their bytes stay as long as they are needed.
+        """Compact a shard's Raft log through `index`, whose term is `term`. Bodies remain for as long as they are
+        needed.
 
-        `configuration` is the membership at that index. ValueError unless a completed flush of the store has all of
-        them, or if the entry is another.
+        `configuration` is the membership at that index. Raises ValueError if a completed store flush does not cover
+        `index`, or if the entry has a different term.
         """
         self._writer.refuse_if_failed()
         log = self._shards[shard]
@@ -151,29 +157,29 @@ class NodeLog:
         self._drafts.append(Draft(Kind.BASE, shard, term, index, (payload,), len(payload)))
 
     def append_loss(self, shard: int, base: Base, memory: int) -> None:
-        """Begin a shard anew behind `base`: not all it had said is known, or none of that matters any more."""
+        """Reset a shard's log to `base` under a new storage ID, because its earlier records are lost or obsolete."""
         log = self._shards[shard]
         if log.last_index > log.applied:
             self.scan_start.note_withdrawn(log, log.applied + 1, self.round_open)
         log.lose(base, memory, self.round_open)
         payload = encode_loss(memory, base)
         self._drafts.append(Draft(Kind.LOSS, shard, base.term, base.index, (payload,), len(payload)))
-        # Said again: what it says under the new memory rests on nothing that lies before. The store may have an entry
-        # of a later term than is left of them.
+        # Rewrite the hard state so that nothing under the new storage ID depends on earlier records. The store may hold
+        # an entry with a later term than any surviving record.
         term = max(log.term, base.term)
         self.append_hard_state(shard, term, log.voted_for if term == log.term else "")
         if has_lost(memory) and shard not in self._left:
             self._left[shard] = self._flushes.pin()
 
     def let_go(self, shard: int) -> None:
-        """What a shard had said before it began anew is on a majority that does without it: its files may go."""
+        """Unpin the shard's pre-reset segments. Call once no quorum depends on this replica's lost state."""
         if shard in self._left:
             self._left.pop(shard).release()
 
     def append_body_copy(self, shard: int, index: int, term: int, start: int, body: bytes) -> BodyCopy:
-        """Write the bytes that lie at `start` of an entry's payload again, or as another node has them.
+        """Append a copy of the bytes at `start` of an entry's payload, read locally or received from a peer.
 
-        Raft never sees them. They may be referred to under the entry's `location_key` once the copy's round is synced.
+        Raft never sees the copy. The entry's `location_key` may point to it only after its group commit is synced.
         """
         self._writer.refuse_if_failed()
         copy = BodyCopy(shard, index, term, start, len(body), self.round_open)
@@ -183,12 +189,15 @@ class NodeLog:
         return copy
 
     def seal(self) -> None:
-        """Append a seal if the last round is durable and no record says so yet; write and sync it like any round."""
+        """Append a seal if the last group commit is durable but no record says so.
+
+        It is written and synced as usual.
+        """
         if not self._sealed and not self._drafts and self._writer.all_synced:
             self._drafts.append(Draft(Kind.SEAL, 0, 0, 0, (), 0))
 
     def repeat_waiting(self, logged_bytes: int, bytes_max: int) -> frozenset[int]:
-        """Write waiting entries again that keep much of the log; return the stuck shards. See `ScanStart.repeat`."""
+        """Rewrite unapplied entries that retain too much log, and return the stuck shards. See `ScanStart.repeat`."""
         end = self._writer.synced_end.position
         drafts, stuck = self.scan_start.repeat(self._segments, end, logged_bytes, bytes_max)
         self._drafts += drafts
@@ -196,20 +205,22 @@ class NodeLog:
 
     @property
     def open_bytes(self) -> int:
-        """Payload bytes of the open round so far."""
+        """Payload bytes in the open group commit."""
         return sum([draft.length for draft in self._drafts])
 
     @property
     def is_full(self) -> bool:
-        """Whether the last attempt to write a round found no room."""
+        """Whether the last write failed for lack of space."""
         return self._writer.is_full
 
     def write_round(self, is_followed: Callable[[int], bool] | None = None) -> int | None:
-        """Hand the open round to the disk and open the next; returns its number, None if nothing was appended.
+        """Write the open group commit and open the next. Return its number, or None if it is empty.
 
-        Of a shard that `is_followed` this node serves no bodies: they need not stay in the system's cache.
-        Raises LogFull where there is no room: the round stays open, and this may be called again. Raises
-        LogWriteFailed for any other fault, after which the log refuses everything.
+        This node serves no bodies of a shard for which `is_followed` is true, so they need not stay in the page cache.
+
+        Raises:
+            LogFull: The disk is full. The group commit stays open and the call may be retried.
+            LogWriteFailed: Any other write error. The log then rejects every operation.
         """
         self._writer.refuse_if_failed()
         if not self._drafts:
@@ -218,7 +229,7 @@ class NodeLog:
         written, self.round_open = self.round_open, self.round_open + 1
         for draft, place in zip(self._drafts, places, strict=True):
             if draft.kind == Kind.ENTRY:
-                # Of two with one index the first was withdrawn within this round: the other is placed last.
+                # If an index occurs twice, the first entry was truncated in this group commit and the last wins.
                 self._shards[draft.shard].place(draft.index, place)
             elif draft.kind == Kind.REPEAT:
                 self.scan_start.note_written(draft, place, written)
@@ -229,14 +240,14 @@ class NodeLog:
         return written
 
     def sync(self) -> None:
-        """Make every written round durable. Blocking: the host calls it in a thread, and `note_synced` after it.
+        """Make all written group commits durable. Blocks: the host calls it in a thread, then calls `note_synced`.
 
-        Raises SyncFailed, after which the log refuses everything: the node must stop.
+        Raises SyncFailed, after which the log rejects every operation and the node must stop.
         """
         self._writer.sync()
 
     def note_synced(self, round: int) -> set[int]:  # noqa: A002 - the field's own word
-        """Take note that `sync` returned, called after `round` was written; it is news to the shards returned alone."""
+        """Record that a `sync` started after `group_commit` was written has returned. Return the affected shards."""
         self.round_synced = max(self.round_synced, round)
         if self.scan_start.is_awaiting:
             self.scan_start.note_synced(round)
@@ -246,15 +257,15 @@ class NodeLog:
         return shards
 
     def shard_state(self, shard: int) -> ShardLogState:
-        """Return term, vote, base and last entry of a shard, what is not yet synced included."""
+        """Return a shard's term, vote, base and last entry, including unsynced changes."""
         return self._shards[shard].state()
 
     def base_index(self, shard: int) -> int:
-        """Return after which entry a shard's log begins, making nothing for the answer."""
+        """Return the index after which a shard's log starts. Unlike `shard_state`, this allocates nothing."""
         return self._shards[shard].base.index
 
     def term_at(self, shard: int, index: int) -> int | None:
-        """Return the term of an entry, or of the base; None where the log has neither."""
+        """Return the term of an entry or of the base, or None if the index is outside the log."""
         log = self._shards[shard]
         if index == log.base.index:
             return log.base.term
@@ -263,7 +274,7 @@ class NodeLog:
         return log.term_of(index) if log.holds(index) else self._stored_location(shard, index).term
 
     def round_of(self, shard: int, index: int) -> int:
-        """Return the round an entry was appended in; 0 if it was durable before this start or long ago."""
+        """Return the group commit of an entry, or 0 if the entry was recovered at startup or applied long ago."""
         log = self._shards[shard]
         if not log.base.index < index <= log.last_index:
             raise IndexError(f"shard {shard} has no entry {index}")
@@ -271,7 +282,7 @@ class NodeLog:
         return found if found > self._recovered_round else 0
 
     def read_entry(self, shard: int, index: int) -> bytes:
-        """Return the payload of an entry, its checksum verified; IndexError if there is none, else BodyDamaged."""
+        """Return an entry's verified payload. Raises IndexError if there is no such entry, BodyDamaged if damaged."""
         payload = self._shards[shard].payload_of(index)
         if payload is not None:
             return payload
@@ -279,10 +290,10 @@ class NodeLog:
         return body.read(body.length)
 
     def read_slice(self, shard: int, index: int, start: int, length: int) -> bytes:
-        """Return part of a payload without reading the rest, so without its checksum: the caller has the batch's own.
+        """Read part of a payload without verifying the record's checksum; the caller checks the batch's own.
 
-        Also of entries that Raft has no more, as long as their bytes are needed. BodyDamaged if the payload does not
-        reach so far or cannot be read.
+        Also works for entries before the base while their bodies are needed. Raises BodyDamaged if the range is outside
+        the stored bytes or unreadable.
         """
         payload = self._shards[shard].payload_of(index)
         if payload is not None:
@@ -298,20 +309,21 @@ class NodeLog:
         return found
 
     def open_body(self, shard: int, index: int, location: Location | None = None) -> BodyReader:
-        """Read what is held of an entry's payload bit by bit, verified once all of it was; see `BodyReader`.
+        """Open an entry's stored bytes for incremental reading, verified at the end. See `BodyReader`.
 
-        `location` is given where an older state of the store is read. BodyDamaged, IndexError as `read_slice`.
+        Pass `location` when reading from an older state of the store. Raises BodyDamaged or IndexError, like
+        `read_slice`.
         """
         found = self._body_location(shard, index) if location is None else location
         return BodyReader(self._segments, shard, index, found)
 
     def location_pair(self, shard: int, index: int) -> tuple[bytes, bytes]:
-        """Return the store's key and value for an entry that is written; belongs into one batch with its effects."""
+        """Return the store key and value locating a written entry. Write them in one batch with its effects."""
         return location_key(shard, index), encode_location(self._location(shard, index))
 
     @property
     def tail_bytes(self) -> int:
-        """Payload bytes held in memory because they are not applied yet."""
+        """Bytes of unapplied payloads held in memory."""
         return sum([log.payload_bytes for log in self._shards.values()])
 
     def _location(self, shard: int, index: int) -> Location:
@@ -326,7 +338,7 @@ class NodeLog:
         return location
 
     def _body_location(self, shard: int, index: int) -> Location:
-        """Return where the bytes of an entry are, also of one that came to the state by a snapshot."""
+        """Return the location of an entry's bytes, including an entry that arrived in a snapshot."""
         if index <= self._shards[shard].base.index:
             return self._stored_location(shard, index)
         return self._location(shard, index)
@@ -338,31 +350,31 @@ class NodeLog:
         return decode_location(value)
 
     def repaired(self, shard: int, index: int) -> None:
-        """The store has another place for the bytes of an applied entry: look there from now on."""
+        """Drop the cached location of an applied entry after a repair has stored a new one."""
         log = self._shards[shard]
         if log.holds(index) and index <= log.applied:
             log.drop_through(index)
 
-    # --- Applied, flushed, closed --------------------------------------------------------------------------------
+    # Applying, checkpoints and closing
 
     def applied(self, shard: int, index: int) -> None:
-        """Take note that the store accepted the batches of all entries up to `index`: payloads leave memory."""
+        """Record that the store accepted the effects of all entries through `index`, and free their payloads."""
         self._shards[shard].note_applied(index)
 
     @property
     def flushes(self) -> Flushes:
-        """What flushes of the store let the log forget."""
+        """The tracker of checkpoints, pins and deletable segments."""
         return self._flushes
 
     def flushed(self, shard: int) -> int:
-        """Return up to which entry of a shard's present state the store is certain to have been flushed."""
+        """Return the last index of the shard's current generation that a completed store flush covers."""
         return self._flushes.applied(shard, self._shards[shard].base.generation)
 
     def flush_mark(self, applied: Mapping[int, int]) -> list[tuple[bytes, bytes]]:
-        """Return the pairs to write right before `store.flush()`; after it, call `flushes.completed()`.
+        """Return the checkpoint to write immediately before `store.flush()`. Call `flushes.completed()` afterwards.
 
-        `applied` says for each shard up to which index its batches were accepted by the store; a shard left out counts
-        as told by `applied()`.
+        `applied` maps each shard to the last index whose effects the store accepted. An omitted shard uses the index
+        last passed to `applied()`.
         """
         start_round = self.scan_start.round(applied, self._writer.synced_end.round + 1)
         marks = {shard: ShardMark(applied.get(shard, log.applied), *log.durable) for shard, log in self._shards.items()}
@@ -370,22 +382,25 @@ class NodeLog:
 
     @property
     def segments(self) -> Segments:
-        """The files there are."""
+        """The segment files."""
         return self._segments
 
     def durable(self, shard: int) -> Known:
-        """Return a shard's term, vote, base and memory as far as they are durable: no crash brings back older ones."""
+        """Return a shard's durable term, vote, base and storage ID. No crash can restore older values."""
         return self._shards[shard].durable
 
     def close(self) -> None:
-        """Write and sync what is open, and a seal, then close; after a failure, or on a full disk, only close."""
+        """Write and sync the open group commit and a seal, then close.
+
+        After a failure or on a full disk, only close.
+        """
         try:
             if not self._writer.failed:
                 self._finish_round()
                 self.seal()
                 self._finish_round()
         except LogFull:
-            # Nothing of the open round was promised to anyone; all older rounds are durable already.
+            # Nothing in the open group commit was acknowledged, and all earlier ones are already durable.
             pass
         finally:
             self._writer.close()

@@ -1,4 +1,4 @@
-"""What the log's own records carry: payloads of segment, round, hard state and base records."""
+"""Payloads of the log's own records: segment, group commit, base and loss."""
 
 from __future__ import annotations
 
@@ -20,14 +20,16 @@ COUNTS_NOT_TOLD = _COUNTED.pack(_NOT_TOLD)
 ROUND_PAYLOAD_BYTES = _ROUND.size
 SEGMENT_PAYLOAD_BYTES = _SEGMENT.size
 GIVEN_UP = 1 << 63
-"""Set in the memory that a shard has where a node gave its copy up, for others do without it; damage draws none so
-great."""
+"""Set in a storage ID that results from discarding a replica on which no quorum depends.
+
+Storage IDs drawn after damage are always lower.
+"""
 COUNTED_MAX = 256
-"""Shards of which a round says how many records it holds: a round's first record lies within one block."""
+"""The most shards whose record counts a group commit lists, because its first record must fit in one block."""
 
 
 class Position(NamedTuple):
-    """A byte of the log: number of the segment, then the offset in its file. Positions compare as they were written."""
+    """A segment number and an offset in that file. Positions compare in write order."""
 
     segment: int
     offset: int
@@ -40,8 +42,10 @@ NOWHERE = Position(0, 0)
 class SegmentStart(NamedTuple):
     """Payload of a segment record.
 
-    `end` is where the log before this segment ends: bytes past it are never read again. `round` is the number of the
-    last round before it. `synced` is the greatest position known to be synced when the segment was opened.
+    Attributes:
+        end: Where the log before this segment ends. Bytes after that are never read again.
+        group_commit: Number of the last group commit before this segment.
+        synced: The highest position known to be synced when the segment was created.
     """
 
     version: int
@@ -52,10 +56,13 @@ class SegmentStart(NamedTuple):
 
 
 class RoundStart(NamedTuple):
-    """Payload of a round record: bytes from its own start to the end of its last record, and the synced mark.
+    """Payload of the first record of a group commit.
 
-    `counts` says how many records of `RAFT_KINDS` the round holds of each shard, `previous_counts` the same of the
-    round before it, so that whose records are missing can be told where bytes decayed. None: it does not say.
+    Attributes:
+        length: Bytes from the start of this record to the end of the group commit's last record.
+        synced: The highest position known to be synced.
+        counts: The number of `RAFT_KINDS` records per shard, used to attribute damage. None if not recorded.
+        previous_counts: The same for the preceding group commit.
     """
 
     length: int
@@ -65,9 +72,9 @@ class RoundStart(NamedTuple):
 
 
 class Base(msgspec.Struct, frozen=True):
-    """Where a shard's log begins: entries up to `index` are in the snapshot of `generation`.
+    """The start of a shard's log. Entries through `index` are in the snapshot of `generation`.
 
-    `configuration` is the shard's membership at that index, encoded by consensus; opaque here.
+    `configuration` is the shard's membership at that index. Raft encodes it, and the log treats it as opaque.
     """
 
     index: int = 0
@@ -77,7 +84,7 @@ class Base(msgspec.Struct, frozen=True):
 
 
 def has_lost(memory: int) -> bool:
-    """Return whether a memory began because damage took something of what was said before."""
+    """Return whether this storage ID was drawn because damage destroyed durable state."""
     return 0 < memory < GIVEN_UP
 
 
@@ -87,25 +94,25 @@ def encode_segment(start: SegmentStart) -> bytes:
 
 
 def decode_segment(payload: bytes) -> SegmentStart:
-    """Read the payload of a segment record; struct.error if it is too short. Later versions may append fields."""
+    """Decode a segment payload. Raises struct.error if it is too short. Later versions may append fields."""
     version, number, segment, offset, last, synced_segment, synced_offset = _SEGMENT.unpack_from(payload)
     return SegmentStart(version, number, Position(segment, offset), last, Position(synced_segment, synced_offset))
 
 
 def encode_round(length: int, synced: Position, counts: bytes = b"") -> bytes:
-    """Return the payload of a round record; `counts`: what `encode_counts` says of this round, then of the last."""
+    """Encode a group commit header. `counts` is `encode_counts` of this group commit, then of the previous one."""
     return _ROUND.pack(length, *synced) + counts
 
 
 def encode_counts(counts: Mapping[int, int]) -> bytes:
-    """Return how many records a round holds of each shard, or that it does not say."""
+    """Encode the record counts per shard, or "unknown" if there are too many shards."""
     if len(counts) > COUNTED_MAX:
         return COUNTS_NOT_TOLD
     return _COUNTED.pack(len(counts)) + b"".join([_COUNT.pack(*item) for item in sorted(counts.items())])
 
 
 def decode_round(payload: bytes) -> RoundStart:
-    """Read the payload of a round record; struct.error if it is too short. Later versions may append fields."""
+    """Decode a group commit header. Raises struct.error if it is too short. Later versions may append fields."""
     length, segment, offset = _ROUND.unpack_from(payload)
     if len(payload) == _ROUND.size:
         return RoundStart(length, Position(segment, offset))
@@ -129,7 +136,7 @@ def encode_base(base: Base) -> bytes:
 
 
 def decode_base(index: int, term: int, payload: bytes) -> Base:
-    """Read a base record; struct.error if it is not of this shape."""
+    """Decode a base record. Raises struct.error if it is malformed."""
     (generation,) = _BASE.unpack_from(payload)
     return Base(index, term, generation, payload[_BASE.size :])
 
@@ -140,6 +147,6 @@ def encode_loss(memory: int, base: Base) -> bytes:
 
 
 def decode_loss(index: int, term: int, payload: bytes) -> tuple[int, Base]:
-    """Read a loss record: the memory that begins, and where; struct.error if it is not of this shape."""
+    """Decode a loss record into the new storage ID and base. Raises struct.error if it is malformed."""
     memory, generation = _LOSS.unpack_from(payload)
     return memory, Base(index, term, generation, payload[_LOSS.size :])

@@ -1,8 +1,8 @@
-"""Reads the log from a mark on: yields what is sound and in its place, then finds out what should have been there.
+"""Scans the log from a checkpoint, yields the valid records, then determines how far the log should have reached.
 
-The reader stops at the first record that does not verify or does not follow the one before. After that it only looks
-for the greatest synced mark, at block boundaries, because whatever lies below such a mark must have been readable. So
-must be what the disk gives an error for: a write that was cut short leaves bytes, not an error.
+The scan stops at the first record that fails to verify or to chain to its predecessor. It then searches the remaining
+block boundaries for the highest recorded synced position, because everything below that must be readable. So must any
+block that returns an I/O error: a torn write leaves wrong bytes, not an error.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _READ_BYTES = 1 << 20
 
 
 class Found(NamedTuple):
-    """A sound record, its segment and its round. Of the shards `lost`, records are missing right before it."""
+    """A valid record with its segment and group commit. The shards in `lost` are missing records just before it."""
 
     segment: int
     round: int
@@ -41,30 +41,30 @@ class Found(NamedTuple):
 
 
 class LogReader:
-    """One pass over the log. After `records` is exhausted, the other attributes say how it ended."""
+    """One scan of the log. Once `records` is exhausted, the attributes describe how it ended."""
 
     def __init__(self, segments: Segments, mark: LogMark) -> None:
         self._segments = segments
         self._start = mark.start
         self._window = _Window(segments)
         self.end = NOWHERE if mark.start.offset == 0 else mark.start
-        """End of the last sound record."""
+        """End of the last valid record."""
         self.end_crc = mark.start_crc
         self.round = mark.start_round - 1
-        """Number of the last round of which anything was sound."""
+        """Number of the last group commit with a valid record."""
         self.synced = mark.synced
-        """Greatest position that is stated to have been synced."""
+        """The highest position recorded as synced."""
         self.unreadable = NOWHERE
-        """Behind all that is sound, where the disk gave an error: its last such block's first byte is before this."""
+        """One byte into the last unreadable block after the valid log."""
         self.bytes_read = 0
 
     @property
     def needed(self) -> Position:
-        """Up to here everything must be there: what is missing is damage."""
+        """The log must be intact up to this position. Anything missing below it is damage."""
         return max(self.synced, self.unreadable)
 
     def records(self) -> Iterator[Found]:
-        """Yield all sound records in log order, then look for synced marks in what is left."""
+        """Yield all valid records in log order, then search the remainder for synced positions."""
         for number in range(self._start.segment, max(self._segments.numbers(), default=0) + 1):
             if number not in self._segments:
                 break
@@ -105,7 +105,7 @@ class LogReader:
         return start
 
     def _stated_end(self, number: int) -> int | None:
-        """Return the offset at which the next segment says this one ends; None if none says so."""
+        """Return the end offset of this segment as recorded by the next segment, or None."""
         if number + 1 not in self._segments:
             return None
         record = self._segments.read_segment_record(number + 1)
@@ -115,7 +115,7 @@ class LogReader:
         return end.offset if end.segment == number else None
 
     def _rounds(self, number: int, offset: int, limit: int | None) -> Iterator[Found]:
-        """Yield the records of all rounds of one segment."""
+        """Yield the records of all group commits in one segment."""
         while True:
             start = round_up(offset)
             if limit is not None and start >= limit:
@@ -146,7 +146,7 @@ class LogReader:
         self.bytes_read += record.end - record.offset
 
     def _next(self, number: int, offset: int, end_max: int) -> Record | None:
-        """Return the record at `offset` if it is sound, follows the last one and ends by `end_max`."""
+        """Return the record at `offset` if it is valid, chains to the previous one and ends by `end_max`."""
         salt, window = self._segments.salt(number), self._window
         at = window.hold(number, offset, HEADER_BYTES)
         found = verify_next(salt, offset, self.end_crc, window.data, at, end_max - offset)
@@ -156,7 +156,7 @@ class LogReader:
         return found if isinstance(found, Record) else None
 
     def _search_marks(self) -> None:
-        """Take into account every synced mark stated past the end of what is sound."""
+        """Raise `synced` to the highest synced position recorded after the end of the valid log."""
         for number in self._segments.numbers():
             if number < max(self.end.segment, self._start.segment):
                 continue
@@ -187,7 +187,7 @@ class LogReader:
 
 
 class _Window:
-    """Reads a segment forward through a buffer, so that small records do not cost a system call each."""
+    """A read-ahead buffer, so that small records do not each cost a system call."""
 
     def __init__(self, segments: Segments) -> None:
         self._segments = segments
@@ -196,7 +196,7 @@ class _Window:
         self.data = b""
 
     def hold(self, number: int, offset: int, length: int) -> int:
-        """Have `length` bytes from `offset` in `data`, fewer at the file's end; returns where they begin there."""
+        """Load `length` bytes at `offset` into `data` (fewer at the end of the file) and return their start in it."""
         at = offset - self._start
         if number != self._number or at < 0 or at + length > len(self.data):
             self._number, self._start, at = number, offset, 0

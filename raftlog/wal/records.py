@@ -1,20 +1,20 @@
-"""The record format of the log: forty bytes of header, then a payload. Little-endian.
+"""The log's record format: a 40-byte little-endian header followed by a payload.
 
-| field | bytes | |
+| field | bytes | meaning |
 | --- | --- | --- |
-| crc | 4 | CRC32C, seeded with the low half of the segment's salt, of all that follows, payload included |
-| previous | 4 | crc of the record before, in log order, also across segments |
-| use | 4 | high half of the segment's salt |
-| position | 4 | low 32 bits of where the record begins in its file |
-| length | 4 | bytes of payload |
+| crc | 4 | CRC32C of the remaining header and the payload, seeded with the low half of the segment's salt |
+| previous | 4 | crc of the preceding record in log order, even if that is in another segment |
+| salt_high | 4 | high half of the segment's salt |
+| position | 4 | low 32 bits of the record's offset in its file |
+| length | 4 | payload size in bytes |
 | kind | 1 | see `Kind` |
 | flags | 1 | 0 |
 | shard | 2 | |
 | term | 8 | |
 | index | 8 | |
 
-A record verifies only where it was written: same salt, same file position. So neither stale bytes of a recycled file,
-nor a misdirected write, nor a body that imitates records (its author cannot know the salt) is taken for one.
+A record verifies only with the salt and at the offset it was written with. This rejects stale bytes in a recycled file,
+misdirected writes, and message bodies that imitate records (a client cannot know the salt).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ import msgspec
 
 FORMAT_VERSION = 1
 BLOCK_BYTES = 4096
-"""Rounds begin at multiples of this, so that writing one never touches the page of another."""
+"""Group commits start at multiples of this, so writing one never touches a page of another."""
 
 _CRC = struct.Struct("<I")
 _FIELDS = struct.Struct("<IIIIBBHQQ")
@@ -38,36 +38,36 @@ _LOW = 0xFFFF_FFFF
 
 
 class Kind(IntEnum):
-    """What a record says. Numbers are never reused; an unknown one in a sound record stops the node."""
+    """Record types. Numbers are never reused. A valid record of an unknown type stops the node."""
 
     SEGMENT = 1
-    """First record of a file: format version, and where the log before it ends."""
+    """First record of a segment: the format version and where the preceding log ends."""
     ROUND = 2
-    """First record of a round: how long it is, and the greatest round known to be synced."""
+    """First record of a group commit: its length and the highest position known to be synced."""
     ENTRY = 3
     """One Raft entry of a shard."""
     TRUNCATE = 4
-    """Entries of a shard from an index on are withdrawn."""
+    """Truncates a shard's log from an index on."""
     HARD_STATE = 5
     """Term and vote of a shard."""
     BASE = 6
-    """A shard's log now begins after this index: a snapshot took the place of what was before."""
+    """The shard's log now starts after this index; a snapshot replaces the earlier entries."""
     BODY_COPY = 7
-    """Bytes of an older entry, carried forward. Never takes part in Raft."""
+    """Bytes of an older entry, rewritten by compaction, repair or a snapshot. Invisible to Raft."""
     SEAL = 8
-    """Nothing; written when idle so that the round before it is stated to be synced."""
+    """An empty record, written when idle to record that the preceding group commit is synced."""
     LOSS = 9
-    """A shard begins anew at what it has applied, under another memory: some of what it had said before was lost."""
+    """The shard lost durable state and restarts from its applied index under a new storage ID."""
     REPEAT = 10
-    """An entry that still waits to be applied, once more, with all that wait behind it in its shard."""
+    """A second copy of an unapplied entry, written together with all later entries of its shard."""
 
 
 RAFT_KINDS = frozenset({Kind.ENTRY, Kind.TRUNCATE, Kind.HARD_STATE, Kind.BASE, Kind.LOSS, Kind.REPEAT})
-"""What a shard promised to others stands in these: rounds say how many of them they hold of each shard."""
+"""Records that hold a shard's promises to its peers. Each group commit counts them per shard."""
 
 
 class Record(msgspec.Struct, frozen=True):
-    """A record that verified. `offset` is its place in the file, `crc` what the next one must state."""
+    """A verified record. `offset` is its offset in the file; the next record's `previous` must equal `crc`."""
 
     kind: int
     shard: int
@@ -80,12 +80,12 @@ class Record(msgspec.Struct, frozen=True):
 
     @property
     def end(self) -> int:
-        """First byte after the record."""
+        """Offset of the first byte after the record."""
         return self.offset + HEADER_BYTES + len(self.payload)
 
 
 class Header(msgspec.Struct, frozen=True):
-    """The fields of a header that nobody verified yet."""
+    """An unverified record header."""
 
     crc: int
     previous: int
@@ -116,7 +116,7 @@ def encode_header(
     term: int = 0,
     index: int = 0,
 ) -> tuple[bytes, int]:
-    """Return the header of a record whose payload is these pieces, `length` bytes together, and the record's crc."""
+    """Return the header and crc of a record. `payload` is a list of buffers totalling `length` bytes."""
     fields = _FIELDS.pack(previous, salt >> 32, offset & _LOW, length, kind, 0, shard, term, index)
     crc = google_crc32c.extend(salt & _LOW, fields)
     for piece in payload:
@@ -132,12 +132,12 @@ def peek_header(data: bytes, at: int = 0) -> Header | None:
 
 
 def plausible(header: Header, salt: int, offset: int) -> bool:
-    """Whether a header could belong to a record of this file at `offset`; cheap, before the payload is read."""
+    """Return whether the header could belong at `offset` of this file. A cheap check before reading the payload."""
     return header.use == salt >> 32 and header.position == offset & _LOW and header.flags == 0
 
 
 def verify(salt: int, offset: int, data: bytes) -> Record | None:
-    """Return the record that `data` is exactly, if it is the one that was written there."""
+    """Return the record if `data` is exactly the record that was written at `offset`, otherwise None."""
     header = peek_header(data)
     if header is None or header.length != len(data) - HEADER_BYTES or not plausible(header, salt, offset):
         return None
@@ -148,10 +148,13 @@ def verify(salt: int, offset: int, data: bytes) -> Record | None:
 
 
 def verify_next(salt: int, offset: int, previous: int, data: bytes, at: int, length_max: int) -> Record | int | None:
-    """Return the record at `at` of `data`, which lies at `offset` of its file, if it is sound and follows `previous`.
+    """Verify the record at `data[at:]`, whose file offset is `offset`, and check that it chains to `previous`.
 
-    None if there is no such record of at most `length_max` bytes; the record's length if `data` does not reach so far.
-    One pass without intermediate objects: a start reads a million records this way.
+    Works in one pass without intermediate objects, because recovery may read a million records.
+
+    Returns:
+        The record; its total length if `data` is too short to hold it; or None if there is no valid record of at most
+            `length_max` bytes.
     """
     payload = at + HEADER_BYTES
     if len(data) < payload:

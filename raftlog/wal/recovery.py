@@ -1,6 +1,6 @@
-"""What happens to the log when a node starts: read, tell tail from damage, make the tail durable, open a new segment.
+"""Log recovery at startup: scan, tell a torn tail from damage, make the tail durable and open a new segment.
 
-Nothing on the disk is changed before it is certain that nothing synced is missing.
+Nothing on disk is changed until it is certain that no synced data is missing, or that other replicas can restore it.
 """
 
 from __future__ import annotations
@@ -26,20 +26,23 @@ from tallymq.raftlog.wal.shard_log import ShardLog
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 ROOMY_FILES = 4
-"""A new file has its usual size where so many find room, with the default settings half a gigabyte before messages are
-refused."""
+"""A new segment gets its full size only if this many fit on the disk.
+
+With the default settings, that is the case until half a gigabyte before messages are rejected.
+"""
 SMALL_SHARE = 16
-"""Else it has this part of that."""
+"""Otherwise its size is divided by this."""
 ROUND_MAX = 1 << 63
-"""Rounds are counted from 1, in 64 bits; no node gets near this, and a mark beyond it might leave none to come."""
+"""Group commits are numbered from 1 in 64 bits. No node gets near this, and a higher start could overflow."""
 _COPY_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The log as it was found, and the segment that was opened for what comes next.
+    """The recovered log and the new segment opened for appending.
 
-    `end` and `end_crc` are of the new segment's first record; all before `end` is synced. `file` is the caller's.
+    `end` and `end_crc` describe the new segment's first record. Everything before `end` is synced. The caller owns
+    `file`.
     """
 
     shards: dict[int, ShardLog]
@@ -62,11 +65,14 @@ def recover(
     draw_salt: Callable[[], int],
     may_lose: Callable[[int], bool] = lambda shard: False,
 ) -> Recovered:
-    """Read the log from the store's mark on and make it ready to be appended to.
+    """Replay the log from the store's checkpoint and prepare it for appending.
 
-    `may_lose(shard)`: whether others can give back what is missing of a shard. Raises LogDamaged where something that
-    was synced is missing and that is not so (nothing was changed then), LogFull where there is no room for a new
-    segment, DirectoryFormatUnknown where a later version wrote the log.
+    `may_lose(shard)` says whether other replicas can restore the shard's missing records.
+
+    Raises:
+        LogDamaged: Synced data is missing and cannot be restored. Nothing was changed.
+        LogFull: There is no space for a new segment.
+        DirectoryFormatUnknown: A later version wrote the log.
     """
     value = store.get(log_mark_key())
     try:
@@ -82,9 +88,10 @@ def recover(
         ) from error
     _secure(segments, reader.synced, reader.end)
     _remove(disk, segments, [number for number in segments.numbers() if number < mark.first_segment])
-    # Newest first, so that there is never a gap.
+    # Newest first, so that a crash never leaves a gap in the segment numbers.
     _remove(disk, segments, [number for number in reversed(segments.numbers()) if number > reader.end.segment])
-    # First, for a full disk may have no other room for the new one. What goes was said above to be no part of the log.
+    # Truncate first: a full disk may have no other space for the new segment. The checks above showed that the removed
+    # bytes are not part of the log.
     _cut(segments, reader.end)
     end, crc, file, capacity = open_segment(disk, segments, reader, segment_bytes, draw_salt())
     return Recovered(
@@ -93,7 +100,7 @@ def recover(
 
 
 def _read(segments: Segments, store: Store, mark: LogMark, may_lose: Callable[[int], bool]) -> tuple[LogReader, Replay]:
-    """Read the log; once more, past the damage, where something that was synced is missing."""
+    """Scan the log. If synced data is missing, scan again and continue past the damage."""
     reader, replay = LogReader(segments, mark), Replay(mark, store)
     for found in reader.records():
         replay.take(found)
@@ -147,9 +154,9 @@ def _check_beginning(segments: Segments, mark: LogMark, *, known: bool) -> None:
 def open_segment(
     disk: Disk, segments: Segments, reader: LogReader, segment_bytes: int, salt: int
 ) -> tuple[Position, int, DiskFile, int]:
-    """Open the next segment after what `reader` found sound, and sync its first record, which says so.
+    """Create the segment that follows the valid log, and sync its first record, which records that end.
 
-    The last of what it returns is for how many bytes there is room in the file.
+    Returns the end and crc of that record, the open file and its capacity in bytes.
     """
     number = reader.end.segment + 1
     start = SegmentStart(FORMAT_VERSION, number, reader.end, reader.round, reader.end)
@@ -167,34 +174,34 @@ def open_segment(
 
 
 def create_segment(segments: Segments, number: int, salt: int, segment_bytes: int, needed: int) -> tuple[DiskFile, int]:
-    """Make a file of the usual size, or of `needed` bytes if that is more, and return its size, too.
+    """Create a segment of `segment_bytes`, or of `needed` bytes if that is more. Return the file and its size.
 
-    Where there is little room, a small one: what a file reserves the store cannot have, which needs it to merge its own
-    before anything can be given back. OSError if there is not even that.
+    When space is low the segment is small, because preallocation takes space from the store, which must compact before
+    any can be reclaimed. Raises OSError if even a small segment does not fit.
     """
     usual, small = max(segment_bytes, needed), max(segment_bytes // SMALL_SHARE, needed)
     if segments.free_bytes() >= ROOMY_FILES * segment_bytes:
         try:
             return segments.create(number, salt, usual), usual
         except OSError as error:
-            # A quota may leave less than the disk has.
+            # A quota may allow less than the disk's free space.
             if error.errno not in NO_ROOM:
                 raise
     return segments.create(number, salt, small), small
 
 
 def first_record(salt: int, start: SegmentStart, previous: int) -> tuple[list[bytes], int, int]:
-    """Return the first record of a segment: its bytes, its crc and its length."""
+    """Return the buffers, crc and length of a segment's first record."""
     payload = encode_segment(start)
     header, crc = encode_header(salt, previous, 0, Kind.SEGMENT, (payload,), len(payload))
     return [header, payload], crc, len(header) + len(payload)
 
 
 def _secure(segments: Segments, synced: Position, end: Position) -> None:
-    """Write what was read above the synced mark again, byte for byte, and sync it.
+    """Rewrite, byte for byte, everything that was read above the synced position, and sync it.
 
-    It may have been read from memory only: a sync that failed, or was never asked for, leaves pages that no later
-    sync writes. Blocks that cannot be read stay as they are: nothing in them counts.
+    It may exist only in the page cache: a sync that failed or never ran can leave pages that no later sync writes.
+    Unreadable blocks are left alone, because nothing in them counts.
     """
     for number in range(max(synced.segment, 1), end.segment + 1):
         begin = synced.offset if number == synced.segment else 0
@@ -213,7 +220,7 @@ def _secure(segments: Segments, synced: Position, end: Position) -> None:
 
 
 def _between(data: bytes, offset: int, gaps: Sequence[int]) -> Iterator[tuple[int, bytes]]:
-    """Yield what of `data`, which lies at `offset`, is not in the blocks that begin at `gaps`."""
+    """Yield the parts of `data`, read at `offset`, that lie outside the blocks starting at `gaps`."""
     start = offset
     for gap in gaps:
         if gap > start:
@@ -224,7 +231,7 @@ def _between(data: bytes, offset: int, gaps: Sequence[int]) -> Iterator[tuple[in
 
 
 def _remove(disk: Disk, segments: Segments, surplus: list[int]) -> None:
-    """Remove segments, in this order."""
+    """Delete segments in the given order."""
     for number in surplus:
         segments.remove(number)
     if surplus:
@@ -232,7 +239,7 @@ def _remove(disk: Disk, segments: Segments, surplus: list[int]) -> None:
 
 
 def _cut(segments: Segments, end: Position) -> None:
-    """Give back what the last segment had reserved past its end; its successor says where that is."""
+    """Free the last segment's preallocated space after `end`. The next segment records that end."""
     if end.segment in segments and segments.length(end.segment) > round_up(end.offset):
         file = segments.writable(end.segment)
         try:

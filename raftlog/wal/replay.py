@@ -1,9 +1,9 @@
-"""Builds each shard's log from the mark in the store and the records behind it, as they are read at a start.
+"""Rebuilds each shard's log at startup from the checkpoint and the records after it.
 
-Rule 1. What the mark restates of a shard may be newer than a record says: a base or a term never goes back. Only a copy
-that was given up begins at the first entry again, in a later generation of its state.
-Rule 2. Of a shard of which something is missing, nothing counts from there on: not before a `LOSS` says where it began
-anew, and then nothing of what was before it.
+- The checkpoint may be newer than a replayed record, so a base or term never moves backwards. Only a discarded replica
+  restarts from the first entry, and it does so in a later state generation.
+- Once a record of a shard is missing, its later records are ignored until a `LOSS` record resets it. That reset
+  discards everything before it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tallymq.raftlog.wal.shard_log import ShardLog
 
 
 class Replay:
-    """Builds the shards' logs from the mark and the records after it."""
+    """Builds the shards' logs from the checkpoint and the records after it."""
 
     def __init__(self, mark: LogMark, store: Store) -> None:
         self._mark = mark
@@ -39,8 +39,8 @@ class Replay:
         self.entries = 0
         self.frozen: set[int] = set()
         self.lost: dict[int, Base] = {}
-        # Of shards whose entries do not follow each other: what is wrong. A `LOSS` behind them makes it right: a mark
-        # that is newer says nothing of the time before.
+        # Error messages for shards with non-contiguous entries. A later `LOSS` clears the error, because a checkpoint
+        # taken after the reset does not describe the time before it.
         self._contradictions: dict[int, str] = {}
         self.rounds = Rounds(mark.start_round)
         for number, known in mark.shards.items():
@@ -56,7 +56,7 @@ class Replay:
         return log
 
     def take(self, found: Found) -> None:
-        """Take the next record of the log into account."""
+        """Replay the next record."""
         record = found.record
         self.lose(found.lost)
         if record.shard in self.frozen and record.kind in RAFT_KINDS - {Kind.LOSS}:
@@ -64,7 +64,7 @@ class Replay:
         match record.kind:
             case Kind.ROUND:
                 place = RoundPlace(Position(found.segment, record.offset), record.previous)
-                # A round that is lost as a whole: nothing in it is ever asked for.
+                # Wholly lost group commits get the start of this one. Nothing in them is ever looked up.
                 for _ in range(self.rounds.next, record.index + 1):
                     self.rounds.add(place)
             case Kind.ENTRY | Kind.REPEAT:
@@ -91,16 +91,16 @@ class Replay:
             return
         if record.kind == Kind.REPEAT:
             if record.index <= self._mark.applied(record.shard, log.base.generation):
-                # The mark may be newer than this round, of which then not all need be there.
+                # The checkpoint may be newer than this group commit, which then need not be complete.
                 return
             if log.holds(record.index) and log.term_of(record.index) == record.term:
                 return
             if record.index < log.first:
-                # Of those that waited then the scan met later ones alone. All of them follow here.
+                # The scan saw only the later of the entries that were unapplied then. All are repeated here.
                 log.start_after(record.index - 1, 0)
         if log.last_index < log.first:
-            # The first one seen of this shard. Entries of before the mark's start that were withdrawn later may make
-            # a gap for a while; `finish` sees to it that none is left.
+            # The first entry seen for this shard. Entries from before the scan start that were truncated later may
+            # leave a temporary gap. `finish` checks that none remains.
             log.start_after(record.index - 1, 0)
         elif record.index != log.last_index + 1:
             self._contradictions.setdefault(
@@ -121,42 +121,42 @@ class Replay:
     def _take_base(self, record: Record) -> None:
         log = self._shard(record.shard)
         base = decode_base(record.index, record.term, record.payload)
-        # What the mark restates may be newer than what the log said at this point; a base never goes back.
+        # The checkpoint may be newer than this record, and a base never moves backwards.
         if not _is_later(base, log.base):
             return
         if base.generation == log.base.generation and log.first <= log.last_index and base.index < log.first:
-            # A prefix was dropped that the scan did not meet: what it met stays.
+            # The dropped prefix precedes the scan start. Keep the entries that the scan saw.
             log.raise_base(base, 0)
         else:
             log.set_base(base, 0)
 
     def lose(self, shards: Iterable[int]) -> None:
-        """Take no account of these shards any more: something of them is missing here."""
+        """Ignore further records of these shards, because some of their records are missing here."""
         for shard in shards:
-            # Also where nothing of it was read before.
+            # Create the shard even if none of its records has been read.
             self._shard(shard)
             self.frozen.add(shard)
 
     def _take_loss(self, record: Record) -> None:
-        """An earlier start found that much of the shard missing, and it began anew here."""
+        """Replay a reset, written when an earlier recovery found damage or the replica was discarded."""
         log = self._shard(record.shard)
         memory, base = decode_loss(record.index, record.term, record.payload)
-        # What the mark restates may be newer; what was read of the shard up to here is over in any case.
+        # The checkpoint's base may be newer. Either way, the entries read so far are discarded.
         log.lose(log.base if _is_later(log.base, base) else base, memory, 0)
         self._contradictions.pop(record.shard, None)
-        # Term and vote, too: with them it began anew in the record behind this one. Had they to be read from before
-        # it, damage there could take them back under the same memory.
+        # Reset the term and vote too; the next record sets them. If they were taken from earlier records, damage there
+        # could roll them back under the same storage ID.
         log.set_hard_state(0, "", 0)
         self.frozen.discard(record.shard)
 
     def _take_hard_state(self, record: Record) -> None:
         log = self._shard(record.shard)
-        # What the mark restates may be newer than what the log said at this point; a term never goes back.
+        # The checkpoint may be newer than this record, and a term never decreases.
         if record.term >= log.term:
             log.set_hard_state(record.term, record.payload.decode(), 0)
 
     def finish(self) -> dict[int, ShardLog]:
-        """Join the log to the applied state in the store; LogDamaged if the two do not meet."""
+        """Reconcile the log with the applied state in the store. Raises LogDamaged if they do not line up."""
         for key, _ in self._store.range(*applied_range(), 1 << 20):
             self._shard(int.from_bytes(key[1:3], "big"))
         for number, log in self._shards.items():
@@ -169,12 +169,12 @@ class Replay:
         return self._shards
 
     def _begin_anew(self, number: int, log: ShardLog) -> None:
-        """Keep of a shard what the store has applied, and nothing of its log: all of that is on a majority."""
+        """Keep the shard's applied state, all of which is committed, and discard its log."""
         generation = log.base.generation
         applied = decode_applied(self._store.get(applied_key(number, generation)))
         later = applied_key(number, generation + 1), applied_key(number, GENERATION_MAX)
         if applied < max(self._mark.applied(number, generation), log.base.index) or self._store.range(*later, 1):
-            # What the store holds is of a snapshot that the log was to name: whether it did is among what is missing.
+            # The store holds a snapshot, and the base record that may have installed it could be among the lost ones.
             raise self._apart(number, applied)
         term = log.base.term if applied == log.base.index else self._applied_term(number, applied)
         base = Base(applied, term, generation, self._configuration(number, log.base, applied))
@@ -183,7 +183,7 @@ class Replay:
         self.lost[number] = base
 
     def _configuration(self, number: int, base: Base, applied: int) -> bytes:
-        """Return who counted at the applied entry, as the store has it, else as the base before it says."""
+        """Return the membership at the applied index: the latest in the store, or else that of the base."""
         found = base.configuration
         start, end = (configuration_key(number, base.generation, index) for index in (base.index, applied + 1))
         while page := self._store.range(start, end, 100):

@@ -1,10 +1,10 @@
-"""From which round on the next start reads the log. Nothing from there on may go, so it must not stay far behind.
+"""Chooses the group commit at which recovery starts. Nothing after it can be deleted, so it must not lag far.
 
-Rule 1. Read again is every entry that is not applied, and one that was withdrawn by a record that is not durable yet: a
-crash brings it back.
-Rule 2. A shard that can apply nothing, for want of a majority or of sense in an entry, keeps no more than its own: what
-waits there is written once more, all of it in one round, and lies there once that round is synced. The first record of
-an entry counts wherever a start still meets it.
+- Recovery must scan every unapplied entry, and every truncated entry whose truncation is not durable yet, because a
+  crash restores it.
+- A shard that cannot apply (it has no quorum, or an entry is invalid) must not retain other shards' records. Its
+  unapplied entries are rewritten, all in one group commit, and move there once that is synced. If recovery still sees
+  the original record of an entry, it uses the original.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from tallymq.raftlog.wal.shard_log import ShardLog
 from tallymq.raftlog.wal.writer import Draft
 
 REPEATED_MAX = 16_384
-"""Entries written again in one round: all shards wait for it, and what is not in memory is read here."""
+"""Most entries rewritten in one group commit. All shards wait for it, and uncached payloads are read from disk."""
 REPEATED_BYTES_MAX = 64 << 20
-"""Bytes of their payloads."""
+"""Most payload bytes rewritten in one group commit."""
 REPEATED_SHARDS_MAX = COUNTED_MAX // 2
-"""So that the round can say how many records it holds of each shard."""
+"""Keeps the group commit small enough to list its record counts per shard."""
 
 
 class _Repeated(NamedTuple):
-    """Entries from `first` on of a shard, written again in `round`: where each of them lies."""
+    """The new offsets of a shard's entries, from `first` on, that were rewritten in `group_commit`."""
 
     round: int
     shard: int
@@ -39,29 +39,29 @@ class _Repeated(NamedTuple):
 
 
 class ScanStart:
-    """One log's. `read(shard, index)` gives a payload, or raises BodyDamaged."""
+    """Tracks the recovery start point of one log. `read(shard, index)` returns a payload or raises BodyDamaged."""
 
     def __init__(self, shards: Mapping[int, ShardLog], read: Callable[[int, int], bytes]) -> None:
         self._shards = shards
         self._read = read
-        # Oldest place of withdrawn entries: (round of the record that says so, place of the entry's round).
+        # Unsynced truncations, as (group commit of the truncation, group commit of the first truncated entry).
         self._withdrawn: list[tuple[int, int]] = []
         self._repeated: list[_Repeated] = []
-        # Of shards, a waiting entry that cannot be read, and its round.
+        # Per shard, the index and group commit of an unapplied entry that is unreadable.
         self._unreadable: dict[int, tuple[int, int]] = {}
         self.is_repeating = False
-        """Whether entries were written again in a round that is not synced yet, or is still open."""
+        """Whether an open or unsynced group commit holds rewritten entries."""
         self.is_awaiting = False
-        """Whether something changes once a round is synced."""
+        """Whether `note_synced` has work to do."""
 
     def note_withdrawn(self, log: ShardLog, index: int, round_open: int) -> None:
-        """The entries of a shard from an index on are withdrawn in the open round."""
+        """Record that the open group commit truncates a shard's log from `index` on."""
         if log.location_of(index) is not None:
             self._withdrawn.append((round_open, log.round_of(index)))
             self.is_awaiting = True
 
     def note_synced(self, round_synced: int) -> None:
-        """Everything up to a round is durable."""
+        """Record that everything through the given group commit is durable."""
         self._withdrawn = [item for item in self._withdrawn if item[0] > round_synced]
         while self._repeated and self._repeated[0].round <= round_synced:
             self._move(self._repeated.pop(0))
@@ -69,28 +69,28 @@ class ScanStart:
         self.is_awaiting = bool(self._withdrawn or self._repeated)
 
     def round(self, applied: Mapping[int, int], end_round: int) -> int:
-        """Return the round: `end_round` where nothing waits.
+        """Return the group commit at which recovery must start, or `end_group_commit` if nothing is pending.
 
-        `applied` says for each shard up to which index its batches were accepted by the store; a shard left out counts
-        as it was told.
+        `applied` maps each shard to the last index whose effects the store accepted. An omitted shard uses the applied
+        index of its log.
         """
         found = [end_round, *(place for _, place in self._withdrawn)]
         for shard, log in self._shards.items():
-            # While a base is on its way to the disk, the store's index may still be the one from before it.
+            # While a base record is unsynced, the store's applied index may still be below it.
             index = max(applied.get(shard, log.applied), log.base.index) + 1
             if index <= log.last_index:
                 found.append(log.round_of(index))
         return min(found)
 
-    # Writing again
+    # Rewriting unapplied entries
 
     def repeat(
         self, segments: Segments, end: Position, logged_bytes: int, bytes_max: int
     ) -> tuple[list[Draft], frozenset[int]]:
-        """Return again what waits in shards behind whose waiting entries at least so much was logged, up to `end`.
+        """Return drafts that rewrite unapplied entries lying at least `logged_bytes` before `end`, and stuck shards.
 
-        At most `bytes_max` of it, and nothing while an earlier round with such is on its way. The second part are
-        shards that are stuck, and keep the log: more waits there than may be written again, or some cannot be read.
+        The drafts total at most `bytes_max`, and there are none while an earlier rewrite is unsynced. A shard is stuck,
+        and keeps retaining the log, if its unapplied entries exceed the limits or one of them is unreadable.
         """
         if self.is_repeating:
             return [], frozenset()
@@ -113,16 +113,16 @@ class ScanStart:
         return found, frozenset(stuck)
 
     def _keeping(self, segments: Segments, end: Position, logged_bytes: int) -> list[int]:
-        """Return the shards whose first waiting entry has so much behind it, without what waits itself."""
+        """Return the shards whose first unapplied entry is followed by `logged_bytes`, excluding unapplied entries."""
         places = {
             shard: log.location_of(log.applied + 1)
             for shard, log in self._shards.items()
             if log.applied < log.last_index
         }
-        # Mostly they lie in the newest file, and nothing need be counted.
+        # These entries are usually in the newest segment, and nothing needs counting.
         early = {shard: place for shard, place in places.items() if place is not None and place.segment < end.segment}
         if early:
-            # Of all shards: else those that wait would be written behind each other again and again.
+            # Exclude those of all shards, or stalled shards would keep triggering each other's rewrites.
             logged_bytes += sum([self._shards[shard].waiting_bytes for shard in places])
         return [
             shard
@@ -131,12 +131,12 @@ class ScanStart:
         ]
 
     def _is_unreadable(self, shard: int, log: ShardLog) -> bool:
-        """Return whether an entry that could not be read is still there, and waits."""
+        """Return whether the entry that was found unreadable is still in the log and unapplied."""
         index, round_number = self._unreadable.get(shard, (0, 0))
         return log.applied < index <= log.last_index and log.round_of(index) == round_number
 
     def _drafts(self, shard: int, log: ShardLog) -> list[Draft]:
-        """Return what waits in a shard: all of it or, where some cannot be read, nothing."""
+        """Return drafts for all unapplied entries of a shard, or none if any is unreadable."""
         drafts = []
         for index in range(log.applied + 1, log.last_index + 1):
             try:
@@ -148,7 +148,7 @@ class ScanStart:
         return drafts
 
     def note_written(self, draft: Draft, place: Position, round_number: int) -> None:
-        """An entry was written again."""
+        """Record where an entry was rewritten."""
         last = self._repeated[-1] if self._repeated else None
         if last is None or (last.round, last.shard) != (round_number, draft.shard):
             last = _Repeated(round_number, draft.shard, draft.index, place.segment, array("Q"))
@@ -157,19 +157,19 @@ class ScanStart:
         last.offsets.append(place.offset)
 
     def _move(self, repeated: _Repeated) -> None:
-        """From now on the entries lie where they were written again: those that are still there, and wait."""
+        """Point the entries that are still present and unapplied to their rewritten records."""
         log = self._shards[repeated.shard]
         for index, offset in enumerate(repeated.offsets, repeated.first):
             if index <= log.applied:
                 continue
             if index > log.last_index or log.round_of(index) >= repeated.round:
-                # Withdrawn since; what took its place was written later.
+                # Truncated since the rewrite. Any replacement was written later.
                 break
             log.move(index, Position(repeated.segment, offset), repeated.round)
 
 
 def _is_behind(segments: Segments, place: Position, end: Position, logged_bytes: int) -> bool:
-    """Return whether a place has so much log behind it; counted from the end, for what is kept may be very much."""
+    """Return whether `logged_bytes` of log follow `position`. Counts from the end, as the log may be huge."""
     found = end.offset
     for number in range(end.segment - 1, place.segment, -1):
         if found >= logged_bytes:

@@ -1,7 +1,7 @@
-"""The files of the log: their names, and the handles through which they are read.
+"""The log's segment files: naming, creation and a cache of read handles.
 
-A name is `log-<number>-<salt>.segment`, both in sixteen hexadecimal digits. The number grows by one from file to file;
-the salt is drawn at each use of a file, so a recycled file gets a new name before it is written.
+A file is named `log-<number>-<salt>.segment`, each part 16 hexadecimal digits. Numbers are consecutive. Every use of a
+file gets a new random salt, so a recycled file is renamed before it is written.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ def segment_name(number: int, salt: int) -> str:
 
 
 def parse_segment_name(name: str) -> tuple[int, int] | None:
-    """Return number and salt, or None for a file that is no segment."""
+    """Return the number and salt, or None if the name is not that of a segment."""
     match = _NAME.fullmatch(name)
     return (int(match[1], 16), int(match[2], 16)) if match else None
 
 
 class Segments:
-    """All segments there are, by number; keeps a bounded number of files open for reading."""
+    """The existing segments by number. Keeps a bounded number of files open for reading."""
 
     def __init__(self, disk: Disk, open_files_max: int) -> None:
         self._disk = disk
@@ -59,9 +59,9 @@ class Segments:
         return number in self._salts
 
     def length(self, number: int) -> int:
-        """Return how long a segment's file is; of one with a successor that is asked for once: it does not grow.
+        """Return the length of a segment file. Cached once the segment has a successor, as it can no longer grow.
 
-        LogDamaged where the disk has lost the file: with any length the log might seem to end there.
+        Raises LogDamaged if the disk has lost the file: any length returned could be mistaken for the end of the log.
         """
         length = self._lengths.get(number)
         if length is None:
@@ -76,7 +76,7 @@ class Segments:
         return length
 
     def room(self, number: int) -> int:
-        """Return the same, and 0 where the disk has lost the file."""
+        """Like `length`, but return 0 if the disk has lost the file."""
         try:
             return self.length(number)
         except LogDamaged:
@@ -84,17 +84,17 @@ class Segments:
 
     @property
     def size_bytes(self) -> int:
-        """How much room all files take."""
+        """Total size of all segments."""
         return sum(map(self.room, self._salts))
 
     def free_bytes(self) -> int:
-        """Return how much room the disk has left."""
+        """Return the disk's free space."""
         return self._disk.free_bytes()
 
     def create(self, number: int, salt: int, length: int) -> DiskFile:
-        """Make a segment's file with room for `length` bytes and open it for writing; if that fails, it is not there.
+        """Create a segment with `length` bytes preallocated and open it for writing.
 
-        Its name is not synced yet.
+        If allocation fails, the file is removed. The directory is not synced.
         """
         file = self._disk.create(segment_name(number, salt))
         try:
@@ -112,11 +112,11 @@ class Segments:
         return self._disk.open(segment_name(number, self._salts[number]))
 
     def remove(self, number: int) -> None:
-        """Remove a segment's file. Its name is not synced yet."""
+        """Delete a segment file. The directory is not synced."""
         self._disk.remove(self.detach(number))
 
     def detach(self, number: int) -> str:
-        """Forget a segment and return its file's name: it is there until somebody removes it."""
+        """Stop tracking a segment and return its file name. The caller deletes the file."""
         file = self._files.pop(number, None)
         if file is not None:
             file.close()
@@ -124,15 +124,15 @@ class Segments:
         return segment_name(number, self._salts.pop(number))
 
     def read(self, number: int, offset: int, length: int) -> bytes:
-        """Return at most `length` bytes of a segment: fewer where it ends, none where its file is gone.
+        """Read up to `length` bytes: fewer at the end of the file, none if the file is missing.
 
-        Blocks that the disk cannot read are zeros, which are no record's bytes: to give nothing in their place would
-        make the log look as if it ended there. KeyError if there is no such segment.
+        Unreadable blocks are returned as zeros, which never form a valid record. Omitting them would look like the end
+        of the log. Raises KeyError if there is no such segment.
         """
         return self.read_or_tell(number, offset, length)[0]
 
     def read_or_tell(self, number: int, offset: int, length: int) -> tuple[bytes, list[int]]:
-        """Return the same, and where each block begins that could not be read."""
+        """Like `read`, but also return the offsets of the unreadable blocks."""
         try:
             return self._file(number).read(offset, length), []
         except FileNotFoundError:
@@ -144,7 +144,7 @@ class Segments:
         return b"".join(self._readable_blocks(number, offset, length, unreadable)), unreadable
 
     def _readable_blocks(self, number: int, offset: int, length: int, unreadable: list[int]) -> Iterator[bytes]:
-        # Of a file that cannot be opened nothing can be read, up to wherever somebody asks.
+        # If the file cannot be opened, the whole requested range is unreadable.
         end = min(offset + length, self.room(number) or offset + length)
         while offset < end:
             until = min(end, (offset // BLOCK_BYTES + 1) * BLOCK_BYTES)
@@ -158,14 +158,14 @@ class Segments:
             offset = until
 
     def read_record(self, number: int, offset: int, payload_length: int) -> Record | None:
-        """Return the record written at `offset` with so long a payload; None if it is not there or not sound."""
+        """Return the record at `offset` with this payload length, or None if it is missing or invalid."""
         if number not in self._salts:
             return None
         return verify(self._salts[number], offset, self.read(number, offset, HEADER_BYTES + payload_length))
 
     def read_segment_record(self, number: int) -> Record | None:
-        """Return the first record of a segment, if it is sound."""
-        # Later versions may make it longer; it always lies within the first block.
+        """Return the first record of a segment, or None if it is invalid."""
+        # Later versions may extend this record, but it always fits in the first block.
         head = self.read(number, 0, HEADER_BYTES)
         header = peek_header(head)
         if header is None or header.length > BLOCK_BYTES - HEADER_BYTES:

@@ -1,4 +1,4 @@
-"""What the log is told about itself."""
+"""Settings of the write-ahead log."""
 
 from __future__ import annotations
 
@@ -10,9 +10,13 @@ from tallymq.raftlog.wal.records import BLOCK_BYTES
 
 @dataclass(frozen=True, kw_only=True)
 class LogSettings:
-    """`draw_salt` gives 64 random bits; `segment_bytes` is a file's size, which only a single larger round exceeds.
+    """Settings of the write-ahead log.
 
-    `may_lose(shard)`: whether a damaged end of the shard's log is to be given up here, for others have it.
+    Attributes:
+        draw_salt: Returns 64 random bits.
+        segment_bytes: The size of a segment. Only a single larger group commit exceeds it.
+        open_files_max: The most segments kept open for reading.
+        may_lose: Whether a shard's damaged log may be discarded because other replicas have it.
     """
 
     draw_salt: Callable[[], int]

@@ -1,7 +1,7 @@
-"""What the log remembers of one shard: term, vote, base, and its newest entries.
+"""The in-memory log state of one shard: term, vote, base and the newest entries.
 
-Entries not yet applied, and the last few that were, are held as numbers in arrays (about fifty bytes each, so that a
-long tail after a restart stays small); payloads only until they are applied, and only of entries appended since start.
+Unapplied and recently applied entries are indexed in arrays at about 50 bytes each, so a long tail after a restart
+stays small. Payloads are cached only for entries appended since startup, and only until they are applied.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import NamedTuple
 from tallymq.raftlog.storage.locations import Location
 from tallymq.raftlog.wal.payloads import Base, Position
 
-# Applied entries whose place stays in memory: consumers read mostly what is new, and so need no look-up in the store.
+# Applied entries whose location stays cached. Consumers mostly read recent entries, which saves store lookups.
 _APPLIED_KEPT = 1024
 
 
 @dataclass(frozen=True, slots=True)
 class ShardLogState:
-    """One shard's log: hard state, base (index and term before `first_index`) and last entry."""
+    """A shard's hard state, base (the index and term before `first_index`) and last entry."""
 
     term: int
     voted_for: str
@@ -34,7 +34,7 @@ class ShardLogState:
 
 
 class Known(NamedTuple):
-    """Term, vote, base and memory of a shard."""
+    """A shard's term, vote, base and storage ID."""
 
     term: int
     voted_for: str
@@ -43,17 +43,17 @@ class Known(NamedTuple):
 
 
 class ShardLog:
-    """The log of one shard, in memory. Indexes outside it raise IndexError; what it is told must be contiguous."""
+    """One shard's log in memory. Appends must be contiguous, and an index that is not held raises IndexError."""
 
     def __init__(self) -> None:
         self.term = 0
         self.voted_for = ""
         self.base = Base()
-        # 0 as long as nothing that this shard said on this node was ever lost, else a number drawn when it last was.
+        # The storage ID: 0 until the shard first loses durable state on this node, then random after each loss.
         self.memory = 0
         self.applied = 0
         self.payload_bytes = 0
-        # The last entry's index; the base's, or what was applied, if none is held. Asked many times for each message.
+        # If no entry is held, the base or applied index. A plain attribute because it is read many times per message.
         self.last_index = 0
         self._first = 1
         self._term_before = 0
@@ -64,12 +64,12 @@ class ShardLog:
         self._rounds = array("Q")
         self._payloads: dict[int, bytes] = {}
         self._known = Known(0, "", Base(), 0)
-        # What was known after each record of rounds that are not durable yet: (round, known).
+        # The metadata after each change that is not durable yet, with the group commit of that change.
         self._unsynced: list[tuple[int, Known]] = []
 
     @property
     def first(self) -> int:
-        """The first entry held here; older ones are found through the store."""
+        """The first index held in memory. Older entries are located through the store."""
         return self._first
 
     @property
@@ -78,7 +78,7 @@ class ShardLog:
         return self._terms[-1] if self._terms else self._term_before
 
     def state(self) -> ShardLogState:
-        """Return what consensus wants to know."""
+        """Return the state that Raft needs."""
         return ShardLogState(
             term=self.term,
             voted_for=self.voted_for,
@@ -93,11 +93,11 @@ class ShardLog:
         )
 
     def holds(self, index: int) -> bool:
-        """Whether the entry is held here."""
+        """Return whether the entry is indexed in memory."""
         return self._first <= index <= self.last_index
 
     def start_after(self, index: int, term: int) -> None:
-        """Forget all entries; the next one is index + 1."""
+        """Drop all entries. The next entry will be `index` + 1."""
         self._first, self._term_before, self.last_index = index + 1, term, index
         for column in self._columns():
             del column[:]
@@ -105,11 +105,11 @@ class ShardLog:
         self.payload_bytes = 0
 
     def set_term_before(self, term: int) -> None:
-        """Note the term of the entry before the first one held."""
+        """Set the term of the entry that precedes the first one held."""
         self._term_before = term
 
     def append(self, term: int, location: Location | None, round_number: int, length: int) -> int:
-        """Add an entry, whose place may not be known yet, and return its index."""
+        """Add an entry and return its index. `location` is None until the entry is written."""
         self._terms.append(term)
         self._segments.append(location.segment if location else 0)
         self._offsets.append(location.offset if location else 0)
@@ -124,18 +124,18 @@ class ShardLog:
         self.payload_bytes += len(payload)
 
     def place(self, index: int, position: Position) -> None:
-        """Note where an entry was written; one that was withdrawn since is passed over."""
+        """Record where an entry was written. Ignored if the entry has since been truncated."""
         if self.holds(index):
             at = index - self._first
             self._segments[at], self._offsets[at] = position
 
     def move(self, index: int, position: Position, round_number: int) -> None:
-        """Note that an entry held here lies elsewhere from now on, in a later round."""
+        """Point a held entry to its copy in a later group commit."""
         self.place(index, position)
         self._rounds[index - self._first] = round_number
 
     def truncate(self, from_index: int) -> None:
-        """Withdraw all entries from an index on."""
+        """Drop all entries from `from_index` on."""
         at = self._at(from_index)
         for index in range(from_index, self.last_index + 1):
             self._drop_payload(index)
@@ -144,8 +144,8 @@ class ShardLog:
         self.last_index = from_index - 1
 
     def note_applied(self, index: int) -> None:
-        """The entries up to `index`, and where they are, are in the store: their payloads may go."""
-        # At a start none is held, and millions of entries may have been applied since the base.
+        """Free the payloads through `index`. The effects and locations of these entries must be in the store."""
+        # Skip the loop at startup: no payload is cached, and the base may be millions of entries back.
         for done in range(self.applied + 1, index + 1) if self._payloads else ():
             self._drop_payload(done)
         self.applied = max(self.applied, index)
@@ -154,7 +154,7 @@ class ShardLog:
             self._drop_first(surplus)
 
     def drop_through(self, index: int) -> None:
-        """Forget the entries up to `index`, which must be held."""
+        """Drop the entries through `index`, which must be held."""
         self._drop_first(self._at(index) + 1)
 
     def _drop_first(self, count: int) -> None:
@@ -170,31 +170,31 @@ class ShardLog:
         return (self._terms, self._segments, self._offsets, self._lengths, self._rounds)
 
     def term_of(self, index: int) -> int:
-        """Return the term of an entry held here."""
+        """Return the term of a held entry."""
         return self._terms[self._at(index)]
 
     def round_of(self, index: int) -> int:
-        """Return the round of an entry held here."""
+        """Return the group commit of a held entry."""
         return self._rounds[self._at(index)]
 
     def length_of(self, index: int) -> int:
-        """Return how many bytes the payload of an entry held here has."""
+        """Return the payload size of a held entry."""
         return self._lengths[self._at(index)]
 
     @property
     def waiting_bytes(self) -> int:
-        """Bytes of the payloads of all entries that are not applied."""
+        """Total payload size of the unapplied entries."""
         return sum(self._lengths[max(self.applied + 1 - self._first, 0) :])
 
     def location_of(self, index: int) -> Location | None:
-        """Return where an entry held here was written; None before it is."""
+        """Return the location of a held entry, or None if it is not written yet."""
         at = self._at(index)
         if not self._segments[at]:
             return None
         return Location(self._segments[at], self._offsets[at], self._lengths[at], self._terms[at])
 
     def payload_of(self, index: int) -> bytes | None:
-        """Return a payload that is still in memory."""
+        """Return a cached payload, or None."""
         return self._payloads.get(index)
 
     def _at(self, index: int) -> int:
@@ -203,14 +203,14 @@ class ShardLog:
         return index - self._first
 
     def set_hard_state(self, term: int, voted_for: str, round_number: int) -> None:
-        """Take over a term and vote, said in a round, or durable already if that is 0."""
+        """Set the term and vote. They are durable once `group_commit` is synced, or at once if it is 0."""
         self.term, self.voted_for = term, voted_for
         self._note_known(round_number)
 
     def set_base(self, base: Base, round_number: int) -> None:
-        """Begin the log after `base`, said in a round, or durable already if that is 0.
+        """Start the log after `base`. This is durable once `group_commit` is synced, or at once if it is 0.
 
-        Entries after it stay only if the entry at the base has the base's term.
+        Later entries are kept only if the entry at the base has the base's term.
         """
         if self.holds(base.index) and self.term_of(base.index) == base.term:
             for index in range(self._first, base.index + 1):
@@ -223,14 +223,14 @@ class ShardLog:
         self._note_known(round_number)
 
     def lose(self, base: Base, memory: int, round_number: int) -> None:
-        """Begin anew behind `base`, which is applied, with no entry: what was said before does not count any more."""
+        """Discard all entries and restart after `base`, which is applied, under a new storage ID."""
         self.start_after(base.index, base.term)
         self.base, self.memory = base, memory
         self.applied = base.index
         self._note_known(round_number)
 
     def raise_base(self, base: Base, round_number: int) -> None:
-        """Begin the log later, after an entry it has or had; what follows stays. Said in a round, or durable if 0."""
+        """Advance the base to an entry of this log and keep later entries. `group_commit` is as in `set_base`."""
         if self.holds(base.index):
             self.drop_through(base.index)
         self.base = base
@@ -244,11 +244,11 @@ class ShardLog:
             self._known = known
 
     def note_synced(self, round_number: int) -> None:
-        """Every record up to that round is durable."""
+        """Record that everything through `group_commit` is durable."""
         while self._unsynced and self._unsynced[0][0] <= round_number:
             self._known = self._unsynced.pop(0)[1]
 
     @property
     def durable(self) -> Known:
-        """Term, vote, base and memory as far as they are known to be durable."""
+        """The term, vote, base and storage ID known to be durable."""
         return self._known

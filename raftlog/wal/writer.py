@@ -1,4 +1,4 @@
-"""Writes rounds into the newest segment or a new one, and keeps track of what is synced."""
+"""Writes group commits to the newest segment, rolls over to new segments and tracks what is synced."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ from tallymq.raftlog.wal.recovery import NO_ROOM, Recovered, create_segment, fir
 from tallymq.raftlog.wal.segments import Segments
 
 UNCACHED_BYTES_MIN = 64 << 10
-"""Less is not worth the system calls that keep it out of the cache."""
+"""Shorter ranges are not worth the system calls that keep them out of the page cache."""
 _FIRST_PADDING = bytes(BLOCK_BYTES - HEADER_BYTES - SEGMENT_PAYLOAD_BYTES)
 
 
 class Draft(msgspec.Struct, frozen=True):
-    """A record that has no place yet; `length` is of all pieces together."""
+    """A record that has not been written yet. `length` is the total size of `pieces`."""
 
     kind: Kind
     shard: int
@@ -49,7 +49,7 @@ class Draft(msgspec.Struct, frozen=True):
 
 
 class RoundEnd(msgspec.Struct, frozen=True):
-    """Where a round ends, and the crc of its last record."""
+    """The end position of a group commit and the crc of its last record."""
 
     round: int
     position: Position
@@ -58,14 +58,14 @@ class RoundEnd(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class _Touched:
-    """A file with writes that may not be durable; `round` is the last one written to it."""
+    """A file with writes that may not be durable, and the last group commit written to it."""
 
     file: DiskFile
     round: int
 
 
 class _Room(msgspec.Struct, frozen=True):
-    """Where the next round goes; `pieces` come before it, for a new segment its first record."""
+    """Where the next group commit goes. `pieces` is the first block of a new segment, otherwise empty."""
 
     number: int
     file: DiskFile
@@ -76,7 +76,7 @@ class _Room(msgspec.Struct, frozen=True):
 
 
 class RoundWriter:
-    """The end of the log. All methods but `sync` are called on one thread."""
+    """Appends to the log's tail. All methods except `sync` run on one thread."""
 
     def __init__(
         self, disk: Disk, segments: Segments, recovered: Recovered, segment_bytes: int, draw_salt: Callable[[], int]
@@ -91,36 +91,36 @@ class RoundWriter:
         self._end = RoundEnd(self._rounds.next - 1, recovered.end, recovered.end_crc)
         self._synced_end = self._end
         self._unsynced: deque[RoundEnd] = deque()
-        # Of each of them, the shards it holds something of that Raft knows of.
+        # For each unsynced group commit, the shards that have Raft records in it.
         self._unsynced_shards: deque[Collection[int]] = deque()
         self._touched: list[_Touched] = []
-        # The round in which a file was last made whose name may not be durable; 0 for none.
+        # The last group commit that created a file whose directory entry may not be durable; 0 for none.
         self._names_round = 0
         self._failure = ""
         self.is_full = False
-        """Whether the last attempt to write found no room."""
-        # Of the last round that was written here; what an earlier process wrote is not known.
+        """Whether the last write failed for lack of space."""
+        # Record counts of the last group commit. Unknown if an earlier process wrote it.
         self._counts = COUNTS_NOT_TOLD
         self.bytes_written = 0
 
     @property
     def round_open(self) -> int:
-        """Number of the round that is written next."""
+        """Number of the next group commit to be written."""
         return self._end.round + 1
 
     @property
     def synced_end(self) -> RoundEnd:
-        """End of the greatest round known to be durable."""
+        """End of the latest group commit known to be durable."""
         return self._synced_end
 
     @property
     def reserved_bytes(self) -> int:
-        """Room that the newest file has behind the end: the disk counts it as taken."""
+        """Preallocated but unwritten bytes in the newest segment. The disk counts them as used."""
         return max(self._capacity - self._end.position.offset, 0)
 
     @property
     def all_synced(self) -> bool:
-        """Whether every written round is known to be durable."""
+        """Whether every written group commit is known to be durable."""
         return not self._unsynced
 
     @property
@@ -129,14 +129,14 @@ class RoundWriter:
         return bool(self._failure)
 
     def refuse_if_failed(self) -> None:
-        """Raise SyncFailed once a sync or a write has failed: what the disk holds is not known any more."""
+        """Raise SyncFailed if a sync or write has failed, because the disk's contents are then unknown."""
         if self._failure:
             raise SyncFailed(self._failure)
 
     def write(self, drafts: Sequence[Draft], is_followed: Callable[[int], bool] | None) -> list[Position]:
-        """Write one round; returns where each record went. After LogFull nothing has changed.
+        """Write one group commit and return the position of each record. Nothing changes if LogFull is raised.
 
-        Whoever calls it has asked whether the log has failed. `is_followed`: as `NodeLog.write_round` says.
+        The caller must call `raise_if_failed` first. For `is_followed`, see `NodeLog.write_group_commit`.
         """
         counts = _counts(drafts)
         encoded = encode_counts(counts)
@@ -160,7 +160,7 @@ class RoundWriter:
         return places
 
     def _room(self, length: int) -> _Room:
-        """Find room in the newest segment, else open another one."""
+        """Find space in the newest segment, or create the next segment."""
         end = self._end
         start = round_up(end.position.offset)
         if start + length <= self._capacity or start <= BLOCK_BYTES:
@@ -179,7 +179,7 @@ class RoundWriter:
         self, room: _Room, drafts: Sequence[Draft], stated: bytes, is_followed: Callable[[int], bool] | None
     ) -> tuple[list[Position], RoundEnd]:
         pieces, places, end = self._encode(room, drafts, stated)
-        # Small rounds are saved a call for each record.
+        # Skip the per-record call for small group commits.
         is_large = end.position.offset - room.start >= UNCACHED_BYTES_MIN
         uncached = _followed_stretches(drafts, places, is_followed) if is_large and is_followed else ()
         try:
@@ -216,7 +216,7 @@ class RoundWriter:
             pieces += draft.pieces
             places.append(Position(room.number, offset))
             offset += HEADER_BYTES + draft.length
-        # Whole blocks: a partial one would make the kernel read what a recycled file held there.
+        # Pad to whole blocks: a partial write would make the kernel read the block's old contents first.
         pieces.append(bytes(round_up(offset) - offset))
         return pieces, places, RoundEnd(number, Position(room.number, offset), crc)
 
@@ -236,10 +236,10 @@ class RoundWriter:
         self._end = end
 
     def sync(self) -> None:
-        """Make every round written before the call durable. Blocks; may run beside the other methods in a thread."""
+        """Make every group commit written before the call durable. Blocks, and may run in another thread."""
         self.refuse_if_failed()
         try:
-            # A copy: the loop may write to, and so add, another file meanwhile. That one waits for the next sync.
+            # Iterate over a copy: the event loop may add a file meanwhile, which waits for the next sync.
             for touched in tuple(self._touched):
                 touched.file.synchronize()
             if self._names_round:
@@ -249,7 +249,7 @@ class RoundWriter:
             raise SyncFailed(self._failure) from error
 
     def note_synced(self, round_number: int) -> set[int]:
-        """Take note that everything up to a round is durable; return the shards of which something became so."""
+        """Record that everything through `group_commit` is durable. Return the shards with newly durable records."""
         shards: set[int] = set()
         while self._unsynced and self._unsynced[0].round <= round_number:
             self._synced_end = self._unsynced.popleft()
@@ -263,7 +263,7 @@ class RoundWriter:
         return shards
 
     def close(self) -> None:
-        """Close the files, without a sync."""
+        """Close the files without syncing."""
         for touched in self._touched:
             touched.file.close()
         self._touched.clear()
@@ -273,7 +273,7 @@ class RoundWriter:
 def _followed_stretches(
     drafts: Sequence[Draft], places: Sequence[Position], is_followed: Callable[[int], bool]
 ) -> list[range]:
-    """Return the long stretches of a round that hold nothing but records of followed shards."""
+    """Return the long byte ranges of a group commit that hold only records of followed shards."""
     stretches: list[range] = []
     for draft, place in zip(drafts, places, strict=True):
         if is_followed(draft.shard):
@@ -284,7 +284,7 @@ def _followed_stretches(
 
 
 def _counts(drafts: Sequence[Draft]) -> dict[int, int]:
-    """Return how many records of each shard Raft knows of."""
+    """Count the Raft records of each shard."""
     counts: dict[int, int] = {}
     for draft in drafts:
         if draft.kind in RAFT_KINDS:
