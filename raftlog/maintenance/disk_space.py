@@ -16,9 +16,9 @@ from tallymq.raftlog.errors import DiskFull, Taken
 from tallymq.raftlog.raft.consensus import Space
 from tallymq.raftlog.settings import HostSettings
 from tallymq.raftlog.storage.disk import Disk
-from tallymq.raftlog.wal.payloads import decode_round
+from tallymq.raftlog.wal.payloads import decode_group_commit
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, peek_header, plausible, round_up, verify
-from tallymq.raftlog.wal.recovery import NO_ROOM
+from tallymq.raftlog.wal.recovery import NO_SPACE
 from tallymq.raftlog.wal.segments import Segments
 
 BALLAST = "ballast"
@@ -75,7 +75,7 @@ class Ballast:
             file.truncate(0)
             if not self.is_given_up:
                 self._disk.remove(BALLAST)
-            if error.errno not in NO_ROOM:
+            if error.errno not in NO_SPACE:
                 raise
         finally:
             file.close()
@@ -102,25 +102,13 @@ def make_way(disk: Disk, ballast: Ballast, needed_bytes: int) -> None:
     if disk.free_bytes() < needed_bytes:
         segments = Segments(disk, 1)
         try:
-            _cut_newest(segments)
+            if newest := max(segments.numbers(), default=0):
+                segments.shrink(newest, max(_written_end(segments, newest), BLOCK_BYTES))
         finally:
             segments.close()
 
 
-def _cut_newest(segments: Segments) -> None:
-    number = max(segments.numbers(), default=0)
-    if number == 0:
-        return
-    end = max(_rounds_end(segments, number), BLOCK_BYTES)
-    if segments.length(number) > end:
-        file = segments.writable(number)
-        try:
-            file.truncate(end)
-        finally:
-            file.close()
-
-
-def _rounds_end(segments: Segments, number: int) -> int:
+def _written_end(segments: Segments, number: int) -> int:
     """Return the offset at which the last group commit of a segment ends.
 
     If a block after the last readable group commit is unreadable, return the file's length instead. That block may have
@@ -128,16 +116,16 @@ def _rounds_end(segments: Segments, number: int) -> int:
     """
     end, unreadable_end, salt, length = 0, 0, segments.salt(number), segments.length(number)
     for start in range(0, length, READ_BYTES):
-        chunk, unreadable = segments.read_or_tell(number, start, READ_BYTES)
+        chunk, unreadable = segments.read_with_errors(number, start, READ_BYTES)
         if unreadable:
             unreadable_end = unreadable[-1] + BLOCK_BYTES
         for at in range(0, len(chunk), BLOCK_BYTES):
             header = peek_header(chunk, at)
-            if header is None or header.kind != Kind.ROUND or not plausible(header, salt, start + at):
+            if header is None or header.kind != Kind.GROUP_COMMIT or not plausible(header, salt, start + at):
                 continue
             record = verify(salt, start + at, chunk[at : at + HEADER_BYTES + header.length])
             if record is not None:
-                end = max(end, round_up(start + at + decode_round(record.payload).length))
+                end = max(end, round_up(start + at + decode_group_commit(record.payload).length))
     return length if unreadable_end > end else end
 
 

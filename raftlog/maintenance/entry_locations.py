@@ -21,7 +21,7 @@ from tallymq.raftlog.storage.keys import (
     decode_applied,
     decode_index,
     encode_index,
-    first_place_key,
+    first_location_key,
     location_index,
     location_range,
 )
@@ -49,7 +49,7 @@ class Page:
     """The locations of entries through `until`, and the indexes whose bodies are needed, with or without a location."""
 
     until: int
-    places: tuple[tuple[int, Location], ...]
+    locations: tuple[tuple[int, Location], ...]
     needed: frozenset[int]
 
     @property
@@ -58,7 +58,7 @@ class Page:
         return self.until == INDEX_MAX
 
 
-def look(store: Store, view: View, shard: int, after: int, last: int) -> Page:
+def read_page(store: Store, view: View, shard: int, after: int, last: int) -> Page:
     """Return the page after index `after`. `last` is the shard's last log index, beyond which locations are rare."""
     until = min(after + SPAN, last) if after < last else INDEX_MAX
     found = store.range(*location_range(shard, after + 1, until), PAGE)
@@ -68,8 +68,8 @@ def look(store: Store, view: View, shard: int, after: int, last: int) -> Page:
     if len(needed) == PAGE:
         # Needed bodies may lack a location (a snapshot's sender could not read them), so they can fill the page first.
         until = needed[-1]
-    places = [(location_index(key), decode_location(value)) for key, value in found]
-    return Page(until, tuple(item for item in places if item[0] <= until), frozenset(needed))
+    locations = [(location_index(key), decode_location(value)) for key, value in found]
+    return Page(until, tuple(item for item in locations if item[0] <= until), frozenset(needed))
 
 
 def about_bytes(store: StoreReader, view: View, shard: int, first: int, last: int) -> Iterator[int]:
@@ -83,37 +83,37 @@ def about_bytes(store: StoreReader, view: View, shard: int, first: int, last: in
         stride = min(max((last - until) // PART, PROBED), until + 1 - first)
         start = until + 1 - min(stride, PROBED)
         needed = set(lookup.needed_bodies(view, start - 1, PROBED, until))
-        places = store.range(*location_range(shard, start, until), PROBED)
-        probed_bytes = sum(decode_location(value).length for key, value in places if location_index(key) in needed)
+        locations = store.range(*location_range(shard, start, until), PROBED)
+        probed_bytes = sum(decode_location(value).length for key, value in locations if location_index(key) in needed)
         yield probed_bytes * stride // (until + 1 - start)
         until -= stride
 
 
-def first_place(store: StoreReader, shard: int, memory: int) -> int:
+def first_location(store: StoreReader, shard: int, storage_id: int) -> int:
     """Return the index below which there are no locations, or 1 if it is unrecorded or unreadable.
 
     Pass the shard's storage ID according to its log.
     """
-    value = store.get(first_place_key(shard))
+    value = store.get(first_location_key(shard))
     try:
-        first, noted_for = (1, memory) if value is None else decode_index(value)
+        first, noted_for = (1, storage_id) if value is None else decode_index(value)
     except struct.error:
         # The value is only an optimization, and the next pass rewrites it.
         return 1
-    return first if noted_for == memory else 1
+    return first if noted_for == storage_id else 1
 
 
-def note_first_place(store: Store, shard: int, memory: int, known: int, first: int) -> None:
+def note_first_location(store: Store, shard: int, storage_id: int, known: int, first: int) -> None:
     """Record that there are no locations below `first`, if that is well beyond `known`.
 
     This write follows the deletions, so it cannot survive a crash without them. If the store is stalled, a later pass
     retries.
     """
     if first >= known + SPAN:
-        store.write([(first_place_key(shard), encode_index(first, memory))])
+        store.write([(first_location_key(shard), encode_index(first, storage_id))])
 
 
-def last_place(store: Store, log: NodeLog, shard: int, generation: int) -> int:
+def last_location(store: Store, log: NodeLog, shard: int, generation: int) -> int:
     """Return the shard's last log index, beyond which locations are rare.
 
     Until a reset record is durable, which a full disk can delay for long, the log reports that it is empty while the

@@ -5,7 +5,7 @@
 - A location in the store is redirected only to a synced copy. It is deleted only if its entry is at or below the
   durable base and a state already in the store no longer refers to it.
 - A segment is released (`Flushes.release`) only when no location points to it. It is deleted after the next flush.
-- Copying must be worthwhile. The oldest segments are compacted together if their live bytes are at most `carry_share`
+- Copying must be worthwhile. The oldest segments are compacted together if live bytes are at most `live_share_max`
   of their size; otherwise nothing is copied. The threshold rises as free space falls.
 - A pass copies at most half of the free space. It frees nothing until its last copy, so a pass that ran out of space
   would never finish. While released segments remain on disk, all passes share that one budget: a pin may last for
@@ -24,7 +24,13 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.maintenance.entry_locations import first_place, last_place, look, note_first_place, stored_applied
+from tallymq.raftlog.maintenance.entry_locations import (
+    first_location,
+    last_location,
+    note_first_location,
+    read_page,
+    stored_applied,
+)
 from tallymq.raftlog.storage.keys import INDEX_MAX, location_key
 from tallymq.raftlog.storage.locations import Location, decode_location
 from tallymq.raftlog.storage.store import Pair, Store
@@ -50,10 +56,10 @@ FREE_SHARE = 2
 """The copies of one pass use at most the free space divided by this."""
 COPIED_BYTES_MAX = 4 << 30
 """Most bytes copied in one pass. No space is freed until the last copy."""
-CARRY_SHARE_SHORT = 0.5
-"""Minimum `carry_share` while the disk is filling up: one byte is written per byte freed."""
-CARRY_SHARE_PRESSED = 0.9
-"""Minimum `carry_share` while work is blocked on space: nine bytes are written per byte freed."""
+LIVE_SHARE_SHORT = 0.5
+"""Minimum `live_share_max` while the disk is filling up: one byte is written per byte freed."""
+LIVE_SHARE_PRESSED = 0.9
+"""Minimum `live_share_max` while work is blocked on space: nine bytes are written per byte freed."""
 DAMAGED_MAX = 64
 """Most damaged bodies reported per pass, oldest segments first. Repair requests only a few at a time."""
 DAMAGED_KNOWN_MAX = 65_536
@@ -126,7 +132,7 @@ class Reclaiming:
     """Segment compaction for one node.
 
     Args:
-        carry_share: The largest live fraction, from 0 to 1, at which the oldest segments are compacted.
+        live_share_max: The largest live fraction, from 0 to 1, at which the oldest segments are compacted.
         on_prefix: Called with a shard and index to compact the Raft log. The base has moved when it returns.
     """
 
@@ -135,13 +141,13 @@ class Reclaiming:
         log: NodeLog,
         store: Store,
         states: Mapping[int, State],
-        carry_share: float,
+        live_share_max: float,
         on_prefix: Callable[[int, int], None],
     ) -> None:
         self._log = log
         self._store = store
         self._states = states
-        self._carry_share = carry_share
+        self._live_share_max = live_share_max
         self._on_prefix = on_prefix
         self._pass: Iterator[bool] | None = None
         self.kept_bytes = 0
@@ -160,8 +166,8 @@ class Reclaiming:
         """Free space at the last measurement, minus the bytes copied since."""
         self.carried_bytes = 0
         # Released segments that may still exist, each with the total bytes copied up to its release.
-        self._given_up: deque[tuple[int, int]] = deque()
-        self._carried_before = 0
+        self._released: deque[tuple[int, int]] = deque()
+        self._copied_before = 0
         self.damaged_segment = 0
         """A segment that cannot be released because a live body in it is damaged, or 0."""
         # Locations of unreadable bodies, by shard and index. A repair changes the location.
@@ -183,18 +189,18 @@ class Reclaiming:
         window = frozenset(numbers[: max(SEGMENTS_AT_ONCE, len(numbers) // SEGMENTS_SHARE)])
         survey = _Survey(window, numbers[0], self._log.flushes.start_segment)
         for shard in sorted(self._states):
-            yield from self._look_at(shard, survey)
+            yield from self._scan_shard(shard, survey)
         # The log may have grown meanwhile.
         numbers = self._numbers()
         self._drop_prefixes(numbers, survey)
         chosen = self._choose(numbers, survey)
         if chosen == 0:
             return
-        yield from self._carry(survey.entries_until(chosen))
+        yield from self._copy_live(survey.entries_until(chosen))
         if self.damaged_segment:
             chosen = self.damaged_segment - 1
         self._log.flushes.release(chosen)
-        self._given_up.append((chosen, self.carried_bytes))
+        self._released.append((chosen, self.carried_bytes))
 
     # Scanning locations
 
@@ -202,25 +208,27 @@ class Reclaiming:
         """Return the unreleased segments, oldest first. Released ones may remain for long if they are pinned."""
         return [number for number in self._log.segments.numbers() if number > self._log.flushes.released]
 
-    def _look_at(self, shard: int, survey: _Survey) -> Iterator[bool]:
+    def _scan_shard(self, shard: int, survey: _Survey) -> Iterator[bool]:
         """Classify a shard's locations as needed by Raft or by the state, and delete the rest."""
         generation = (yield from self._state(shard)).generation
-        memory = self._log.durable(shard).memory
+        storage_id = self._log.durable(shard).storage_id
         applied = stored_applied(self._store, shard, generation)
-        known = first_place(self._store, shard, memory)
+        known = first_location(self._store, shard, storage_id)
         after, first = known - 1, INDEX_MAX
         is_last = False
         while not is_last:
             state = yield from self._state(shard)
             base_index = self._log.durable(shard).base.index
             # Reread the last index, because the log grows meanwhile and each page must stay bounded.
-            page = look(self._store, state.view, shard, after, last_place(self._store, self._log, shard, generation))
-            gone = [index for index, _ in page.places if index <= base_index and index not in page.needed]
+            page = read_page(
+                self._store, state.view, shard, after, last_location(self._store, self._log, shard, generation)
+            )
+            gone = [index for index, _ in page.locations if index <= base_index and index not in page.needed]
             if gone and not self._store.write([(location_key(shard, index), None) for index in gone]):
                 # Reread this page and retry. Restarting the pass could cost hours.
                 yield True
                 continue
-            for index, location in page.places:
+            for index, location in page.locations:
                 if index > base_index:
                     survey.keep_for_raft(shard, index, location)
                 elif index in page.needed:
@@ -231,7 +239,7 @@ class Reclaiming:
             first = min(first, min(page.needed, default=INDEX_MAX))
             after, is_last = page.until, page.is_last
             yield True
-        note_first_place(self._store, shard, memory, known, min(first, applied + 1))
+        note_first_location(self._store, shard, storage_id, known, min(first, applied + 1))
 
     def _state(self, shard: int) -> Generator[bool, None, State]:
         """Return a shard's state once it is all in the store, so that a crash cannot make a dead body live again.
@@ -265,14 +273,14 @@ class Reclaiming:
         for number in reversed(numbers):
             if kept >= self.kept_bytes:
                 return min(until, number + 1)
-            kept += self._log.segments.room(number)
+            kept += self._log.segments.length_or_zero(number)
         return min(until, numbers[0] if numbers else until)
 
     def _choose(self, numbers: list[int], survey: _Survey) -> int:
         """Return the last segment to compact in this pass, or 0 for none."""
         limit = min(survey.start_segment, survey.raft_first)
-        least_share = CARRY_SHARE_PRESSED if self.is_pressed else CARRY_SHARE_SHORT if self.is_short else 0
-        share = max(self._carry_share, least_share)
+        least_share = LIVE_SHARE_PRESSED if self.is_pressed else LIVE_SHARE_SHORT if self.is_short else 0
+        share = max(self._live_share_max, least_share)
         # Copies first fill the newest segment's preallocated space, which the disk counts as used.
         free_bytes = max(self.free_bytes + self._log.flushes.reserved_bytes, 0)
         live_max = max(min(free_bytes // FREE_SHARE, COPIED_BYTES_MAX) - self._held_bytes(), 0)
@@ -280,7 +288,7 @@ class Reclaiming:
         for number in numbers:
             if number >= limit or number not in survey.window:
                 break
-            size += self._log.segments.room(number)
+            size += self._log.segments.length_or_zero(number)
             live += survey.live_bytes.get(number, 0)
             if live <= min(share * size, live_max):
                 chosen = number
@@ -289,13 +297,13 @@ class Reclaiming:
     def _held_bytes(self) -> int:
         """Return the bytes copied out of segments that are released but not yet deleted."""
         first = self._log.segments.numbers()[0]
-        while self._given_up and self._given_up[0][0] < first:
-            self._carried_before = self._given_up.popleft()[1]
-        return self.carried_bytes - self._carried_before if self._given_up else 0
+        while self._released and self._released[0][0] < first:
+            self._copied_before = self._released.popleft()[1]
+        return self.carried_bytes - self._copied_before if self._released else 0
 
     # Copying live bodies
 
-    def _carry(self, entries: list[tuple[int, int, Location]]) -> Iterator[bool]:
+    def _copy_live(self, entries: list[tuple[int, int, Location]]) -> Iterator[bool]:
         """Copy the live bodies. Each batch is synced before its locations are updated."""
         self.damaged_segment = 0
         damaged = 0
@@ -326,9 +334,9 @@ class Reclaiming:
             self.free_bytes -= len(body)
             copied_bytes += len(body)
             if copied_bytes >= COPIES_BYTES_MAX or len(copies) >= COPIES_MAX:
-                yield from self._point_at(copies)
+                yield from self._update_locations(copies)
                 copies, copied_bytes = [], 0
-        yield from self._point_at(copies)
+        yield from self._update_locations(copies)
 
     def doubt_damage(self) -> None:
         """Retry one damaged body in the next pass, in case the read error was transient."""
@@ -355,9 +363,9 @@ class Reclaiming:
             return None
         return reader.start, bytes(body)
 
-    def _point_at(self, copies: list[tuple[BodyCopy, Location]]) -> Iterator[bool]:
+    def _update_locations(self, copies: list[tuple[BodyCopy, Location]]) -> Iterator[bool]:
         """Wait until the copies are durable, then point the store's locations to them."""
-        while any(copy.round > self._log.round_synced for copy, _ in copies):
+        while any(copy.group_commit > self._log.round_synced for copy, _ in copies):
             yield False
         pairs: list[Pair] = [copy.pair() for copy, location in copies if self._is_at(copy.shard, copy.index, location)]
         while pairs and not self._store.write(pairs):

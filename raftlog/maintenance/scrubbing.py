@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.maintenance.entry_locations import first_place, last_place, look
+from tallymq.raftlog.maintenance.entry_locations import first_location, last_location, read_page
 from tallymq.raftlog.maintenance.reclaiming import State
 from tallymq.raftlog.storage.disk import LOST, Disk, DiskFile
 from tallymq.raftlog.storage.keys import scrub_key
@@ -51,14 +51,14 @@ class Work:
 
     def run(self, disk: Disk) -> None:
         """Verify every item and add the invalid ones to `damaged`. Raises OSError for errors other than data loss."""
-        medium = _Medium(disk, self.salts)
+        reader = _DirectReader(disk, self.salts)
         try:
             for item in self.items:
-                if item.location is None or not _is_sound(medium, item.shard, item.index, item.location):
+                if item.location is None or not _is_valid(reader, item.shard, item.index, item.location):
                     self.damaged.append(item)
         finally:
-            medium.close()
-            self.read_bytes = medium.read_bytes
+            reader.close()
+            self.read_bytes = reader.read_bytes
 
 
 class Scrubbing:
@@ -83,14 +83,14 @@ class Scrubbing:
 
     def _work(self, shard: int) -> Work:
         state = self._states[shard]
-        first = first_place(self._store, shard, self._log.durable(shard).memory)
-        last = last_place(self._store, self._log, shard, state.generation)
+        first = first_location(self._store, shard, self._log.durable(shard).storage_id)
+        last = last_location(self._store, self._log, shard, state.generation)
         base_index = self._log.base_index(shard)
-        page = look(self._store, state.view, shard, max(self._after, first - 1), last)
-        places = dict(page.places)
+        page = read_page(self._store, state.view, shard, max(self._after, first - 1), last)
+        locations = dict(page.locations)
         work, size = Work([], {}), 0
-        for index in sorted(page.needed | {index for index in places if index > base_index}):
-            location = places.get(index)
+        for index in sorted(page.needed | {index for index in locations if index > base_index}):
+            location = locations.get(index)
             if location is not None:
                 size += location.length
                 if size > WORK_BYTES and work.items:
@@ -108,7 +108,7 @@ class Scrubbing:
     def done(self, work: Work) -> list[Item]:
         """Return the damaged items that are still needed and have not moved."""
         self.read_bytes += work.read_bytes
-        found = [item for item in work.damaged if self._is_there(item)]
+        found = [item for item in work.damaged if self._is_current(item)]
         self.damaged_bodies += len(found)
         return found
 
@@ -117,11 +117,11 @@ class Scrubbing:
         self.finished_ms = now_ms
         self._move(0, 0)
 
-    def _is_there(self, item: Item) -> bool:
+    def _is_current(self, item: Item) -> bool:
         """Return whether the item is still needed at that location. Compaction or repair may have moved it."""
         state = self._states[item.shard]
-        page = look(self._store, state.view, item.shard, item.index - 1, item.index)
-        if dict(page.places).get(item.index) != item.location:
+        page = read_page(self._store, state.view, item.shard, item.index - 1, item.index)
+        if dict(page.locations).get(item.index) != item.location:
             return False
         return item.index in page.needed or item.index > self._log.base_index(item.shard)
 
@@ -136,7 +136,7 @@ class Scrubbing:
         self._store.write([(scrub_key(), _POSITION.pack(min(shard, 0xFFFF), after, self.finished_ms))])
 
 
-class _Medium:
+class _DirectReader:
     """Reads segments directly from the device, serving small reads from a read-ahead buffer. Single-threaded."""
 
     def __init__(self, disk: Disk, salts: Mapping[int, int]) -> None:
@@ -187,9 +187,9 @@ class _Medium:
         self._file, self._number, self._data = None, 0, b""
 
 
-def _is_sound(medium: _Medium, shard: int, index: int, location: Location) -> bool:
+def _is_valid(reader: _DirectReader, shard: int, index: int, location: Location) -> bool:
     try:
-        body = BodyReader(medium, shard, index, location)
+        body = BodyReader(reader, shard, index, location)
         while not body.is_done:
             body.read(WINDOW_BYTES)
     except (BodyDamaged, FileNotFoundError):

@@ -48,7 +48,7 @@ class Journal:
         self.last_term = state.last_term
         self.base_configuration = state.configuration
         self.generation = state.generation
-        self.storage_id = state.memory
+        self.storage_id = state.storage_id
 
     # The base
 
@@ -87,7 +87,7 @@ class Journal:
             return self._synced_index
         self._scanned_round = synced_round
         while self._synced_index < self.last_index:
-            if self._log.round_of(self._shard, self._synced_index + 1) > synced_round:
+            if self._log.group_commit_of(self._shard, self._synced_index + 1) > synced_round:
                 break
             self._synced_index += 1
         return self._synced_index
@@ -98,7 +98,7 @@ class Journal:
 
     def unpin_lost_state(self) -> None:
         """Unpin the shard's pre-reset segments. Call once no quorum depends on this replica's lost state."""
-        self._log.let_go(self._shard)
+        self._log.unpin_pre_reset(self._shard)
 
     # Entries
 

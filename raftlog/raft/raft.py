@@ -89,7 +89,7 @@ from tallymq.raftlog.raft.state import (
     Space,
 )
 from tallymq.raftlog.raft.transfer import LeadershipTransfer, TransferDone
-from tallymq.raftlog.wal.payloads import GIVEN_UP
+from tallymq.raftlog.wal.payloads import DISCARDED
 
 TERMS_AHEAD_MAX = 1 << 32
 """More elections than a node can have missed. Terms are finite, so one bad message could otherwise exhaust them."""
@@ -848,7 +848,7 @@ class Raft(SyncObjAdapter):
     def give_up(self) -> None:
         """Discard the replica of a removed node, on which no quorum depends. Call `given_up` once that is durable."""
         self.outbox.clear()
-        self.journal.give_up(self.chance.getrandbits(63) | GIVEN_UP)
+        self.journal.give_up(self.chance.getrandbits(63) | DISCARDED)
 
     def given_up(self) -> None:
         """Continue with an empty log and state, like a node that never had a replica, even if the old one stopped."""

@@ -26,7 +26,7 @@ must not use its member ID again. It stays silent instead, which Raft tolerates 
 | lost durable state                | `Rejoin.is_needed()`                                                  |
 | removed, replica still on disk    | `is_removed` and `is_left_over`                                       |
 | removed, giving up the replica    | `is_removed` and `journal.is_giving_up`                               |
-| removed, replica gone             | `is_removed` only: no entries, no ID, and a `GIVEN_UP` storage ID     |
+| removed, replica gone             | `is_removed` only: no entries, no ID, and a `DISCARDED` storage ID     |
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import AppendReply, Message
 from tallymq.raftlog.raft.state import LEADER, NEVER_MS, ConsensusSettings, RaftView
-from tallymq.raftlog.wal.payloads import GIVEN_UP, has_lost
+from tallymq.raftlog.wal.payloads import DISCARDED, has_lost
 
 LOST = "this node's copy was damaged: it is rebuilt from the others, and does not count until then"
 
@@ -79,7 +79,7 @@ class Rejoin:
 
     def has_no_replica(self) -> bool:
         """Return whether this node gave up its replica and has received nothing since."""
-        return self._journal.storage_id >= GIVEN_UP and self._journal.last_index == 0 and not self._raft.member
+        return self._journal.storage_id >= DISCARDED and self._journal.last_index == 0 and not self._raft.member
 
     def due_ms(self, heard_leader_ms: int) -> int:
         """Return when this node should next ask the others about its membership."""

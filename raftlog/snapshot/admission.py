@@ -21,10 +21,10 @@ from tallymq.raftlog.errors import Taken
 LOG = logging.getLogger(__name__)
 
 MARGIN_SHARE = 20
-"""The margin is the disk size divided by this, or `MARGIN_COPIES` times the replica's size if that is less, so that a
+"""The margin is the disk size divided by this, or `MARGIN_REPLICAS` times the replica's size if that is less, so that a
 small replica fits on a nearly full disk.
 """
-MARGIN_COPIES = 16
+MARGIN_REPLICAS = 16
 FULL_MS_MAX = 5_000
 """How long a partial transfer survives while only space-freeing commands are accepted. A brief dip costs nothing."""
 REFUSES_MS = 60_000
@@ -52,19 +52,19 @@ class Intake:
         self._taken, self._free_bytes, self._now_ms = taken, free_bytes, now_ms
         self._margin_bytes = disk_bytes // MARGIN_SHARE
         # Outstanding bytes of each shard's transfer.
-        self._coming: dict[int, int] = {}
-        self._had_room_ms = now_ms()
-        self._refused_ms = self._had_room_ms - REFUSES_MS
+        self._outstanding: dict[int, int] = {}
+        self._had_space_ms = now_ms()
+        self._refused_ms = self._had_space_ms - REFUSES_MS
 
-    def may_come(self, shard: int, size_bytes: int, *, has_begun: bool) -> bool:
+    def admit(self, shard: int, size_bytes: int, *, has_begun: bool) -> bool:
         """Admit a transfer of about this size if it has started or fits, and reserve its space until `ended`."""
-        if shard not in self._coming:
-            left_bytes = self._free_bytes() - sum(self._coming.values()) - size_bytes
-            fits = self._taken() is None and left_bytes >= min(self._margin_bytes, MARGIN_COPIES * size_bytes)
+        if shard not in self._outstanding:
+            left_bytes = self._free_bytes() - sum(self._outstanding.values()) - size_bytes
+            fits = self._taken() is None and left_bytes >= min(self._margin_bytes, MARGIN_REPLICAS * size_bytes)
             if not (fits or has_begun):
                 self._refused_ms = self._now_ms()
                 return False
-            self._coming[shard] = size_bytes
+            self._outstanding[shard] = size_bytes
         return True
 
     @property
@@ -72,24 +72,26 @@ class Intake:
         """Whether a replica is waiting for space while its sender keeps retrying."""
         return self._now_ms() - self._refused_ms < REFUSES_MS
 
-    def came(self, shard: int, size_bytes: int) -> None:
+    def note_received(self, shard: int, size_bytes: int) -> None:
         """Record that this many bytes of a transfer have arrived."""
-        self._coming[shard] = max(self._coming.get(shard, 0) - size_bytes, 0)
+        self._outstanding[shard] = max(self._outstanding.get(shard, 0) - size_bytes, 0)
 
-    def may_go_on(self) -> bool:
+    def may_continue(self) -> bool:
         """Return whether started transfers may continue."""
         if self._taken() not in (None, Taken.KNOWN):
             return False
-        self._had_room_ms = self._now_ms()
+        self._had_space_ms = self._now_ms()
         return True
 
-    def may_stay(self, shard: int) -> bool:
+    def may_keep(self, shard: int) -> bool:
         """Return whether a partial transfer may be kept. Call once a second."""
-        if self.may_go_on() or self._now_ms() - self._had_room_ms < FULL_MS_MAX:
+        if self.may_continue() or self._now_ms() - self._had_space_ms < FULL_MS_MAX:
             return True
-        LOG.warning("what came of a copy of shard %d is given up for want of room; it begins again once it fits", shard)
+        LOG.warning(
+            "discarded a partial replica of shard %d for lack of space; the transfer restarts once it fits", shard
+        )
         return False
 
     def ended(self, shard: int) -> None:
         """Release the reservation of a shard whose transfer has ended."""
-        self._coming.pop(shard, None)
+        self._outstanding.pop(shard, None)

@@ -10,14 +10,14 @@ from tallymq.raftlog.snapshot.stage import Stage
 from tallymq.raftlog.wal.bodies import BodyCopy
 
 
-class VoidSnapshot(Exception):
+class InvalidSnapshot(Exception):
     """The received data is not a valid snapshot, and all of it is discarded."""
 
 
-class Landing(msgspec.Struct, frozen=True):
+class UnsyncedBodies(msgspec.Struct, frozen=True):
     """Bodies appended to the log. The store may refer to them once `group_commit` is synced."""
 
-    round: int
+    group_commit: int
     number: int
     copies: tuple[BodyCopy, ...]
     bodies_after: int
@@ -43,7 +43,7 @@ class Assembly:
     def take(self, piece: BodyPiece, stage: Stage) -> bytes | None:
         """Add the next chunk and return the body if it is complete. Raises InvalidSnapshot for an invalid chunk."""
         if not self.last_index < piece.index <= stage.index:
-            raise VoidSnapshot
+            raise InvalidSnapshot
         if piece.damaged:
             # The sender could neither read the body nor repair it in time.
             self.last_index = piece.index
@@ -53,14 +53,14 @@ class Assembly:
             # This may be a restart: the sender found damage midway and repaired the body.
             self._parts.clear()
         if not (self._follows(piece) and piece.term <= stage.term):
-            raise VoidSnapshot
+            raise InvalidSnapshot
         self._parts.append(piece)
         if not piece.is_last:
             return None
         body = b"".join([part.data for part in self._parts]) if len(self._parts) > 1 else piece.data
         self._parts.clear()
         if google_crc32c.value(body) != piece.crc32c:
-            raise VoidSnapshot
+            raise InvalidSnapshot
         self.last_index = piece.index
         return body
 

@@ -124,26 +124,26 @@ def decode_snapshot(payload: Payload) -> Envelope:
     """Decode one frame's payload. Raises DecodeError for anything that `encode_snapshot` could not have produced."""
     whole = memoryview(payload)
     if len(whole) > FRAME_BYTES_MAX or len(whole) < _CRC.size + _LENGTH.size:
-        raise DecodeError(f"a snapshot's frame of {len(whole)} bytes")
+        raise DecodeError(f"invalid snapshot frame size: {len(whole)} bytes")
     (crc,) = _CRC.unpack_from(whole)
     if google_crc32c.value(bytes(whole[_CRC.size :])) != crc:
-        raise DecodeError("a snapshot's frame fails its checksum")
+        raise DecodeError("snapshot frame fails its checksum")
     (length,) = _LENGTH.unpack_from(whole, _CRC.size)
     begin = _CRC.size + _LENGTH.size
     if length > HEADER_BYTES_MAX or begin + length > len(whole):
-        raise DecodeError(f"a header of {length} bytes in {len(whole)}")
+        raise DecodeError(f"invalid header length {length} in a frame of {len(whole)} bytes")
     try:
         header = snapshot_pb2.SnapshotFrame.FromString(bytes(whole[begin : begin + length]))
     except ProtobufDecodeError as error:
-        raise DecodeError("the header of a snapshot's frame is not what it should be") from error
+        raise DecodeError("malformed snapshot frame header") from error
     return _envelope(header, whole[begin + length :])
 
 
 def _envelope(header: snapshot_pb2.SnapshotFrame, raw: memoryview) -> Envelope:
     if header.format_version != FORMAT_VERSION:
-        raise DecodeError(f"snapshot format {header.format_version}, this program speaks {FORMAT_VERSION}")
+        raise DecodeError(f"snapshot format {header.format_version}, this version supports {FORMAT_VERSION}")
     if header.shard >= SHARDS_MAX or max(len(header.from_member), len(header.to_member)) > MEMBER_BYTES_MAX:
-        raise DecodeError("a snapshot of a shard or member that cannot be")
+        raise DecodeError("invalid shard or member ID in a snapshot frame")
     _check_numbers(header.term, header.attempt)
     message = _message(header, raw)
     return Envelope(header.shard, header.from_member, header.to_member, header.term, message)
@@ -156,7 +156,7 @@ def _message(header: snapshot_pb2.SnapshotFrame, raw: memoryview) -> SnapshotMes
     if kind == "body_found":
         return _body_found(header.body_found, raw)
     if len(raw):
-        raise DecodeError("raw bytes after a message that has none")
+        raise DecodeError("unexpected raw bytes after the message")
     if kind == "offer":
         return _offer(attempt, header.offer, header.term)
     if kind == "ending":
@@ -183,15 +183,15 @@ def _answer(kind: str | None, header: snapshot_pb2.SnapshotFrame) -> SnapshotMes
             return Installed(attempt, header.installed.index)
         case "refused":
             return Refused(attempt)
-    raise DecodeError("a word about snapshots of no known kind")
+    raise DecodeError("unknown snapshot message type")
 
 
 def _offer(attempt: int, offer: snapshot_pb2.Offer, term: int) -> Offer:
     _check_entry(offer.index, offer.base_term)
     if offer.base_term > term or attempt == 0:
-        raise DecodeError("a snapshot of a later term than its sender's, or of no attempt")
+        raise DecodeError("offer has a later term than its sender's, or no attempt number")
     if len(offer.configuration) > CONFIGURATION_BYTES_MAX:
-        raise DecodeError(f"a configuration of {len(offer.configuration)} bytes")
+        raise DecodeError(f"configuration too large: {len(offer.configuration)} bytes")
     _check_numbers(offer.stamped_ms, offer.size_bytes)
     return Offer(
         attempt,
@@ -207,7 +207,7 @@ def _offer(attempt: int, offer: snapshot_pb2.Offer, term: int) -> Offer:
 def _ending(attempt: int, ending: snapshot_pb2.Ending) -> Ending:
     _check_numbers(ending.number, ending.pairs)
     if len(ending.digest) != DIGEST_BYTES or ending.number == 0:
-        raise DecodeError("an ending without a digest or a number")
+        raise DecodeError("end message lacks a digest or a sequence number")
     return Ending(attempt, ending.number, ending.pairs, ending.digest)
 
 
@@ -215,12 +215,12 @@ def _pieces(attempt: int, header: snapshot_pb2.Pieces, raw: memoryview) -> Piece
     _check_numbers(header.number)
     count = len(header.key_lengths)
     if count != len(header.value_lengths) or max(count, len(header.bodies)) > PIECES_MAX:
-        raise DecodeError("too many pieces, or keys without values")
+        raise DecodeError("too many chunks, or keys without values")
     if header.number == 0 or (count > 0) == (len(header.bodies) > 0):
-        raise DecodeError("pieces without a number, of both kinds, or of none")
+        raise DecodeError("data message needs a sequence number and either bodies or pairs")
     sizes = [*header.key_lengths, *header.value_lengths, *[body.length for body in header.bodies]]
     if sum(sizes) != len(raw):
-        raise DecodeError("lengths of the pieces are not those of their bytes")
+        raise DecodeError("chunk lengths do not match the raw bytes")
     if count:
         return Pieces(attempt, header.number, pairs=_pairs(header, raw))
     return Pieces(attempt, header.number, bodies=_bodies(header, raw))
@@ -231,11 +231,11 @@ def _pairs(header: snapshot_pb2.Pieces, raw: memoryview) -> tuple[tuple[bytes, b
     at, last = 0, b""
     for key_length, value_length in zip(header.key_lengths, header.value_lengths, strict=True):
         if key_length == 0:
-            raise DecodeError("an empty key")
+            raise DecodeError("empty key")
         _check_key(key_length)
         key = bytes(raw[at : at + key_length])
         if key <= last:
-            raise DecodeError("keys that do not ascend")
+            raise DecodeError("keys are not in ascending order")
         at += key_length + value_length
         pairs.append((key, bytes(raw[at - value_length : at])))
         last = key
@@ -248,9 +248,9 @@ def _bodies(header: snapshot_pb2.Pieces, raw: memoryview) -> tuple[BodyPiece, ..
     for body in header.bodies:
         _check_entry(body.index, body.term)
         if body.start + body.total_length > PAYLOAD_BYTES_MAX or body.offset + body.length > body.total_length:
-            raise DecodeError("a part of a body outside of it")
+            raise DecodeError("body chunk is out of bounds")
         if body.index <= last or (body.length == 0) != body.damaged:
-            raise DecodeError("bodies that do not ascend, or without bytes")
+            raise DecodeError("bodies are not in ascending order, or a chunk has an invalid length")
         bodies.append(
             BodyPiece(
                 body.index,
@@ -271,7 +271,7 @@ def _bodies(header: snapshot_pb2.Pieces, raw: memoryview) -> tuple[BodyPiece, ..
 def _body_found(header: snapshot_pb2.BodyFound, raw: memoryview) -> BodyFound:
     _check_entry(header.index, header.entry_term if header.found else 1)
     if header.start + len(raw) > PAYLOAD_BYTES_MAX or header.found != (len(raw) > 0):
-        raise DecodeError("a body that no entry can have")
+        raise DecodeError("invalid length in a body reply")
     return BodyFound(header.index, header.entry_term, header.start, bytes(raw), header.found)
 
 
@@ -284,9 +284,9 @@ def _check_numbers(*numbers: int) -> None:
 def _check_entry(index: int, term: int) -> None:
     _check_numbers(index, term)
     if index == 0 or term == 0:
-        raise DecodeError("an entry of index or term 0")
+        raise DecodeError("entry index or term is 0")
 
 
 def _check_key(length: int) -> None:
     if length > KEY_BYTES_MAX:
-        raise DecodeError(f"a key of {length} bytes")
+        raise DecodeError(f"key too long: {length} bytes")

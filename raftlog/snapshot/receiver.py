@@ -19,7 +19,7 @@ from enum import Enum
 from msgspec.structs import replace
 
 from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX, STATE_FORMAT_MIN, raised_to
-from tallymq.raftlog.snapshot.bodies import Assembly, Landing, VoidSnapshot
+from tallymq.raftlog.snapshot.bodies import Assembly, InvalidSnapshot, UnsyncedBodies
 from tallymq.raftlog.snapshot.messages import (
     Ack,
     Ending,
@@ -70,15 +70,15 @@ class Receiver:
         self._expected = 0
         self._stored = 0
         self._waiting: deque[Pieces | Ending] = deque()
-        self._unsynced: deque[Landing] = deque()
+        self._unsynced: deque[UnsyncedBodies] = deque()
         # The last group commit with a body from any transfer, including an abandoned one.
-        self._bodies_round = 0
+        self._bodies_group_commit = 0
         self._assembly = Assembly()
         self._ending: Ending | None = None
         self._digest = Digest()
         self._ticket = 0
-        self._round = 0
-        self._said_ms = 0
+        self._group_commit = 0
+        self._sent_ms = 0
         self._ticked_ms = 0
         self._begun_ms = parts.now_ms()
 
@@ -95,7 +95,7 @@ class Receiver:
         parts = self._parts
         if self.phase is not Phase.SWITCHING and parts.place.is_stopped:
             self._from = (peer, term, offer.attempt)
-            self._void()
+            self._reject()
             return
         if self.phase is Phase.SWITCHING or not parts.place.heard_leader(peer, term):
             return
@@ -104,23 +104,23 @@ class Receiver:
             # The current snapshot is almost installed. The result goes to the current leader.
             return
         if not STATE_FORMAT_MIN <= offer.state_format <= STATE_FORMAT_MAX:
-            self._say(Refused(offer.attempt))
+            self._send(Refused(offer.attempt))
             return
         if offer.index <= parts.replica.applied_index:
             self._drop_stage()
-            self._say(Installed(offer.attempt, parts.replica.applied_index))
+            self._send(Installed(offer.attempt, parts.replica.applied_index))
             return
-        if self._unsynced or parts.log.round_synced < self._bodies_round:
+        if self._unsynced or parts.log.round_synced < self._bodies_group_commit:
             # The disk or store is stalled or slow. Accepting would resend and rewrite the same bodies on every offer.
             if parts.log.is_full:
-                self._say(Refused(offer.attempt))
+                self._send(Refused(offer.attempt))
             return
-        if parts.is_new and not parts.intake.may_come(parts.shard, offer.size_bytes, has_begun=self.stage is not None):
-            self._say(Refused(offer.attempt))
+        if parts.is_new and not parts.intake.admit(parts.shard, offer.size_bytes, has_begun=self.stage is not None):
+            self._send(Refused(offer.attempt))
             return
         if self._begin(offer) and self.stage is not None:
             # Otherwise the store is stalled, and the leader repeats the offer.
-            self._say(Want(offer.attempt, self.stage.bodies_after, self.stage.pairs_after))
+            self._send(Want(offer.attempt, self.stage.bodies_after, self.stage.pairs_after))
 
     def _begin(self, offer: Offer) -> bool:
         """Resume or start staging this snapshot. Return False if the store is stalled."""
@@ -137,7 +137,7 @@ class Receiver:
             self.phase, self.stage = Phase.IDLE, kept
             # Drop the previous snapshot's queued data, even if this one cannot start yet.
             self._reset()
-            if not self._make_way(begun, kept):
+            if not self._replace_stage(begun, kept):
                 parts.intake.ended(parts.shard)
                 return False
             self.stage = begun
@@ -146,7 +146,7 @@ class Receiver:
         self._expected = 1
         return True
 
-    def _make_way(self, begun: Stage, kept: Stage | None) -> bool:
+    def _replace_stage(self, begun: Stage, kept: Stage | None) -> bool:
         """Delete the remains of an earlier stage, except the bodies of `kept`, then write the new stage record."""
         parts, replica = self._parts, self._parts.replica
         self._swept = sweep(parts.store, parts.shard, replica.generation, replica.applied_index, kept=kept)
@@ -164,19 +164,19 @@ class Receiver:
     def _take_part(self, peer: str, term: int, message: Pieces | Ending) -> None:
         if self.phase is not Phase.COLLECTING or (peer, term, message.attempt) != self._from:
             return
-        if message.number != self._expected or not self._has_room():
+        if message.number != self._expected or not self._has_space():
             # A message was lost or cannot be buffered. The sender gets no ack and repeats its offer.
             return
         if not self._parts.place.heard_leader(peer, term):
             return
         self._expected += 1
-        self._parts.intake.came(self._parts.shard, size_bytes(message))
+        self._parts.intake.note_received(self._parts.shard, size_bytes(message))
         # Many messages may arrive at once. Each is processed in its own time slice.
         self._waiting.append(message)
 
-    def _has_room(self) -> bool:
+    def _has_space(self) -> bool:
         """Return whether the disk has space and the backlog is within the limits, which also bound a hostile sender."""
-        if self._parts.is_new and not self._parts.intake.may_go_on():
+        if self._parts.is_new and not self._parts.intake.may_continue():
             return False
         held = sum(size_bytes(message) for message in self._waiting) + sum(item.size_bytes for item in self._unsynced)
         return len(self._waiting) < WAITING_MAX and held <= 2 * self._settings.window_bytes
@@ -187,11 +187,11 @@ class Receiver:
         """Run the next slice of work."""
         self._ticked_ms = self._parts.now_ms()
         if self.phase not in (Phase.IDLE, Phase.SWITCHING) and self._parts.place.is_stopped:
-            self._void()
+            self._reject()
         if not self._swept and self.phase is Phase.IDLE:
             parts, replica = self._parts, self._parts.replica
             self._swept = sweep(parts.store, parts.shard, replica.generation, replica.applied_index, self.stage)
-        if self.phase in (Phase.IDLE, Phase.COLLECTING) and self.stage is not None and not self._may_stay():
+        if self.phase in (Phase.IDLE, Phase.COLLECTING) and self.stage is not None and not self._may_keep():
             self._drop_stage()
         if self.phase is Phase.COLLECTING:
             self.synced()
@@ -200,7 +200,7 @@ class Receiver:
         elif self.phase is Phase.FLUSHING and self._parts.flushes.done(self._ticket):
             self._switch()
         if self.phase in (Phase.CHECKING, Phase.FLUSHING):
-            self._keep_talking()
+            self._send_keepalive()
 
     @property
     def next_deadline_ms(self) -> int:
@@ -221,13 +221,13 @@ class Receiver:
         """Return whether this node has applied up to the snapshot's index without it."""
         return self.stage is not None and self.stage.index <= self._parts.replica.applied_index
 
-    def _may_stay(self) -> bool:
+    def _may_keep(self) -> bool:
         """Return whether the staged data is still useful and there is space for it."""
         heard_ms = max(self._parts.place.heard_leader_ms, self._begun_ms)
         if self._is_overtaken() or self._ticked_ms - heard_ms >= self._settings.progress_ms_max:
             # A node that hears from no leader for this long is probably not a member.
             return False
-        return not self._parts.is_new or self._parts.intake.may_stay(self._parts.shard)
+        return not self._parts.is_new or self._parts.intake.may_keep(self._parts.shard)
 
     @property
     def is_busy(self) -> bool:
@@ -237,7 +237,7 @@ class Receiver:
     def synced(self) -> None:
         """Process whatever has become durable."""
         if self.phase is Phase.SWITCHING:
-            if self._parts.log.round_synced >= self._round:
+            if self._parts.log.round_synced >= self._group_commit:
                 self._switched()
             return
         if self._has_synced():
@@ -252,7 +252,7 @@ class Receiver:
             self._advance()
 
     def _has_synced(self) -> bool:
-        return bool(self._unsynced) and self._unsynced[0].round <= self._parts.log.round_synced
+        return bool(self._unsynced) and self._unsynced[0].group_commit <= self._parts.log.round_synced
 
     def _has_next(self) -> bool:
         """Return whether the next queued message can be processed. Only bodies can while earlier ones are unsynced."""
@@ -264,8 +264,8 @@ class Receiver:
         try:
             if self._has_next() and self._take_next(self._waiting[0]):
                 self._waiting.popleft()
-        except VoidSnapshot:
-            self._void()
+        except InvalidSnapshot:
+            self._reject()
 
     def _take_next(self, message: Pieces | Ending) -> bool:
         """Process one message. Return False if it must be retried."""
@@ -273,7 +273,7 @@ class Receiver:
             self._take_bodies(message)
             return True
         if self._assembly.is_open:
-            raise VoidSnapshot
+            raise InvalidSnapshot
         if isinstance(message, Ending):
             self._ending, self.phase = message, Phase.CHECKING
             return True
@@ -283,23 +283,25 @@ class Receiver:
         stage = self.stage
         assert stage is not None
         if stage.pairs_after:
-            raise VoidSnapshot
+            raise InvalidSnapshot
         log, copies = self._parts.log, []
         for piece in message.bodies:
             body = self._assembly.take(piece, stage)
             if body is not None:
                 copies.append(log.append_body_copy(self._parts.shard, piece.index, piece.term, piece.start, body))
             elif piece.damaged:
-                self._repair.left_out(piece.index)
+                self._repair.note_omitted(piece.index)
         # All earlier bodies are synced no later than this group commit.
-        self._bodies_round = log.round_open if copies else self._bodies_round
-        self._unsynced.append(Landing(self._bodies_round, message.number, tuple(copies), self._assembly.last_index))
+        self._bodies_group_commit = log.round_open if copies else self._bodies_group_commit
+        self._unsynced.append(
+            UnsyncedBodies(self._bodies_group_commit, message.number, tuple(copies), self._assembly.last_index)
+        )
 
     def _take_pairs(self, message: Pieces) -> bool:
         stage = self.stage
         assert stage is not None
         if message.pairs[0][0] <= stage.pairs_after:
-            raise VoidSnapshot
+            raise InvalidSnapshot
         shard = self._parts.shard
         pairs: list[Pair] = [(state_key(shard, stage.generation, key), value) for key, value in message.pairs]
         if not self._store(pairs, bodies_after=stage.index, pairs_after=message.pairs[-1][0]):
@@ -335,7 +337,7 @@ class Receiver:
         else:
             return
         if (self._digest.pairs, self._digest.value()) != (ending.pairs, ending.digest):
-            self._void()
+            self._reject()
             return
         applied = (applied_key(self._parts.shard, stage.generation), encode_applied(stage.index, stage.stamped_ms))
         if self._parts.store.write([applied]):
@@ -348,11 +350,11 @@ class Receiver:
         assert stage is not None
         if self._is_overtaken():
             self._drop_stage()
-            self._say(Installed(self._from[2], parts.replica.applied_index))
+            self._send(Installed(self._from[2], parts.replica.applied_index))
             return
         if not parts.replica.flush_writes() or not parts.place.may_restore(stage.index):
             return
-        self._round = parts.log.round_open
+        self._group_commit = parts.log.round_open
         parts.log.append_base(parts.shard, Base(stage.index, stage.term, stage.generation, stage.configuration))
         self.phase = Phase.SWITCHING
 
@@ -361,22 +363,22 @@ class Receiver:
         parts, stage = self._parts, self.stage
         assert stage is not None
         parts.replica.switch(stage.generation)
-        self.begin_anew()
+        self.discard_stage()
         self.installed_count += 1
         parts.place.restored(stage.index)
         parts.installed()
-        self._say(Installed(self._from[2], stage.index))
+        self._send(Installed(self._from[2], stage.index))
 
-    def _void(self) -> None:
+    def _reject(self) -> None:
         """Reject the snapshot and discard all of it, including what was stored earlier."""
         self._drop_stage()
-        self._say(Refused(self._from[2]))
+        self._send(Refused(self._from[2]))
 
     def _drop_stage(self) -> None:
         if self.stage is not None or self.phase is not Phase.IDLE:
-            self.begin_anew()
+            self.discard_stage()
 
-    def begin_anew(self) -> None:
+    def discard_stage(self) -> None:
         """Discard the stage, and schedule the deletion of everything outside the live state."""
         self.phase, self.stage, self._swept = Phase.IDLE, None, False
         self._parts.intake.ended(self._parts.shard)
@@ -386,15 +388,15 @@ class Receiver:
 
     def _acknowledge(self, number: int) -> None:
         self._stored = number
-        self._say(Ack(self._from[2], number))
+        self._send(Ack(self._from[2], number))
 
-    def _keep_talking(self) -> None:
+    def _send_keepalive(self) -> None:
         """Repeat the last ack, so that the sender knows the receiver is still working."""
-        if self._parts.now_ms() - self._said_ms >= self._settings.retry_ms // 2:
-            self._say(Ack(self._from[2], self._stored))
+        if self._parts.now_ms() - self._sent_ms >= self._settings.retry_ms // 2:
+            self._send(Ack(self._from[2], self._stored))
 
-    def _say(self, message: SnapshotMessage) -> None:
+    def _send(self, message: SnapshotMessage) -> None:
         peer, term, _ = self._from
-        self._said_ms = self._parts.now_ms()
+        self._sent_ms = self._parts.now_ms()
         envelope = Envelope(self._parts.shard, self._parts.member(), peer, term, message)
         self._parts.send(peer, envelope, True)

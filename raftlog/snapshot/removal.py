@@ -20,7 +20,7 @@ class Removal:
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
-        self._round = 0
+        self._group_commit = 0
 
     @property
     def is_due(self) -> bool:
@@ -30,23 +30,23 @@ class Removal:
     @property
     def is_under_way(self) -> bool:
         """Whether the reset record is appended but not yet durable."""
-        return self._round > 0
+        return self._group_commit > 0
 
     def begin(self) -> None:
         """Append the reset record, unless the store is stalled: buffered writes belong to the old state."""
         if self._parts.replica.flush_writes():
-            self._round = self._parts.log.round_open
+            self._group_commit = self._parts.log.round_open
             self._parts.place.give_up()
 
     def synced(self) -> bool:
         """Switch to the empty state once the record is durable. Return whether this call switched."""
         parts = self._parts
-        if not self._round or parts.log.round_synced < self._round:
+        if not self._group_commit or parts.log.round_synced < self._group_commit:
             return False
-        self._round = 0
+        self._group_commit = 0
         parts.replica.switch(parts.log.shard_state(parts.shard).generation)
         parts.place.given_up()
         # After a flush, recovery skips the old records and their segments can be deleted.
         parts.flushes.request()
-        LOG.info("the copy of shard %d that was taken away from this node is given up", parts.shard)
+        LOG.info("discarded the replica of shard %d that was removed from this node", parts.shard)
         return True

@@ -31,9 +31,9 @@ from tallymq.txn.queries.lookup import is_body_needed
 LOG = logging.getLogger(__name__)
 
 WANTED_MAX = 256
-LEFT_OUT_MAX = 65_536
+OMITTED_MAX = 65_536
 """Most bodies tracked as omitted from a snapshot. The scrub finds any others."""
-LEFT_OUT_AT_ONCE = 3
+OMITTED_IN_FLIGHT_MAX = 3
 """Most omitted bodies in flight: the number of maximum-size entries that a link can buffer."""
 UNSYNCED_RETRY_MS = 20
 
@@ -63,7 +63,7 @@ class Repair:
         self._rate = rate
         self._wanted: dict[int, _Repairing] = {}
         # Each omitted index, and whether it has a retry left.
-        self._left_out: deque[tuple[int, bool]] = deque()
+        self._omitted: deque[tuple[int, bool]] = deque()
         # When each peer's last request timed out, if the peer has not replied since.
         self._silent_ms: dict[str, int] = {}
         self._ticked_ms = 0
@@ -81,10 +81,10 @@ class Repair:
         """
         self._want(index, None)
 
-    def left_out(self, index: int) -> None:
+    def note_omitted(self, index: int) -> None:
         """Record a body omitted from a snapshot. It is requested once the snapshot is installed."""
-        if len(self._left_out) < LEFT_OUT_MAX:
-            self._left_out.append((index, True))
+        if len(self._omitted) < OMITTED_MAX:
+            self._omitted.append((index, True))
 
     def is_asked(self, index: int) -> bool:
         """Return whether a request for this body is in flight to a connected peer."""
@@ -94,7 +94,7 @@ class Repair:
     def forget(self) -> None:
         """Cancel all repairs, because the state has been replaced."""
         self._wanted.clear()
-        self._left_out.clear()
+        self._omitted.clear()
 
     @property
     def is_busy(self) -> bool:
@@ -133,20 +133,20 @@ class Repair:
         for _ in range(WANTED_MAX):
             if not self._may_ask_for_more():
                 return
-            index, again = self._left_out.popleft()
+            index, again = self._omitted.popleft()
             # Another snapshot may have delivered it.
             if self._location(index) is None:
                 self._want(index, None, again=again)
 
     def _may_ask_for_more(self) -> bool:
-        if not self._left_out or self._left_out[0][0] > self._parts.replica.applied_index:
+        if not self._omitted or self._omitted[0][0] > self._parts.replica.applied_index:
             return False
         coming = [repairing for repairing in self._wanted.values() if repairing.asked]
-        return len(coming) < LEFT_OUT_AT_ONCE and len(self._wanted) < WANTED_MAX
+        return len(coming) < OMITTED_IN_FLIGHT_MAX and len(self._wanted) < WANTED_MAX
 
     def _take_copies(self) -> None:
         for index, repairing in list(self._wanted.items()):
-            if repairing.copies and all(copy.round <= self._parts.log.round_synced for copy in repairing.copies):
+            if repairing.copies and all(copy.group_commit <= self._parts.log.round_synced for copy in repairing.copies):
                 if not self._is_needed(index):
                     del self._wanted[index]
                     continue
@@ -185,12 +185,12 @@ class Repair:
             self.unrepaired_count += 1
             del self._wanted[index]
             if repairing.was_silent and repairing.again:
-                self._left_out.append((index, False))
+                self._omitted.append((index, False))
             self._parts.place.body_sought(index, found=False)
             return
         repairing.asked, repairing.asked_ms = "", self._parts.now_ms()
         for peer in sorted(repairing.to_ask, key=lambda peer: self._silent_ms.get(peer, 0)):
-            if self._say(peer, BodyWanted(index), urgent=True):
+            if self._send(peer, BodyWanted(index), urgent=True):
                 repairing.asked = peer
                 repairing.to_ask.remove(peer)
                 return
@@ -252,8 +252,8 @@ class Repair:
         except (BodyDamaged, LookupError, ValueError):
             answer = BodyFound(index)
         self._rate.spend(len(answer.data), now_ms)
-        self._say(peer, answer, urgent=False)
+        self._send(peer, answer, urgent=False)
 
-    def _say(self, peer: str, message: SnapshotMessage, *, urgent: bool) -> bool:
+    def _send(self, peer: str, message: SnapshotMessage, *, urgent: bool) -> bool:
         parts = self._parts
         return parts.send(peer, Envelope(parts.shard, parts.member(), peer, parts.place.term, message), urgent)

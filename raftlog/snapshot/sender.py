@@ -95,9 +95,9 @@ class Sender:
 
     def behind(self, peer: str) -> None:
         """Queue a follower that needs compacted entries. Called by Raft on the leader."""
-        has_room = len(self._behind) < PEERS_MAX
+        has_space = len(self._behind) < PEERS_MAX
         # Check leadership first. That cancels a transfer from an earlier term, which is useless to the follower.
-        if self._is_leading() and peer not in self._behind and not self._is_sending_to(peer) and has_room:
+        if self._is_leading() and peer not in self._behind and not self._is_sending_to(peer) and has_space:
             self._behind.append(peer)
 
     def take(self, peer: str, envelope: Envelope) -> None:
@@ -135,9 +135,11 @@ class Sender:
         floors = [sending.source.index] if sending is not None and sending.source.has_view else []
         if not is_short:
             floors += [
-                copy.synced_index
-                for copy in parts.place.peer_copies()
-                if copy.synced_index and not copy.waits_for_snapshot and copy.silent_ms < self._settings.patience_ms
+                replica.synced_index
+                for replica in parts.place.peer_copies()
+                if replica.synced_index
+                and not replica.waits_for_snapshot
+                and replica.silent_ms < self._settings.patience_ms
             ]
         return min(floors, default=0)
 
@@ -161,24 +163,24 @@ class Sender:
         if sending is None:
             return
         if sending.source.is_measured:
-            self._go_on(sending)
+            self._continue(sending)
             return
         sending.source.measure()
         if sending.source.is_measured:
             self._offer(sending)
 
-    def _go_on(self, sending: _Sending) -> None:
+    def _continue(self, sending: _Sending) -> None:
         now_ms, source = self._parts.now_ms(), sending.source
         if sending.streaming and not sending.in_flight and sending.unsent is None:
             # The follower owes no reply.
             sending.heard_ms = now_ms
         if source.has_view and not source.bodies_done and now_ms - source.made_ms >= self._view_ms_max:
-            source.give_up_view()
+            source.drop_view()
             self._view_ms_max *= 2
         if now_ms >= min(sending.heard_ms + self._settings.patience_ms, self._stuck_ms(sending)):
             self._end(0)
         elif self._needs_view(sending):
-            self._begin_anew(sending)
+            self._restart(sending)
         elif self._is_unanswered(sending, now_ms):
             self._offer(sending)
         elif self._may_send(sending, now_ms):
@@ -259,7 +261,7 @@ class Sender:
         """Return whether all bodies have arrived and the view was dropped meanwhile."""
         return not sending.source.has_view and sending.source.bodies_done and not sending.in_flight
 
-    def _begin_anew(self, sending: _Sending) -> None:
+    def _restart(self, sending: _Sending) -> None:
         """Restart with the current state, ahead of other followers. The follower keeps the bodies it has."""
         self._release()
         self._behind.appendleft(sending.peer)
@@ -269,7 +271,7 @@ class Sender:
         sending.attempt = self._attempts
         sending.asked_ms = self._parts.now_ms()
         sending.streaming = False
-        _forget_flight(sending)
+        _clear_in_flight(sending)
         source = sending.source
         offer = Offer(
             sending.attempt,
@@ -280,15 +282,15 @@ class Sender:
             format_of(self._parts.store),
             source.size_bytes,
         )
-        self._say(sending, offer, True)
+        self._send(sending, offer, True)
 
     def _stream(self, sending: _Sending, want: Want) -> None:
         if sending.number == 0:
             about_bytes = sending.source.size_bytes
-            LOG.info("%s is sent a snapshot of shard %d, about %d bytes", sending.peer, self._parts.shard, about_bytes)
+            LOG.info("sending %s a snapshot of shard %d, about %d bytes", sending.peer, self._parts.shard, about_bytes)
         sending.source.seek(want.bodies_after, want.pairs_after)
         sending.streaming, sending.ended, sending.number = True, False, 0
-        _forget_flight(sending)
+        _clear_in_flight(sending)
 
     def _is_unanswered(self, sending: _Sending, now_ms: int) -> bool:
         waits = not sending.streaming or bool(sending.in_flight)
@@ -315,7 +317,7 @@ class Sender:
         except TooManyTombstones:
             self._tombstones_max *= 2
             self._sweep = TombstoneSweep(self._parts.store, *sending.source.rest)
-            self._begin_anew(sending)
+            self._restart(sending)
             return
         if message is None:
             # Data that is dead or already on the follower was skipped. That counts as progress the first time.
@@ -323,7 +325,7 @@ class Sender:
                 sending.position, sending.moved_ms = sending.source.position, now_ms
             return
         sending.ended = isinstance(message, Ending)
-        if not self._say(sending, message, urgent=False):
+        if not self._send(sending, message, urgent=False):
             sending.unsent = message
             return
         sending.unsent = None
@@ -367,7 +369,7 @@ class Sender:
             self._sending = None
             self._slots.give_back()
 
-    def _say(self, sending: _Sending, message: SnapshotMessage, urgent: bool) -> bool:
+    def _send(self, sending: _Sending, message: SnapshotMessage, urgent: bool) -> bool:
         parts = self._parts
         envelope = Envelope(parts.shard, parts.member(), sending.peer, self._term, message)
         return parts.send(sending.peer, envelope, urgent)
@@ -381,7 +383,7 @@ def _answered(sending: _Sending, number: int) -> bool:
     return len(sending.in_flight) < before
 
 
-def _forget_flight(sending: _Sending) -> None:
+def _clear_in_flight(sending: _Sending) -> None:
     sending.in_flight.clear()
     sending.in_flight_bytes = 0
     sending.unsent = None

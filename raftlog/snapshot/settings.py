@@ -46,9 +46,9 @@ class SnapshotSettings:
 
     def __post_init__(self) -> None:
         if min(self.bytes_per_s, self.sends_max, self.message_bytes, self.retry_ms) < 1:
-            raise ValueError("limits of snapshots are at least 1")
+            raise ValueError("snapshot limits must be at least 1")
         if self.window_bytes < self.message_bytes or not self.retry_ms <= self.patience_ms <= self.progress_ms_max:
-            raise ValueError("a window holds at least one message, and patience outlasts one retry, progress patience")
+            raise ValueError("required: message_bytes <= window_bytes and retry_ms <= patience_ms <= progress_ms_max")
 
 
 class Place(Protocol):

@@ -4,7 +4,6 @@ This replaces pysyncobj's snapshot mechanism. It uses no clock, thread or socket
 message, `tick` by `next_deadline_ms`, and `synced` after the log's `note_synced`.
 
 - `source` reads the data, taking the pairs from one consistent view of the store.
-- `awaited` waits briefly for the repair of a body that the source cannot read.
 - `sender` serves one follower at a time, within a window and a rate limit.
 - `tombstones` clears runs of deleted keys that would block the event loop.
 - `receiver` stages and verifies the snapshot, and installs it with one synced record.
@@ -71,7 +70,7 @@ class Snapshots:
     def synced(self) -> None:
         """Call after the log's `note_synced`."""
         if self._removal.synced():
-            self.receiver.begin_anew()
+            self.receiver.discard_stage()
             self.repair.forget()
             # Delete the old state at once, before anything can read its remains.
             self.receiver.tick()

@@ -7,20 +7,20 @@ an index is the same on every node, so a receiver can resume with any sender.
 - The current state, not the view, says which bodies are needed and where they are. A body that is dead now is also dead
   for a follower that applies the entries up to now. Sending bodies may take days, and thus pins segments only while one
   body is being read. Only the pairs need the view.
-- An unreadable body is requested from peers (`awaited`), because the peer that has it may discard its replica as soon
+- An unreadable body is requested from peers (`RepairWait`), because a peer that has it may discard its replica as soon
   as the receiver counts toward the quorum.
 """
 
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable
 from itertools import islice
 
 import google_crc32c
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.maintenance.entry_locations import SPAN, about_bytes, first_place
-from tallymq.raftlog.snapshot.awaited import Awaited
+from tallymq.raftlog.maintenance.entry_locations import SPAN, about_bytes, first_location
 from tallymq.raftlog.snapshot.messages import BodyPiece
 from tallymq.raftlog.snapshot.repair import Repair
 from tallymq.raftlog.snapshot.settings import Parts
@@ -46,6 +46,8 @@ RUNS_READ = 16
 """Size samples read per call."""
 STATE_SHARE = 8
 """The pairs and the log's record overhead are estimated as the size of the bodies divided by this."""
+WAIT_MS_MAX = 5_000
+"""Total wait per view of the state, however many bodies are damaged, because other followers are queued."""
 
 
 class Digest:
@@ -93,6 +95,41 @@ class SnapshotView:
         return [(key[cut:], value) for key, value in pairs]
 
 
+class RepairWait:
+    """Waits for the repair of one unreadable body at a time, for a few seconds in total.
+
+    A body that is not repaired in time is omitted, and the receiver requests it after installing the state. `index` is
+    the last body requested, whose original location is unreadable.
+    """
+
+    def __init__(self, repair: Repair, now_ms: Callable[[], int]) -> None:
+        self.index = 0
+        self._repair = repair
+        self._now_ms = now_ms
+        self._since_ms: int | None = None
+        self._left_ms = WAIT_MS_MAX
+
+    def ask(self, index: int) -> bool:
+        """Request the repair of a body. Return False if it was already requested or the wait budget is spent."""
+        if index == self.index or self._left_ms <= 0:
+            return False
+        self.index, self._since_ms = index, self._now_ms()
+        self._repair.unreadable(index)
+        return True
+
+    def is_coming(self, index: int) -> bool:
+        """Return whether to keep waiting for this body: a request is in flight and time remains."""
+        if index != self.index or self._since_ms is None:
+            return False
+        return self._repair.is_asked(index) and self._now_ms() - self._since_ms < self._left_ms
+
+    def waited(self) -> None:
+        """End the current wait and charge it to the budget."""
+        if self._since_ms is not None:
+            self._left_ms -= self._now_ms() - self._since_ms
+            self._since_ms = None
+
+
 class Source:
     """Reads one snapshot, the state after entry `index`."""
 
@@ -110,7 +147,7 @@ class Source:
         self.damaged_bodies = 0
         self.digest = Digest()
         self._pin: Pin | None = None
-        self._awaited = Awaited(repair, parts.now_ms)
+        self._awaited = RepairWait(repair, parts.now_ms)
         self._view = SnapshotView(self._reader, parts.shard, generation)
         self.seek(0, b"")
         self._runs = about_bytes(parts.store, parts.replica.view, parts.shard, self._bodies_after + 1, self.index)
@@ -122,7 +159,7 @@ class Source:
         """Resume after this body index and this key. The receiver has everything up to them."""
         parts = self._parts
         # No body is needed below the first location, and the store would scan all the tombstones there.
-        first = first_place(parts.store, parts.shard, parts.log.durable(parts.shard).memory)
+        first = first_location(parts.store, parts.shard, parts.log.durable(parts.shard).storage_id)
         self._bodies_after = max(bodies_after, first - 1)
         self._indexes: list[int] = []
         self._body: BodyReader | None = None
@@ -155,14 +192,14 @@ class Source:
         shard, generation = self._parts.shard, self._parts.replica.generation
         return state_key(shard, generation, self._pairs_after), state_range_end(shard, generation)
 
-    def give_up_view(self) -> None:
+    def drop_view(self) -> None:
         """Close the view, so that the store can drop data that only this snapshot needs."""
         self._reader.close()
         self.has_view = False
 
     def close(self) -> None:
         """Release the view and the pin."""
-        self.give_up_view()
+        self.drop_view()
         self._unpin()
 
     # Bodies
@@ -176,7 +213,7 @@ class Source:
         """Return the next body chunks, possibly none in this call. Call `pairs` once `bodies_done` is true."""
         if self._body is None and not self._indexes:
             # This is enough for one call: there may be only one needed body among thousands of dead ones.
-            self._look()
+            self._find_needed()
             return ()
         pieces: list[BodyPiece] = []
         size = 0
@@ -200,7 +237,7 @@ class Source:
         """Whether the next body is unreadable here and its repair is still awaited."""
         return bool(self._indexes) and self._awaited.is_coming(self._indexes[-1])
 
-    def _look(self) -> None:
+    def _find_needed(self) -> None:
         """Find the needed bodies among the next indexes. There may be none here and more later."""
         until = min(self._bodies_after + SPAN, self.index)
         self._indexes = needed_bodies(self._parts.replica.view, self._bodies_after, INDEXES_READ, until)[::-1]

@@ -27,8 +27,7 @@ from tallymq.raftlog.errors import (
     DirectoryRefused,
 )
 from tallymq.raftlog.membership import VOTERS_MAX
-from tallymq.raftlog.storage import system_calls
-from tallymq.raftlog.storage.disk import free_bytes, synchronize_folder
+from tallymq.raftlog.storage.disk import free_bytes, replace_file, synchronize_folder
 
 FORMAT_VERSION = 1
 SPREAD_FORMAT_VERSION = 2
@@ -78,25 +77,25 @@ class DirectoryIdentity:
         if shard_count != self.shard_count:
             raise DirectoryOfAnotherNode(
                 f"The data directory {self.folder} was made with shards = {shard_count}, the settings say "
-                f"{self.shard_count}: the number is fixed when the cluster is made, set it back."
+                f"{self.shard_count}: the number is fixed when the cluster is created, set it back."
             )
-        self._check_copies(VOTERS_MAX if found["format"] == FORMAT_VERSION else found.get("copies"))
-        self._check_founders(found.get("founders"))
+        self._check_replication_factor(VOTERS_MAX if found["format"] == FORMAT_VERSION else found.get("copies"))
+        self._check_bootstrap_members(found.get("founders"))
         return True
 
-    def _check_copies(self, copies: object) -> None:
+    def _check_replication_factor(self, copies: object) -> None:
         """Reject a changed replication factor, because it determines each shard's initial members."""
         if not isinstance(copies, int) or isinstance(copies, bool):
             raise DirectoryDamaged(
-                f"The file {self.folder / _IDENTITY} does not say how many copies a shard has (copies)."
+                f"The file {self.folder / _IDENTITY} does not say how many replicas a shard has (copies)."
             )
         if copies != self.copies:
             raise DirectoryOfAnotherNode(
                 f"The data directory {self.folder} was made with copies = {copies}, the settings say {self.copies}: "
-                "the number is fixed when the cluster is made, set it back."
+                "the number is fixed when the cluster is created, set it back."
             )
 
-    def _check_founders(self, founders: object) -> None:
+    def _check_bootstrap_members(self, founders: object) -> None:
         """Reject a changed set of bootstrap members.
 
         They are the membership until the log holds a configuration. With fewer of them, this node could form a quorum
@@ -104,21 +103,21 @@ class DirectoryIdentity:
         """
         if not isinstance(founders, list) or not all(isinstance(name, str) for name in founders):
             raise DirectoryDamaged(
-                f"The file {self.folder / _IDENTITY} does not say who founded the cluster (founders)."
+                f"The file {self.folder / _IDENTITY} does not list the bootstrap members (founders)."
             )
         expected = sorted(self.founders)
         if not founders and expected:
             raise DirectoryOfAnotherNode(
                 f"The data directory {self.folder} was made by a node that joined its cluster, or was replaced; the "
-                f"settings say that it is one of the founders ({', '.join(expected)}): start it with `tallymqd "
+                f"settings say that it is a bootstrap member ({', '.join(expected)}): start it with `tallymqd "
                 f"--data {self.folder}`, without --config, or set `joins = true`."
             )
         if founders != expected:
             made = f"with the members {', '.join(founders)}"
             say = f"say {', '.join(expected)}" if expected else "say that it joins one"
             raise DirectoryOfAnotherNode(
-                f"The data directory {self.folder} was made {made}, the settings {say}: who founded the cluster stays "
-                "in the settings for ever, set it back; nodes come and go with `tallymq node add|remove|replace`."
+                f"The data directory {self.folder} was made {made}, the settings {say}: the bootstrap members must "
+                "never change, set it back; change the membership with `tallymq node add|remove|replace`."
             )
 
 
@@ -159,7 +158,7 @@ class DataDirectory:
         try:
             self.is_new = not self._identity.check()
             if self.is_new:
-                self._check_room(free_bytes_min)
+                self._check_free_space(free_bytes_min)
         except BaseException:
             self.close()
             raise
@@ -174,12 +173,12 @@ class DataDirectory:
         """The directory of the store."""
         return self.folder / "state"
 
-    def _check_room(self, free_bytes_min: int) -> None:
+    def _check_free_space(self, free_bytes_min: int) -> None:
         free = free_bytes(self.folder)
         if free < free_bytes_min:
             raise DirectoryFull(
                 f"The disk of {self.folder} has {free // _MIB} MiB free, a new node needs "
-                f"{-(-free_bytes_min // _MIB)} MiB to start: free some."
+                f"{-(-free_bytes_min // _MIB)} MiB to start: free some space."
             )
 
     def mark_set_up(self) -> None:
@@ -193,14 +192,8 @@ class DataDirectory:
         }
         if self._identity.copies != VOTERS_MAX:
             identity |= {"format": SPREAD_FORMAT_VERSION, "copies": self._identity.copies}
-        draft = self.folder / f"{_IDENTITY}.draft"
         try:
-            with draft.open("wb") as file:
-                file.write(json.dumps(identity, indent=1).encode() + b"\n")
-                file.flush()
-                system_calls.synchronize(file.fileno())
-            draft.replace(self.folder / _IDENTITY)
-            synchronize_folder(self.folder)
+            replace_file(self.folder / _IDENTITY, json.dumps(identity, indent=1).encode() + b"\n")
             synchronize_folder(self.folder.parent)
         except OSError as error:
             raise DirectoryRefused(f"The data directory {self.folder} cannot be written: {error.strerror}.") from error
@@ -225,7 +218,7 @@ def refuse_foreign(folder: Path) -> None:
     strange = sorted(names - _OF_AN_UNFINISHED_SETUP)
     if strange and _IDENTITY not in names:
         raise DirectoryFormatUnknown(
-            f"The folder {folder} holds other things ({strange[0]}) and no {_IDENTITY}: "
+            f"The folder {folder} contains unrelated files ({strange[0]}) and no {_IDENTITY}: "
             "give this node a folder of its own."
         )
 
@@ -257,5 +250,5 @@ def _read_identity(folder: Path) -> dict[str, Any] | None:
     except (ValueError, RecursionError) as error:
         raise DirectoryDamaged(f"The file {folder / _IDENTITY} cannot be read.") from error
     if not isinstance(found, dict):
-        raise DirectoryDamaged(f"The file {folder / _IDENTITY} is not of TallyMQ.")
+        raise DirectoryDamaged(f"The file {folder / _IDENTITY} was not written by TallyMQ.")
     return found

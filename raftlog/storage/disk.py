@@ -80,14 +80,11 @@ class Disk(Protocol):
     def names(self) -> list[str]:
         """Return the names of all files, sorted."""
 
-    def rename(self, old: str, new: str) -> None:
-        """Rename a file, replacing any file with the new name."""
-
     def remove(self, name: str) -> None:
         """Remove a file."""
 
     def synchronize_names(self) -> None:
-        """Block until all creations, renames and deletions so far are durable. May be called from any thread."""
+        """Block until all creations and deletions so far are durable. May be called from any thread."""
 
     def free_bytes(self) -> int:
         """Return the free space available to an unprivileged process."""
@@ -127,8 +124,8 @@ class RealFile:
 
     def _write_apart(self, offset: int, pieces: Sequence[bytes], uncached: Sequence[range]) -> None:
         """Write the uncached ranges separately, because Linux caches a write in large folios and evicts them whole."""
-        pages = [stretch for stretch in map(_whole_pages, uncached) if stretch]
-        borders = [border for stretch in pages for border in (stretch.start, stretch.stop)]
+        pages = [span for span in map(_whole_pages, uncached) if span]
+        borders = [border for span in pages for border in (span.start, span.stop)]
         for start, part in _cut(offset, pieces, borders):
             self._write_all(start, part)
         self._uncached += pages
@@ -174,16 +171,16 @@ class RealFile:
     def synchronize(self) -> None:
         """Sync the file, which releases the GIL; then drop the `uncached` ranges from the page cache."""
         # Count first: ranges written during the sync are still dirty afterwards and would stay cached.
-        stretch_count = len(self._uncached)
+        span_count = len(self._uncached)
         if system_calls.HAS_FDATASYNC:
             os.fdatasync(self._descriptor)
         else:
             system_calls.synchronize(self._descriptor)
-        for _ in range(stretch_count):
-            stretch = self._uncached.popleft()
+        for _ in range(span_count):
+            span = self._uncached.popleft()
             # A rejected hint does not affect the sync.
             with suppress(OSError):
-                os.posix_fadvise(self._descriptor, stretch.start, len(stretch), os.POSIX_FADV_DONTNEED)
+                os.posix_fadvise(self._descriptor, span.start, len(span), os.POSIX_FADV_DONTNEED)
 
     def allocate(self, length: int) -> None:
         """Preallocate space, so that a write within `length` cannot find the disk full."""
@@ -207,10 +204,10 @@ class RealFile:
             os.close(descriptor)
 
 
-def _whole_pages(stretch: range) -> range:
+def _whole_pages(span: range) -> range:
     """Return the whole pages within a range. Writing part of a page may make the kernel read the rest."""
-    first_page = (stretch.start + mmap.PAGESIZE - 1) // mmap.PAGESIZE
-    end_page = stretch.stop // mmap.PAGESIZE
+    first_page = (span.start + mmap.PAGESIZE - 1) // mmap.PAGESIZE
+    end_page = span.stop // mmap.PAGESIZE
     return range(first_page * mmap.PAGESIZE, end_page * mmap.PAGESIZE)
 
 
@@ -280,10 +277,6 @@ class RealDisk:
         with os.scandir(self._folder) as entries:
             return sorted(entry.name for entry in entries if entry.is_file(follow_symlinks=False))
 
-    def rename(self, old: str, new: str) -> None:
-        """Rename within the folder, atomically."""
-        os.replace(self._folder / old, self._folder / new)
-
     def remove(self, name: str) -> None:
         """Unlink."""
         os.unlink(self._folder / name)
@@ -316,3 +309,14 @@ def synchronize_folder(folder: Path) -> None:
         system_calls.synchronize(descriptor)
     finally:
         os.close(descriptor)
+
+
+def replace_file(path: Path, content: bytes) -> None:
+    """Create or replace a small file atomically and durably."""
+    draft = path.with_name(f"{path.name}.draft")
+    with draft.open("wb") as file:
+        file.write(content)
+        file.flush()
+        system_calls.synchronize(file.fileno())
+    draft.replace(path)
+    synchronize_folder(path.parent)

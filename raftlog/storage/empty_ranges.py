@@ -15,7 +15,7 @@ from collections import OrderedDict
 
 from tallymq.txn.model.keys import section_end
 
-GAPS_MAX = 16_384
+RANGES_MAX = 16_384
 """About 5 MB, regardless of the shard count. The least recently used range is evicted, and rediscovered if needed."""
 
 
@@ -55,7 +55,7 @@ class Gaps:
             del ends[one]
         starts[first:last] = [start]
         ends[start] = until
-        while len(starts) > GAPS_MAX:
+        while len(starts) > RANGES_MAX:
             oldest, _ = ends.popitem(last=False)
             del starts[bisect_left(starts, oldest)]
 

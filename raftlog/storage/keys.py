@@ -12,15 +12,15 @@ _SHARD_INDEX = struct.Struct(">HQ")
 _SHARD_GENERATION_INDEX = struct.Struct(">HIQ")
 _APPLIED_VALUE = struct.Struct(">QQ")
 _INDEX_VALUE = struct.Struct(">Q")
-_INDEX_MEMORY_VALUE = struct.Struct(">QQ")
+_INDEX_STORAGE_ID_VALUE = struct.Struct(">QQ")
 
-_LOG_MARK = b"\x01"
+_CHECKPOINT = b"\x01"
 _APPLIED = b"\x02"
 _LOCATION = b"\x03"
 _STATE_FORMAT = b"\x04"
 _STAGE = b"\x05"
 _CONFIGURATION = b"\x06"
-_FIRST_PLACE = b"\x07"
+_FIRST_LOCATION = b"\x07"
 _SCRUB = b"\x08"
 _STATE = b"\x10"
 
@@ -31,7 +31,7 @@ GENERATION_MAX = (1 << 32) - 1
 
 def log_mark_key() -> bytes:
     """Return the key of the log checkpoint; see `wal.checkpoint`."""
-    return _LOG_MARK
+    return _CHECKPOINT
 
 
 def state_format_key() -> bytes:
@@ -68,9 +68,9 @@ def location_index(key: bytes) -> int:
     return int(_SHARD_INDEX.unpack(key[1:])[1])
 
 
-def first_place_key(shard: int) -> bytes:
+def first_location_key(shard: int) -> bytes:
     """Return the key of the index below which a shard has no locations; see `maintenance.entry_locations`."""
-    return _FIRST_PLACE + shard.to_bytes(2, "big")
+    return _FIRST_LOCATION + shard.to_bytes(2, "big")
 
 
 def scrub_key() -> bytes:
@@ -78,16 +78,16 @@ def scrub_key() -> bytes:
     return _SCRUB
 
 
-def encode_index(index: int, memory: int = 0) -> bytes:
+def encode_index(index: int, storage_id: int = 0) -> bytes:
     """Return the value stored under `first_location_key`. It is valid only for the given storage ID."""
-    return _INDEX_MEMORY_VALUE.pack(index, memory) if memory else _INDEX_VALUE.pack(index)
+    return _INDEX_STORAGE_ID_VALUE.pack(index, storage_id) if storage_id else _INDEX_VALUE.pack(index)
 
 
 def decode_index(value: bytes) -> tuple[int, int]:
     """Return the index and storage ID encoded by `encode_index`."""
-    if len(value) == _INDEX_MEMORY_VALUE.size:
-        index, memory = _INDEX_MEMORY_VALUE.unpack(value)
-        return index, memory
+    if len(value) == _INDEX_STORAGE_ID_VALUE.size:
+        index, storage_id = _INDEX_STORAGE_ID_VALUE.unpack(value)
+        return index, storage_id
     return int(_INDEX_VALUE.unpack(value)[0]), 0
 
 

@@ -50,7 +50,7 @@ every flush.
 
 # The error text of rocksdict 0.3.29 when a `no_slowdown` write meets a stall. A test provokes it.
 _STALLED = "Write stall"
-_NO_ROOM = "No space left"
+_NO_SPACE = "No space left"
 _PASSED = "Too many internal keys skipped"
 
 
@@ -147,7 +147,7 @@ class RocksStore:
         try:
             self._open().write(batch, self._options)
         except Exception as error:
-            if _STALLED in str(error) or _NO_ROOM in str(error):
+            if _STALLED in str(error) or _NO_SPACE in str(error):
                 return False
             raise _failure("write", error) from error
         return True
@@ -161,13 +161,6 @@ class RocksStore:
                 synchronize_folder(self._folder)
         except Exception as error:
             raise _failure("flush", error) from error
-
-    def compact(self) -> None:
-        """Compact the whole store, for example after large deletions. Run it in a thread."""
-        try:
-            self._open().compact_range(None, None)
-        except Exception as error:
-            raise _failure("compact", error) from error
 
     def close(self) -> None:
         """Flush and close."""
@@ -203,7 +196,7 @@ class _RocksReader:
     def range(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Read pairs from the snapshot."""
         if self._iterator is None:
-            raise StoreFailed("The reader of the store is closed.")
+            raise StoreFailed("The store reader is closed.")
         return _read(self._iterator, start, end, limit)
 
     def close(self) -> None:
@@ -289,7 +282,7 @@ def _failure(action: str, error: Exception) -> StoreFull | StoreFailed | TooMany
     if isinstance(error, StoreFailed | StoreFull):
         return error
     if _PASSED in str(error):
-        return TooManyTombstones(f"The store could not {action}: too much was deleted there.")
-    if _NO_ROOM in str(error):
-        return StoreFull(f"The disk is full: the store could not {action}. Free some room.")
+        return TooManyTombstones(f"The store could not {action}: the range has too many tombstones.")
+    if _NO_SPACE in str(error):
+        return StoreFull(f"The disk is full: the store could not {action}. Free some space.")
     return StoreFailed(f"The store could not {action}: {error}")

@@ -15,8 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tallymq.raftlog.errors import DirectoryDamaged, DirectoryRefused, how_to_replace
-from tallymq.raftlog.storage import system_calls
-from tallymq.raftlog.storage.disk import synchronize_folder
+from tallymq.raftlog.storage.disk import replace_file
 
 STARTS_FILE = "starts.json"
 ID_BYTES = 16
@@ -71,9 +70,9 @@ def check_only_copy(folder: Path, node: str) -> None:
 def why_other_copy(folder: Path, node: str, peer: str) -> str:
     """Explain why the node refuses a duplicated directory and what to do. It cannot tell which is the original."""
     return (
-        f"The data directory {folder} is one of two copies that {node} has run with: node {peer} has met the other, "
-        f"and what was promised there is not known here. Unless {node} still has the original, and that is not this "
-        f"one, {how_to_replace(node)}."
+        f"The data directory {folder} is one of two copies that {node} has run with: node {peer} has seen the other, "
+        f"and this one lacks what the other acknowledged. Unless this one is the duplicate and {node} still has the "
+        f"original, {how_to_replace(node)}."
     )
 
 
@@ -81,14 +80,8 @@ def _write(folder: Path, record: _Record) -> None:
     written = {"directory": record.directory.hex(), "starts": record.starts, "runs": [run.hex() for run in record.runs]}
     if record.other_copy_met_by:
         written["other_copy_met_by"] = record.other_copy_met_by
-    draft = folder / f"{STARTS_FILE}.draft"
     try:
-        with draft.open("wb") as file:
-            file.write(json.dumps(written).encode() + b"\n")
-            file.flush()
-            system_calls.synchronize(file.fileno())
-        draft.replace(folder / STARTS_FILE)
-        synchronize_folder(folder)
+        replace_file(folder / STARTS_FILE, json.dumps(written).encode() + b"\n")
     except OSError as error:
         raise DirectoryRefused(f"The data directory {folder} cannot be written: {error.strerror}.") from error
 

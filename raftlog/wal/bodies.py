@@ -26,10 +26,10 @@ class BodyCopy:
     term: int
     start: int
     length: int
-    round: int
+    group_commit: int
     location: Location | None = None
 
-    def placed(self, position: Position) -> None:
+    def set_position(self, position: Position) -> None:
         """Record where the copy was written."""
         self.location = Location(position.segment, position.offset, self.length, self.term, self.start)
 

@@ -12,32 +12,32 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown
-from tallymq.raftlog.wal.payloads import GIVEN_UP, NOWHERE, Base, Position
+from tallymq.raftlog.wal.payloads import DISCARDED, NOWHERE, Base, Position
 
 _VERSION = 2
 _VERSION_LOSS = 3
 """Written only if a shard lost durable state, so that an older version refuses to start instead of ignoring that."""
-_VERSION_GIVEN_UP = 4
+_VERSION_DISCARDED = 4
 """Written only if a replica was discarded, because an older version would use the state from before the discard."""
 _HEAD = struct.Struct("<IQQQIQQI")
 _FIRST = struct.Struct("<Q")
-_MEMORY = struct.Struct("<Q")
+_STORAGE_ID = struct.Struct("<Q")
 _SHARD = struct.Struct("<HQQQQIHI")
 
 
 @dataclass(frozen=True, slots=True)
-class ShardMark:
+class ShardCheckpoint:
     """A shard's state, sufficient to skip the log before the recovery start point."""
 
     applied: int
     term: int
     voted_for: str
     base: Base
-    memory: int = 0
+    storage_id: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class LogMark:
+class Checkpoint:
     """A recovery start point and the state of each shard.
 
     Attributes:
@@ -48,10 +48,10 @@ class LogMark:
     """
 
     start: Position
-    start_round: int
+    start_group_commit: int
     start_crc: int
     synced: Position
-    shards: Mapping[int, ShardMark] = field(default_factory=dict)
+    shards: Mapping[int, ShardCheckpoint] = field(default_factory=dict)
     first_segment: int = 1
 
     def applied(self, shard: int, generation: int) -> int:
@@ -60,18 +60,25 @@ class LogMark:
         return known.applied if known is not None and known.base.generation == generation else 0
 
 
-BEGINNING = LogMark(start=Position(1, 0), start_round=1, start_crc=0, synced=NOWHERE)
+BEGINNING = Checkpoint(start=Position(1, 0), start_group_commit=1, start_crc=0, synced=NOWHERE)
 """The checkpoint of a log whose store was never flushed."""
 
 
-def encode_mark(mark: LogMark) -> bytes:
+def encode_mark(checkpoint: Checkpoint) -> bytes:
     """Return the value stored under `checkpoint_key`."""
-    memory = max([shard.memory for shard in mark.shards.values()], default=0)
-    version = _VERSION_GIVEN_UP if memory >= GIVEN_UP else _VERSION_LOSS if memory else _VERSION
+    storage_id = max([shard.storage_id for shard in checkpoint.shards.values()], default=0)
+    version = _VERSION_DISCARDED if storage_id >= DISCARDED else _VERSION_LOSS if storage_id else _VERSION
     parts = [
-        _HEAD.pack(version, *mark.start, mark.start_round, mark.start_crc, *mark.synced, len(mark.shards)),
+        _HEAD.pack(
+            version,
+            *checkpoint.start,
+            checkpoint.start_group_commit,
+            checkpoint.start_crc,
+            *checkpoint.synced,
+            len(checkpoint.shards),
+        ),
     ]
-    for number, shard in sorted(mark.shards.items()):
+    for number, shard in sorted(checkpoint.shards.items()):
         voted_for = shard.voted_for.encode()
         base = shard.base
         parts.append(
@@ -87,20 +94,20 @@ def encode_mark(mark: LogMark) -> bytes:
             )
         )
         parts += [voted_for, base.configuration]
-    parts.append(_FIRST.pack(mark.first_segment))
-    if memory:
-        parts += [_MEMORY.pack(shard.memory) for _, shard in sorted(mark.shards.items())]
+    parts.append(_FIRST.pack(checkpoint.first_segment))
+    if storage_id:
+        parts += [_STORAGE_ID.pack(shard.storage_id) for _, shard in sorted(checkpoint.shards.items())]
     return b"".join(parts)
 
 
-def decode_mark(value: bytes) -> LogMark:
+def decode_mark(value: bytes) -> Checkpoint:
     """Decode a checkpoint. Raises DirectoryFormatUnknown if a later version wrote it."""
-    version, segment, offset, start_round, crc, synced_segment, synced_offset, count = _HEAD.unpack_from(value)
-    if not 1 <= version <= _VERSION_GIVEN_UP:
+    version, segment, offset, start_group_commit, crc, synced_segment, synced_offset, count = _HEAD.unpack_from(value)
+    if not 1 <= version <= _VERSION_DISCARDED:
         raise DirectoryFormatUnknown(
-            f"The log's mark has format {version}, this version of TallyMQ reads {_VERSION_GIVEN_UP}."
+            f"The log checkpoint has format {version}, this version of TallyMQ reads {_VERSION_DISCARDED}."
         )
-    shards: dict[int, ShardMark] = {}
+    shards: dict[int, ShardCheckpoint] = {}
     at = _HEAD.size
     for _ in range(count):
         number, applied, term, index, base_term, generation, vote_length, length = _SHARD.unpack_from(value, at)
@@ -109,12 +116,14 @@ def decode_mark(value: bytes) -> LogMark:
         at += vote_length
         base = Base(index, base_term, generation, value[at : at + length])
         at += length
-        shards[number] = ShardMark(applied, term, voted_for, base)
+        shards[number] = ShardCheckpoint(applied, term, voted_for, base)
     # Version 1 predates segment deletion.
     first = 1 if version == 1 else int(_FIRST.unpack_from(value, at)[0])
     if version >= _VERSION_LOSS:
         at += _FIRST.size
-        for place, number in enumerate(sorted(shards)):
-            (memory,) = _MEMORY.unpack_from(value, at + place * _MEMORY.size)
-            shards[number] = replace(shards[number], memory=memory)
-    return LogMark(Position(segment, offset), start_round, crc, Position(synced_segment, synced_offset), shards, first)
+        for slot, number in enumerate(sorted(shards)):
+            (storage_id,) = _STORAGE_ID.unpack_from(value, at + slot * _STORAGE_ID.size)
+            shards[number] = replace(shards[number], storage_id=storage_id)
+    return Checkpoint(
+        Position(segment, offset), start_group_commit, crc, Position(synced_segment, synced_offset), shards, first
+    )

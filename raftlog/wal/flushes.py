@@ -14,13 +14,13 @@ from dataclasses import dataclass
 
 from tallymq.raftlog.storage.disk import Disk
 from tallymq.raftlog.storage.keys import log_mark_key
-from tallymq.raftlog.wal.checkpoint import LogMark, ShardMark, encode_mark
-from tallymq.raftlog.wal.group_commits import RoundPlace, Rounds
+from tallymq.raftlog.wal.checkpoint import Checkpoint, ShardCheckpoint, encode_mark
+from tallymq.raftlog.wal.group_commits import GroupCommitIndex, GroupCommitStart
 from tallymq.raftlog.wal.payloads import Position
 from tallymq.raftlog.wal.records import round_up
 from tallymq.raftlog.wal.recovery import Recovered
 from tallymq.raftlog.wal.segments import Segments
-from tallymq.raftlog.wal.writer import RoundWriter
+from tallymq.raftlog.wal.writer import LogWriter
 
 
 class Pin:
@@ -36,10 +36,10 @@ class Pin:
 
 
 @dataclass(frozen=True, slots=True)
-class _Asked:
+class _Pending:
     """A checkpoint whose flush is in progress, and how much had been logged when it was created."""
 
-    mark: LogMark
+    checkpoint: Checkpoint
     bytes_written: int
     entries: int
 
@@ -48,17 +48,17 @@ class Flushes:
     """Checkpoints, completed flushes, pins and deletable segments. All methods but `remove` run on one thread."""
 
     def __init__(
-        self, disk: Disk, segments: Segments, writer: RoundWriter, rounds: Rounds, recovered: Recovered
+        self, disk: Disk, segments: Segments, writer: LogWriter, group_commits: GroupCommitIndex, recovered: Recovered
     ) -> None:
         self._disk = disk
         self._segments = segments
         self._writer = writer
-        self._rounds = rounds
-        self._asked: _Asked | None = None
+        self._group_commits = group_commits
+        self._pending: _Pending | None = None
         # The checkpoint read from the store at startup counts as flushed.
-        self._mark = recovered.mark
-        self._released = self._mark.first_segment - 1
-        self._stated_first = self._mark.first_segment
+        self._checkpoint = recovered.checkpoint
+        self._released = self._checkpoint.first_segment - 1
+        self._stated_first = self._checkpoint.first_segment
         self._bytes_until = -recovered.bytes_read
         self._entries_until = -recovered.entries_read
         self._entries = 0
@@ -89,44 +89,48 @@ class Flushes:
 
     # Checkpoints
 
-    def ask(self, start_round: int, shards: Mapping[int, ShardMark]) -> list[tuple[bytes, bytes]]:
+    def create_checkpoint(
+        self, start_group_commit: int, shards: Mapping[int, ShardCheckpoint]
+    ) -> list[tuple[bytes, bytes]]:
         """Create a checkpoint and return the pairs to write immediately before the store is flushed."""
-        place = self._round_place(start_round)
-        start = place.position
+        origin = self._start_of(start_group_commit)
+        start = origin.position
         held = min(self._pins.values(), default=start.segment)
         first = max(self._stated_first, min(self._released + 1, start.segment, held))
-        mark = LogMark(start, start_round, place.previous, self._writer.synced_end.position, shards, first)
+        checkpoint = Checkpoint(
+            start, start_group_commit, origin.previous, self._writer.synced_end.position, shards, first
+        )
         # Never name an earlier first segment again: the segments before this one may be deleted.
         self._stated_first = first
-        self._asked = _Asked(mark, self._writer.bytes_written, self._entries)
-        return [(log_mark_key(), encode_mark(mark))]
+        self._pending = _Pending(checkpoint, self._writer.bytes_written, self._entries)
+        return [(log_mark_key(), encode_mark(checkpoint))]
 
     def completed(self) -> None:
         """Record the completion of the flush that started after the last checkpoint was written."""
-        if self._asked is None:
+        if self._pending is None:
             return
-        asked, self._asked = self._asked, None
-        self._mark = asked.mark
-        self._bytes_until, self._entries_until = asked.bytes_written, asked.entries
-        self._rounds.forget_before(asked.mark.start_round)
+        pending, self._pending = self._pending, None
+        self._checkpoint = pending.checkpoint
+        self._bytes_until, self._entries_until = pending.bytes_written, pending.entries
+        self._group_commits.forget_before(pending.checkpoint.start_group_commit)
 
-    def _round_place(self, number: int) -> RoundPlace:
+    def _start_of(self, number: int) -> GroupCommitStart:
         end = self._writer.synced_end
-        if number > end.round:
-            return RoundPlace(Position(end.position.segment, round_up(end.position.offset)), end.crc)
-        return self._rounds.place(number)
+        if number > end.group_commit:
+            return GroupCommitStart(Position(end.position.segment, round_up(end.position.offset)), end.crc)
+        return self._group_commits.start(number)
 
     # Segments
 
     @property
     def start_segment(self) -> int:
         """The segment where recovery would start scanning. Earlier ones are kept only for their bodies."""
-        return self._mark.start.segment
+        return self._checkpoint.start.segment
 
     @property
     def first_segment(self) -> int:
         """The oldest segment required by the last flushed checkpoint."""
-        return self._mark.first_segment
+        return self._checkpoint.first_segment
 
     @property
     def released(self) -> int:
@@ -140,7 +144,7 @@ class Flushes:
 
     def applied(self, shard: int, generation: int) -> int:
         """Return the last index of this generation of the shard that a completed flush covers."""
-        return self._mark.applied(shard, generation)
+        return self._checkpoint.applied(shard, generation)
 
     def pin(self) -> Pin:
         """Pin every segment that is not released yet. Neither the store nor a new view of it points to the others.
@@ -160,7 +164,7 @@ class Flushes:
         Raises ValueError if recovery might still have to scan them.
         """
         if number >= self.start_segment:
-            raise ValueError(f"segment {number} is not before the scan's start in segment {self.start_segment}")
+            raise ValueError(f"segment {number} is not before the recovery start in segment {self.start_segment}")
         self._released = max(self._released, number)
 
     def detach(self) -> list[str]:
@@ -169,7 +173,7 @@ class Flushes:
         for number in self._segments.numbers():
             if number >= self.first_segment:
                 break
-            self.freed_bytes += self._segments.room(number)
+            self.freed_bytes += self._segments.length_or_zero(number)
             names.append(self._segments.detach(number))
         return names
 

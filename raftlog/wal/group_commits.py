@@ -9,14 +9,14 @@ import msgspec
 from tallymq.raftlog.wal.payloads import Position
 
 
-class RoundPlace(msgspec.Struct, frozen=True):
+class GroupCommitStart(msgspec.Struct, frozen=True):
     """The position of a group commit's first record, and the crc of the preceding record."""
 
     position: Position
     previous: int
 
 
-class Rounds:
+class GroupCommitIndex:
     """The starts of consecutive group commits, from the oldest that a checkpoint may need. Uses 20 bytes each."""
 
     def __init__(self, first: int) -> None:
@@ -30,22 +30,22 @@ class Rounds:
         """Number of the next group commit to be added."""
         return self._first + len(self._segments)
 
-    def add(self, place: RoundPlace) -> None:
+    def add(self, start: GroupCommitStart) -> None:
         """Add the next group commit."""
-        self._segments.append(place.position.segment)
-        self._offsets.append(place.position.offset)
-        self._previous.append(place.previous)
+        self._segments.append(start.position.segment)
+        self._offsets.append(start.position.offset)
+        self._previous.append(start.previous)
 
-    def place(self, round_number: int) -> RoundPlace:
+    def start(self, group_commit: int) -> GroupCommitStart:
         """Return where a group commit starts. Raises IndexError if it was dropped or is not written yet."""
-        at = round_number - self._first
+        at = group_commit - self._first
         if not 0 <= at < len(self._segments):
-            raise IndexError(f"round {round_number} is not known")
-        return RoundPlace(Position(self._segments[at], self._offsets[at]), self._previous[at])
+            raise IndexError(f"group commit {group_commit} is not in the index")
+        return GroupCommitStart(Position(self._segments[at], self._offsets[at]), self._previous[at])
 
-    def forget_before(self, round_number: int) -> None:
+    def forget_before(self, group_commit: int) -> None:
         """Drop all earlier group commits."""
-        count = min(max(round_number - self._first, 0), len(self._segments))
+        count = min(max(group_commit - self._first, 0), len(self._segments))
         del self._segments[:count]
         del self._offsets[:count]
         del self._previous[:count]

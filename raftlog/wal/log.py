@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 
 from tallymq.raftlog.errors import BodyDamaged, LogFull
 from tallymq.raftlog.storage.disk import Disk
@@ -17,25 +18,43 @@ from tallymq.raftlog.storage.keys import location_key
 from tallymq.raftlog.storage.locations import Location, decode_location, encode_location
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.bodies import BodyCopy, BodyReader, copy_pieces
-from tallymq.raftlog.wal.checkpoint import ShardMark
+from tallymq.raftlog.wal.checkpoint import ShardCheckpoint
 from tallymq.raftlog.wal.flushes import Flushes, Pin
 from tallymq.raftlog.wal.payloads import Base, encode_base, encode_loss, has_lost
-from tallymq.raftlog.wal.records import HEADER_BYTES, PAYLOAD_BYTES_MAX, Kind
+from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, PAYLOAD_BYTES_MAX, Kind
 from tallymq.raftlog.wal.recovery import recover
 from tallymq.raftlog.wal.scan_start import ScanStart
 from tallymq.raftlog.wal.segments import Segments
-from tallymq.raftlog.wal.settings import LogSettings
-from tallymq.raftlog.wal.shard_log import Known, ShardLog, ShardLogState
-from tallymq.raftlog.wal.writer import Draft, RoundWriter
+from tallymq.raftlog.wal.shard_log import ShardLog, ShardLogState, ShardMetadata
+from tallymq.raftlog.wal.writer import Draft, LogWriter
 
-__all__ = ["LogSettings", "NodeLog"]
+
+@dataclass(frozen=True, kw_only=True)
+class LogSettings:
+    """Settings of the write-ahead log.
+
+    Attributes:
+        draw_salt: Returns 64 random bits.
+        segment_bytes: The size of a segment. Only a single larger group commit exceeds it.
+        open_files_max: The most segments kept open for reading.
+        may_lose: Whether a shard's damaged log may be discarded because other replicas have it.
+    """
+
+    draw_salt: Callable[[], int]
+    segment_bytes: int = 64 << 20
+    open_files_max: int = 64
+    may_lose: Callable[[int], bool] = lambda shard: False
+
+    def __post_init__(self) -> None:
+        if self.segment_bytes < 2 * BLOCK_BYTES or self.open_files_max < 1:
+            raise ValueError("segment_bytes must be at least 8192, open_files_max at least 1")
 
 
 class NodeLog:
     """The log of one node. All methods except `sync` run on one thread and return quickly."""
 
     def __init__(
-        self, segments: Segments, store: Store, writer: RoundWriter, flushes: Flushes, shards: dict[int, ShardLog]
+        self, segments: Segments, store: Store, writer: LogWriter, flushes: Flushes, shards: dict[int, ShardLog]
     ) -> None:
         """Use `open`."""
         self._segments = segments
@@ -47,14 +66,16 @@ class NodeLog:
         """The group commit that new records join."""
         self.round_synced = writer.round_open - 1
         """The latest group commit known to be durable."""
-        self._recovered_round = self.round_synced
+        self._recovered_group_commit = self.round_synced
         self._drafts: list[Draft] = []
         self._copies: dict[int, BodyCopy] = {}  # Body copies in the open group commit, by position in `_drafts`.
         self._sealed = True
         self._flushes = flushes
         self.scan_start = ScanStart(self._shards, self.read_entry)
         # After a loss, pin what remains of the shard's old records until no quorum depends on them.
-        self._left: dict[int, Pin] = {shard: flushes.pin() for shard, log in shards.items() if has_lost(log.memory)}
+        self._loss_pins: dict[int, Pin] = {
+            shard: flushes.pin() for shard, log in shards.items() if has_lost(log.storage_id)
+        }
 
     @classmethod
     def open(cls, disk: Disk, store: Store, settings: LogSettings) -> NodeLog:
@@ -67,15 +88,15 @@ class NodeLog:
         """
         segments = Segments(disk, settings.open_files_max)
         recovered = recover(disk, segments, store, settings.segment_bytes, settings.draw_salt, settings.may_lose)
-        writer = RoundWriter(disk, segments, recovered, settings.segment_bytes, settings.draw_salt)
-        flushes = Flushes(disk, segments, writer, recovered.rounds, recovered)
+        writer = LogWriter(disk, segments, recovered, settings.segment_bytes, settings.draw_salt)
+        flushes = Flushes(disk, segments, writer, recovered.group_commits, recovered)
         log = cls(segments, store, writer, flushes, recovered.shards)
         # Sync the loss records, then a seal that covers them, before any peer is contacted: a later recovery must not
         # bring the discarded state back.
         for shard, base in recovered.lost.items():
             log.append_loss(shard, base, settings.draw_salt() >> 1 or 1)
         for _ in range(2 if recovered.lost else 0):
-            log._finish_round()
+            log._write_and_sync()
             log.seal()
         return log
 
@@ -86,10 +107,10 @@ class NodeLog:
 
         `payload` is joined here once, and the result is shared by the disk write, replication and the state machine.
         """
-        self._writer.refuse_if_failed()
+        self._writer.raise_if_failed()
         log = self._shards[shard]
         if index != log.last_index + 1:
-            raise ValueError(f"shard {shard} is at entry {log.last_index}, {index} cannot follow")
+            raise ValueError(f"entry {index} cannot follow entry {log.last_index} of shard {shard}")
         joined = b"".join(payload)
         length = len(joined)
         if length > PAYLOAD_BYTES_MAX:
@@ -101,20 +122,22 @@ class NodeLog:
 
     def append_truncate(self, shard: int, from_index: int) -> None:
         """Truncate a shard's log from `from_index` on. Raises ValueError if that entry is applied or missing."""
-        self._writer.refuse_if_failed()
+        self._writer.raise_if_failed()
         log = self._shards[shard]
         if not log.applied < from_index <= log.last_index:
-            raise ValueError(f"shard {shard} holds {log.applied + 1} to {log.last_index}, not {from_index}")
-        self.scan_start.note_withdrawn(log, from_index, self.round_open)
+            raise ValueError(
+                f"cannot truncate shard {shard} at {from_index}: outside {log.applied + 1} to {log.last_index}"
+            )
+        self.scan_start.note_truncated(log, from_index, self.round_open)
         log.truncate(from_index)
         self._drafts.append(Draft(Kind.TRUNCATE, shard, 0, from_index, (), 0))
 
     def append_hard_state(self, shard: int, term: int, voted_for: str) -> None:
         """Set a shard's term and vote ("" for none). Raises ValueError if the term decreases."""
-        self._writer.refuse_if_failed()
+        self._writer.raise_if_failed()
         log = self._shards[shard]
         if term < log.term:
-            raise ValueError(f"shard {shard} is in term {log.term}, which cannot become {term}")
+            raise ValueError(f"the term of shard {shard} cannot decrease from {log.term} to {term}")
         log.set_hard_state(term, voted_for, self.round_open)
         voter = voted_for.encode()
         self._drafts.append(Draft(Kind.HARD_STATE, shard, term, 0, (voter,), len(voter)))
@@ -125,12 +148,12 @@ class NodeLog:
         Later entries are kept if the entry at the base has the base's term. Raises ValueError unless the base is above
         the applied index.
         """
-        self._writer.refuse_if_failed()
+        self._writer.raise_if_failed()
         log = self._shards[shard]
         if base.index <= log.applied:
-            raise ValueError(f"shard {shard} was applied up to {log.applied}, its log cannot begin after {base.index}")
+            raise ValueError(f"base {base.index} of shard {shard} is not above its applied index {log.applied}")
         if log.last_index > log.applied:
-            self.scan_start.note_withdrawn(log, log.applied + 1, self.round_open)
+            self.scan_start.note_truncated(log, log.applied + 1, self.round_open)
         if log.holds(base.index) and log.term_of(base.index) != base.term:
             # This needs its own record: replay skips a base record that its checkpoint already contains.
             self.append_truncate(shard, base.index)
@@ -145,43 +168,43 @@ class NodeLog:
         `configuration` is the membership at that index. Raises ValueError if a completed store flush does not cover
         `index`, or if the entry has a different term.
         """
-        self._writer.refuse_if_failed()
+        self._writer.raise_if_failed()
         log = self._shards[shard]
         if not log.base.index < index <= min(log.applied, self.flushed(shard)):
-            raise ValueError(f"shard {shard} begins after {log.base.index}, it cannot begin after {index}")
+            raise ValueError(f"cannot move the base of shard {shard} from {log.base.index} to {index}")
         if self.term_at(shard, index) != term:
-            raise ValueError(f"entry {index} of shard {shard} is not of term {term}")
+            raise ValueError(f"entry {index} of shard {shard} does not have term {term}")
         base = Base(index, term, log.base.generation, configuration)
         log.raise_base(base, self.round_open)
         payload = encode_base(base)
         self._drafts.append(Draft(Kind.BASE, shard, term, index, (payload,), len(payload)))
 
-    def append_loss(self, shard: int, base: Base, memory: int) -> None:
+    def append_loss(self, shard: int, base: Base, storage_id: int) -> None:
         """Reset a shard's log to `base` under a new storage ID, because its earlier records are lost or obsolete."""
         log = self._shards[shard]
         if log.last_index > log.applied:
-            self.scan_start.note_withdrawn(log, log.applied + 1, self.round_open)
-        log.lose(base, memory, self.round_open)
-        payload = encode_loss(memory, base)
+            self.scan_start.note_truncated(log, log.applied + 1, self.round_open)
+        log.reset(base, storage_id, self.round_open)
+        payload = encode_loss(storage_id, base)
         self._drafts.append(Draft(Kind.LOSS, shard, base.term, base.index, (payload,), len(payload)))
         # Rewrite the hard state so that nothing under the new storage ID depends on earlier records. The store may hold
         # an entry with a later term than any surviving record.
         term = max(log.term, base.term)
         self.append_hard_state(shard, term, log.voted_for if term == log.term else "")
-        if has_lost(memory) and shard not in self._left:
-            self._left[shard] = self._flushes.pin()
+        if has_lost(storage_id) and shard not in self._loss_pins:
+            self._loss_pins[shard] = self._flushes.pin()
 
-    def let_go(self, shard: int) -> None:
+    def unpin_pre_reset(self, shard: int) -> None:
         """Unpin the shard's pre-reset segments. Call once no quorum depends on this replica's lost state."""
-        if shard in self._left:
-            self._left.pop(shard).release()
+        if shard in self._loss_pins:
+            self._loss_pins.pop(shard).release()
 
     def append_body_copy(self, shard: int, index: int, term: int, start: int, body: bytes) -> BodyCopy:
         """Append a copy of the bytes at `start` of an entry's payload, read locally or received from a peer.
 
         Raft never sees the copy. The entry's `location_key` may point to it only after its group commit is synced.
         """
-        self._writer.refuse_if_failed()
+        self._writer.raise_if_failed()
         copy = BodyCopy(shard, index, term, start, len(body), self.round_open)
         pieces = copy_pieces(start, body)
         self._copies[len(self._drafts)] = copy
@@ -222,19 +245,19 @@ class NodeLog:
             LogFull: The disk is full. The group commit stays open and the call may be retried.
             LogWriteFailed: Any other write error. The log then rejects every operation.
         """
-        self._writer.refuse_if_failed()
+        self._writer.raise_if_failed()
         if not self._drafts:
             return None
-        places = self._writer.write(self._drafts, is_followed)
+        positions = self._writer.write(self._drafts, is_followed)
         written, self.round_open = self.round_open, self.round_open + 1
-        for draft, place in zip(self._drafts, places, strict=True):
+        for draft, position in zip(self._drafts, positions, strict=True):
             if draft.kind == Kind.ENTRY:
                 # If an index occurs twice, the first entry was truncated in this group commit and the last wins.
-                self._shards[draft.shard].place(draft.index, place)
+                self._shards[draft.shard].set_position(draft.index, position)
             elif draft.kind == Kind.REPEAT:
-                self.scan_start.note_written(draft, place, written)
+                self.scan_start.note_written(draft, position, written)
         for number, copy in self._copies.items():
-            copy.placed(places[number])
+            copy.set_position(positions[number])
         self._sealed = self._drafts[-1].kind == Kind.SEAL
         self._drafts, self._copies = [], {}
         return written
@@ -246,14 +269,14 @@ class NodeLog:
         """
         self._writer.sync()
 
-    def note_synced(self, round: int) -> set[int]:  # noqa: A002 - the field's own word
+    def note_synced(self, group_commit: int) -> set[int]:
         """Record that a `sync` started after `group_commit` was written has returned. Return the affected shards."""
-        self.round_synced = max(self.round_synced, round)
+        self.round_synced = max(self.round_synced, group_commit)
         if self.scan_start.is_awaiting:
-            self.scan_start.note_synced(round)
-        shards = self._writer.note_synced(round)
+            self.scan_start.note_synced(group_commit)
+        shards = self._writer.note_synced(group_commit)
         for shard in shards:
-            self._shards[shard].note_synced(round)
+            self._shards[shard].note_synced(group_commit)
         return shards
 
     def shard_state(self, shard: int) -> ShardLogState:
@@ -273,13 +296,13 @@ class NodeLog:
             return None
         return log.term_of(index) if log.holds(index) else self._stored_location(shard, index).term
 
-    def round_of(self, shard: int, index: int) -> int:
+    def group_commit_of(self, shard: int, index: int) -> int:
         """Return the group commit of an entry, or 0 if the entry was recovered at startup or applied long ago."""
         log = self._shards[shard]
         if not log.base.index < index <= log.last_index:
             raise IndexError(f"shard {shard} has no entry {index}")
-        found = log.round_of(index) if log.holds(index) else 0
-        return found if found > self._recovered_round else 0
+        found = log.group_commit_of(index) if log.holds(index) else 0
+        return found if found > self._recovered_group_commit else 0
 
     def read_entry(self, shard: int, index: int) -> bytes:
         """Return an entry's verified payload. Raises IndexError if there is no such entry, BodyDamaged if damaged."""
@@ -302,10 +325,10 @@ class NodeLog:
             location = self._body_location(shard, index)
             begin = start - location.start
             inside = 0 <= begin <= begin + length <= location.length and location.segment in self._segments
-            place = location.offset + HEADER_BYTES + location.prefix_bytes + begin
-            found = self._segments.read(location.segment, place, length) if inside else b""
+            position = location.offset + HEADER_BYTES + location.prefix_bytes + begin
+            found = self._segments.read(location.segment, position, length) if inside else b""
         if start < 0 or length < 0 or len(found) != length:
-            raise BodyDamaged(f"bytes {start} to {start + length} of entry {index} of shard {shard} are not there")
+            raise BodyDamaged(f"bytes {start} to {start + length} of entry {index} of shard {shard} are missing")
         return found
 
     def open_body(self, shard: int, index: int, location: Location | None = None) -> BodyReader:
@@ -346,7 +369,7 @@ class NodeLog:
     def _stored_location(self, shard: int, index: int) -> Location:
         value = self._store.get(location_key(shard, index))
         if value is None:
-            raise BodyDamaged(f"the store does not know where entry {index} of shard {shard} is")
+            raise BodyDamaged(f"the store has no location for entry {index} of shard {shard}")
         return decode_location(value)
 
     def repaired(self, shard: int, index: int) -> None:
@@ -376,16 +399,18 @@ class NodeLog:
         `applied` maps each shard to the last index whose effects the store accepted. An omitted shard uses the index
         last passed to `applied()`.
         """
-        start_round = self.scan_start.round(applied, self._writer.synced_end.round + 1)
-        marks = {shard: ShardMark(applied.get(shard, log.applied), *log.durable) for shard, log in self._shards.items()}
-        return self._flushes.ask(start_round, marks)
+        start_group_commit = self.scan_start.group_commit(applied, self._writer.synced_end.group_commit + 1)
+        shards = {
+            shard: ShardCheckpoint(applied.get(shard, log.applied), *log.durable) for shard, log in self._shards.items()
+        }
+        return self._flushes.create_checkpoint(start_group_commit, shards)
 
     @property
     def segments(self) -> Segments:
         """The segment files."""
         return self._segments
 
-    def durable(self, shard: int) -> Known:
+    def durable(self, shard: int) -> ShardMetadata:
         """Return a shard's durable term, vote, base and storage ID. No crash can restore older values."""
         return self._shards[shard].durable
 
@@ -396,9 +421,9 @@ class NodeLog:
         """
         try:
             if not self._writer.failed:
-                self._finish_round()
+                self._write_and_sync()
                 self.seal()
-                self._finish_round()
+                self._write_and_sync()
         except LogFull:
             # Nothing in the open group commit was acknowledged, and all earlier ones are already durable.
             pass
@@ -406,7 +431,7 @@ class NodeLog:
             self._writer.close()
             self._segments.close()
 
-    def _finish_round(self) -> None:
+    def _write_and_sync(self) -> None:
         self.write_round()
         self.sync()
         self.note_synced(self.round_open - 1)

@@ -9,17 +9,17 @@ from typing import NamedTuple
 import msgspec
 
 _SEGMENT = struct.Struct("<IQQQQQQ")
-_ROUND = struct.Struct("<QQQ")
+_GROUP_COMMIT = struct.Struct("<QQQ")
 _BASE = struct.Struct("<I")
 _LOSS = struct.Struct("<QI")
 _COUNTED = struct.Struct("<H")
 _COUNT = struct.Struct("<HI")
-_NOT_TOLD = 0xFFFF
-COUNTS_NOT_TOLD = _COUNTED.pack(_NOT_TOLD)
+_UNKNOWN_COUNT = 0xFFFF
+COUNTS_UNKNOWN = _COUNTED.pack(_UNKNOWN_COUNT)
 
-ROUND_PAYLOAD_BYTES = _ROUND.size
+GROUP_COMMIT_PAYLOAD_BYTES = _GROUP_COMMIT.size
 SEGMENT_PAYLOAD_BYTES = _SEGMENT.size
-GIVEN_UP = 1 << 63
+DISCARDED = 1 << 63
 """Set in a storage ID that results from discarding a replica on which no quorum depends.
 
 Storage IDs drawn after damage are always lower.
@@ -51,11 +51,11 @@ class SegmentStart(NamedTuple):
     version: int
     number: int
     end: Position
-    round: int
+    group_commit: int
     synced: Position
 
 
-class RoundStart(NamedTuple):
+class GroupCommitHeader(NamedTuple):
     """Payload of the first record of a group commit.
 
     Attributes:
@@ -83,14 +83,14 @@ class Base(msgspec.Struct, frozen=True):
     configuration: bytes = b""
 
 
-def has_lost(memory: int) -> bool:
+def has_lost(storage_id: int) -> bool:
     """Return whether this storage ID was drawn because damage destroyed durable state."""
-    return 0 < memory < GIVEN_UP
+    return 0 < storage_id < DISCARDED
 
 
 def encode_segment(start: SegmentStart) -> bytes:
     """Return the payload of a segment record."""
-    return _SEGMENT.pack(start.version, start.number, *start.end, start.round, *start.synced)
+    return _SEGMENT.pack(start.version, start.number, *start.end, start.group_commit, *start.synced)
 
 
 def decode_segment(payload: bytes) -> SegmentStart:
@@ -99,34 +99,34 @@ def decode_segment(payload: bytes) -> SegmentStart:
     return SegmentStart(version, number, Position(segment, offset), last, Position(synced_segment, synced_offset))
 
 
-def encode_round(length: int, synced: Position, counts: bytes = b"") -> bytes:
+def encode_group_commit(length: int, synced: Position, counts: bytes = b"") -> bytes:
     """Encode a group commit header. `counts` is `encode_counts` of this group commit, then of the previous one."""
-    return _ROUND.pack(length, *synced) + counts
+    return _GROUP_COMMIT.pack(length, *synced) + counts
 
 
 def encode_counts(counts: Mapping[int, int]) -> bytes:
     """Encode the record counts per shard, or "unknown" if there are too many shards."""
     if len(counts) > COUNTED_MAX:
-        return COUNTS_NOT_TOLD
+        return COUNTS_UNKNOWN
     return _COUNTED.pack(len(counts)) + b"".join([_COUNT.pack(*item) for item in sorted(counts.items())])
 
 
-def decode_round(payload: bytes) -> RoundStart:
+def decode_group_commit(payload: bytes) -> GroupCommitHeader:
     """Decode a group commit header. Raises struct.error if it is too short. Later versions may append fields."""
-    length, segment, offset = _ROUND.unpack_from(payload)
-    if len(payload) == _ROUND.size:
-        return RoundStart(length, Position(segment, offset))
-    counts, end = _decode_counts(payload, _ROUND.size)
+    length, segment, offset = _GROUP_COMMIT.unpack_from(payload)
+    if len(payload) == _GROUP_COMMIT.size:
+        return GroupCommitHeader(length, Position(segment, offset))
+    counts, end = _decode_counts(payload, _GROUP_COMMIT.size)
     previous_counts, _ = _decode_counts(payload, end)
-    return RoundStart(length, Position(segment, offset), counts, previous_counts)
+    return GroupCommitHeader(length, Position(segment, offset), counts, previous_counts)
 
 
 def _decode_counts(payload: bytes, at: int) -> tuple[dict[int, int] | None, int]:
     (number,) = _COUNTED.unpack_from(payload, at)
     at += _COUNTED.size
-    if number == _NOT_TOLD:
+    if number == _UNKNOWN_COUNT:
         return None, at
-    found = [_COUNT.unpack_from(payload, at + place * _COUNT.size) for place in range(number)]
+    found = [_COUNT.unpack_from(payload, at + slot * _COUNT.size) for slot in range(number)]
     return dict(found), at + number * _COUNT.size
 
 
@@ -141,12 +141,12 @@ def decode_base(index: int, term: int, payload: bytes) -> Base:
     return Base(index, term, generation, payload[_BASE.size :])
 
 
-def encode_loss(memory: int, base: Base) -> bytes:
+def encode_loss(storage_id: int, base: Base) -> bytes:
     """Return the payload of a loss record; index and term of `base` are in the record's header."""
-    return _LOSS.pack(memory, base.generation) + base.configuration
+    return _LOSS.pack(storage_id, base.generation) + base.configuration
 
 
 def decode_loss(index: int, term: int, payload: bytes) -> tuple[int, Base]:
     """Decode a loss record into the new storage ID and base. Raises struct.error if it is malformed."""
-    memory, generation = _LOSS.unpack_from(payload)
-    return memory, Base(index, term, generation, payload[_LOSS.size :])
+    storage_id, generation = _LOSS.unpack_from(payload)
+    return storage_id, Base(index, term, generation, payload[_LOSS.size :])

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown
-from tallymq.raftlog.wal.checkpoint import LogMark
-from tallymq.raftlog.wal.payloads import NOWHERE, Position, SegmentStart, decode_round, decode_segment
+from tallymq.raftlog.wal.checkpoint import Checkpoint
+from tallymq.raftlog.wal.payloads import NOWHERE, Position, SegmentStart, decode_group_commit, decode_segment
 from tallymq.raftlog.wal.records import (
     BLOCK_BYTES,
     FORMAT_VERSION,
@@ -31,11 +31,11 @@ from tallymq.raftlog.wal.segments import Segments
 _READ_BYTES = 1 << 20
 
 
-class Found(NamedTuple):
+class ScannedRecord(NamedTuple):
     """A valid record with its segment and group commit. The shards in `lost` are missing records just before it."""
 
     segment: int
-    round: int
+    group_commit: int
     record: Record
     lost: frozenset[int] = frozenset()
 
@@ -43,16 +43,16 @@ class Found(NamedTuple):
 class LogReader:
     """One scan of the log. Once `records` is exhausted, the attributes describe how it ended."""
 
-    def __init__(self, segments: Segments, mark: LogMark) -> None:
+    def __init__(self, segments: Segments, checkpoint: Checkpoint) -> None:
         self._segments = segments
-        self._start = mark.start
+        self._start = checkpoint.start
         self._window = _Window(segments)
-        self.end = NOWHERE if mark.start.offset == 0 else mark.start
+        self.end = NOWHERE if checkpoint.start.offset == 0 else checkpoint.start
         """End of the last valid record."""
-        self.end_crc = mark.start_crc
-        self.round = mark.start_round - 1
+        self.end_crc = checkpoint.start_crc
+        self.group_commit = checkpoint.start_group_commit - 1
         """Number of the last group commit with a valid record."""
-        self.synced = mark.synced
+        self.synced = checkpoint.synced
         """The highest position recorded as synced."""
         self.unreadable = NOWHERE
         """One byte into the last unreadable block after the valid log."""
@@ -63,7 +63,7 @@ class LogReader:
         """The log must be intact up to this position. Anything missing below it is damage."""
         return max(self.synced, self.unreadable)
 
-    def records(self) -> Iterator[Found]:
+    def records(self) -> Iterator[ScannedRecord]:
         """Yield all valid records in log order, then search the remainder for synced positions."""
         for number in range(self._start.segment, max(self._segments.numbers(), default=0) + 1):
             if number not in self._segments:
@@ -72,19 +72,19 @@ class LogReader:
                 first = self._segment_record(number)
                 if first is None:
                     break
-                yield Found(number, self.round, first)
+                yield ScannedRecord(number, self.group_commit, first)
             limit = self._stated_end(number)
-            yield from self._rounds(number, self.end.offset, limit)
+            yield from self._group_commits(number, self.end.offset, limit)
             if limit is None or round_up(self.end.offset) < limit:
                 break
-        self._search_marks()
+        self._search_synced()
 
     def _segment_record(self, number: int) -> Record | None:
         record = self._segments.read_segment_record(number)
         if record is None:
             return None
         start = self._decode_segment(record)
-        follows = record.previous == self.end_crc and start.number == number and start.round == self.round
+        follows = record.previous == self.end_crc and start.number == number and start.group_commit == self.group_commit
         if (
             not follows
             or start.end.segment != self.end.segment
@@ -114,30 +114,30 @@ class LogReader:
         end = self._decode_segment(record).end
         return end.offset if end.segment == number else None
 
-    def _rounds(self, number: int, offset: int, limit: int | None) -> Iterator[Found]:
+    def _group_commits(self, number: int, offset: int, limit: int | None) -> Iterator[ScannedRecord]:
         """Yield the records of all group commits in one segment."""
         while True:
             start = round_up(offset)
             if limit is not None and start >= limit:
                 return
             record = self._next(number, start, start + BLOCK_BYTES)
-            if record is None or record.kind != Kind.ROUND or record.index != self.round + 1:
+            if record is None or record.kind != Kind.GROUP_COMMIT or record.index != self.group_commit + 1:
                 return
-            stated = decode_round(record.payload)
+            stated = decode_group_commit(record.payload)
             self.synced = max(self.synced, stated.synced)
-            self.round += 1
+            self.group_commit += 1
             self._accept(number, record)
-            yield Found(number, self.round, record)
-            round_end = start + stated.length
+            yield ScannedRecord(number, self.group_commit, record)
+            commit_end = start + stated.length
             if limit is not None:
-                round_end = min(round_end, limit)
+                commit_end = min(commit_end, limit)
             offset = record.end
-            while offset < round_end:
-                record = self._next(number, offset, round_end)
+            while offset < commit_end:
+                record = self._next(number, offset, commit_end)
                 if record is None:
                     return
                 self._accept(number, record)
-                yield Found(number, self.round, record)
+                yield ScannedRecord(number, self.group_commit, record)
                 offset = record.end
 
     def _accept(self, number: int, record: Record) -> None:
@@ -155,7 +155,7 @@ class LogReader:
             found = verify_next(salt, offset, self.end_crc, window.data, at, end_max - offset)
         return found if isinstance(found, Record) else None
 
-    def _search_marks(self) -> None:
+    def _search_synced(self) -> None:
         """Raise `synced` to the highest synced position recorded after the end of the valid log."""
         for number in self._segments.numbers():
             if number < max(self.end.segment, self._start.segment):
@@ -170,20 +170,26 @@ class LogReader:
     def _search_segment(self, number: int, begin: int, end: int) -> None:
         salt = self._segments.salt(number)
         for chunk_start in range(begin, end, _READ_BYTES):
-            chunk, unreadable = self._segments.read_or_tell(number, chunk_start, min(_READ_BYTES, end - chunk_start))
+            chunk, unreadable = self._segments.read_with_errors(
+                number, chunk_start, min(_READ_BYTES, end - chunk_start)
+            )
             if unreadable:
                 self.unreadable = max(self.unreadable, Position(number, unreadable[-1] + 1))
             if chunk == bytes(len(chunk)):
                 continue
             for at in range(0, len(chunk), BLOCK_BYTES):
                 header = peek_header(chunk, at)
-                if header is not None and header.kind == Kind.ROUND and plausible(header, salt, chunk_start + at):
-                    self._note_mark(salt, chunk_start + at, chunk[at : at + BLOCK_BYTES], header)
+                if (
+                    header is not None
+                    and header.kind == Kind.GROUP_COMMIT
+                    and plausible(header, salt, chunk_start + at)
+                ):
+                    self._note_synced(salt, chunk_start + at, chunk[at : at + BLOCK_BYTES], header)
 
-    def _note_mark(self, salt: int, offset: int, block: bytes, header: Header) -> None:
+    def _note_synced(self, salt: int, offset: int, block: bytes, header: Header) -> None:
         record = verify(salt, offset, block[: HEADER_BYTES + header.length])
         if record is not None:
-            self.synced = max(self.synced, decode_round(record.payload).synced)
+            self.synced = max(self.synced, decode_group_commit(record.payload).synced)
 
 
 class _Window:

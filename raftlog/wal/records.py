@@ -13,7 +13,7 @@
 | term | 8 | |
 | index | 8 | |
 
-A record verifies only with the salt and at the offset it was written with. This rejects stale bytes in a recycled file,
+A record verifies only with the salt and at the offset it was written with. This rejects stale bytes on the disk,
 misdirected writes, and message bodies that imitate records (a client cannot know the salt).
 """
 
@@ -42,7 +42,7 @@ class Kind(IntEnum):
 
     SEGMENT = 1
     """First record of a segment: the format version and where the preceding log ends."""
-    ROUND = 2
+    GROUP_COMMIT = 2
     """First record of a group commit: its length and the highest position known to be synced."""
     ENTRY = 3
     """One Raft entry of a shard."""
@@ -89,7 +89,7 @@ class Header(msgspec.Struct, frozen=True):
 
     crc: int
     previous: int
-    use: int
+    salt_high: int
     position: int
     length: int
     kind: int
@@ -133,7 +133,7 @@ def peek_header(data: bytes, at: int = 0) -> Header | None:
 
 def plausible(header: Header, salt: int, offset: int) -> bool:
     """Return whether the header could belong at `offset` of this file. A cheap check before reading the payload."""
-    return header.use == salt >> 32 and header.position == offset & _LOW and header.flags == 0
+    return header.salt_high == salt >> 32 and header.position == offset & _LOW and header.flags == 0
 
 
 def verify(salt: int, offset: int, data: bytes) -> Record | None:
@@ -159,8 +159,8 @@ def verify_next(salt: int, offset: int, previous: int, data: bytes, at: int, len
     payload = at + HEADER_BYTES
     if len(data) < payload:
         return None
-    stated, use, position, length, kind, flags, shard, term, index = _FIELDS.unpack_from(data, at + _CRC.size)
-    if stated != previous or use != salt >> 32 or position != offset & _LOW or flags:
+    stated, salt_high, position, length, kind, flags, shard, term, index = _FIELDS.unpack_from(data, at + _CRC.size)
+    if stated != previous or salt_high != salt >> 32 or position != offset & _LOW or flags:
         return None
     if HEADER_BYTES + length > length_max:
         return None

@@ -14,9 +14,9 @@ from tallymq.raftlog.errors import LogDamaged, LogFull
 from tallymq.raftlog.storage.disk import Disk, DiskFile
 from tallymq.raftlog.storage.keys import log_mark_key
 from tallymq.raftlog.storage.store import Store
-from tallymq.raftlog.wal.checkpoint import BEGINNING, LogMark, decode_mark
+from tallymq.raftlog.wal.checkpoint import BEGINNING, Checkpoint, decode_mark
 from tallymq.raftlog.wal.damage import DamagedLogReader
-from tallymq.raftlog.wal.group_commits import Rounds
+from tallymq.raftlog.wal.group_commits import GroupCommitIndex
 from tallymq.raftlog.wal.payloads import Base, Position, SegmentStart, encode_segment
 from tallymq.raftlog.wal.reader import LogReader
 from tallymq.raftlog.wal.records import BLOCK_BYTES, FORMAT_VERSION, Kind, encode_header, round_up
@@ -24,15 +24,15 @@ from tallymq.raftlog.wal.replay import Replay
 from tallymq.raftlog.wal.segments import Segments
 from tallymq.raftlog.wal.shard_log import ShardLog
 
-NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
-ROOMY_FILES = 4
+NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+FULL_SIZE_SEGMENTS_MIN = 4
 """A new segment gets its full size only if this many fit on the disk.
 
 With the default settings, that is the case until half a gigabyte before messages are rejected.
 """
 SMALL_SHARE = 16
 """Otherwise its size is divided by this."""
-ROUND_MAX = 1 << 63
+GROUP_COMMIT_MAX = 1 << 63
 """Group commits are numbered from 1 in 64 bits. No node gets near this, and a higher start could overflow."""
 _COPY_BYTES = 1 << 20
 
@@ -46,14 +46,14 @@ class Recovered:
     """
 
     shards: dict[int, ShardLog]
-    rounds: Rounds
+    group_commits: GroupCommitIndex
     end: Position
     end_crc: int
     file: DiskFile
     capacity: int
     bytes_read: int
     entries_read: int
-    mark: LogMark
+    checkpoint: Checkpoint
     lost: Mapping[int, Base]
 
 
@@ -76,78 +76,90 @@ def recover(
     """
     value = store.get(log_mark_key())
     try:
-        mark = BEGINNING if value is None else decode_mark(value)
-        _check_beginning(segments, mark, known=value is not None)
-        reader, replay = _read(segments, store, mark, may_lose)
+        checkpoint = BEGINNING if value is None else decode_mark(value)
+        _check_beginning(segments, checkpoint, known=value is not None)
+        reader, replay = _read(segments, store, checkpoint, may_lose)
         if reader.needed > reader.end:
             raise _damaged(reader)
         shards = replay.finish()
     except (struct.error, UnicodeDecodeError) as error:
         raise LogDamaged(
-            f"The log, its mark or the store holds what no version of TallyMQ writes ({error}); nothing was changed."
+            f"The log, its checkpoint or the store contains invalid data ({error}); nothing was changed."
         ) from error
-    _secure(segments, reader.synced, reader.end)
-    _remove(disk, segments, [number for number in segments.numbers() if number < mark.first_segment])
+    _rewrite_unsynced(segments, reader.synced, reader.end)
+    _remove(disk, segments, [number for number in segments.numbers() if number < checkpoint.first_segment])
     # Newest first, so that a crash never leaves a gap in the segment numbers.
     _remove(disk, segments, [number for number in reversed(segments.numbers()) if number > reader.end.segment])
-    # Truncate first: a full disk may have no other space for the new segment. The checks above showed that the removed
-    # bytes are not part of the log.
-    _cut(segments, reader.end)
+    # Free the preallocated tail first: a full disk may have no other space for the new segment, which records where
+    # this one ends. The checks above showed that the removed bytes are not part of the log.
+    if reader.end.segment in segments:
+        segments.shrink(reader.end.segment, round_up(reader.end.offset))
     end, crc, file, capacity = open_segment(disk, segments, reader, segment_bytes, draw_salt())
     return Recovered(
-        shards, replay.rounds, end, crc, file, capacity, reader.bytes_read, replay.entries, mark, replay.lost
+        shards,
+        replay.group_commits,
+        end,
+        crc,
+        file,
+        capacity,
+        reader.bytes_read,
+        replay.entries,
+        checkpoint,
+        replay.lost,
     )
 
 
-def _read(segments: Segments, store: Store, mark: LogMark, may_lose: Callable[[int], bool]) -> tuple[LogReader, Replay]:
+def _read(
+    segments: Segments, store: Store, checkpoint: Checkpoint, may_lose: Callable[[int], bool]
+) -> tuple[LogReader, Replay]:
     """Scan the log. If synced data is missing, scan again and continue past the damage."""
-    reader, replay = LogReader(segments, mark), Replay(mark, store)
+    reader, replay = LogReader(segments, checkpoint), Replay(checkpoint, store)
     for found in reader.records():
         replay.take(found)
     if reader.needed <= reader.end:
         return reader, replay
-    further, replayed = DamagedLogReader(segments, mark, reader.needed), Replay(mark, store)
+    further, replayed = DamagedLogReader(segments, checkpoint, reader.needed), Replay(checkpoint, store)
     for found in further.records():
         replayed.take(found)
     replayed.lose(further.lost_at_end)
-    is_known = further.is_told and further.needed <= further.end
+    is_known = further.is_attributed and further.needed <= further.end
     return (further, replayed) if is_known and all(map(may_lose, replayed.frozen)) else (reader, replay)
 
 
 def _damaged(reader: LogReader) -> LogDamaged:
     if reader.synced > reader.end:
-        why = f"up to byte {reader.synced.offset} of segment {reader.synced.segment} it had been synced"
+        why = f"it had been synced up to byte {reader.synced.offset} of segment {reader.synced.segment}"
     else:
-        why = f"the disk gives an error at byte {reader.unreadable.offset - 1} of segment {reader.unreadable.segment}"
+        why = f"the disk reports an error at byte {reader.unreadable.offset - 1} of segment {reader.unreadable.segment}"
     return LogDamaged(
         f"The log is damaged: {why}, but it can be read only up to byte {reader.end.offset} of segment "
         f"{reader.end.segment}; nothing was changed."
     )
 
 
-def _check_beginning(segments: Segments, mark: LogMark, *, known: bool) -> None:
-    if not 0 < mark.start_round <= ROUND_MAX:
+def _check_beginning(segments: Segments, checkpoint: Checkpoint, *, known: bool) -> None:
+    if not 0 < checkpoint.start_group_commit <= GROUP_COMMIT_MAX:
         raise LogDamaged(
-            f"The log's mark holds what no version of TallyMQ writes (round {mark.start_round}); nothing was changed."
+            f"The log checkpoint contains invalid data (group commit {checkpoint.start_group_commit}); "
+            "nothing was changed."
         )
     numbers = segments.numbers()
     if not known and numbers and numbers[0] != 1:
         raise LogDamaged(
-            f"The log begins with segment {numbers[0]}, but the store does not know what was before it: one of the two "
+            f"The log begins with segment {numbers[0]}, but the store has no checkpoint: the log or the store "
             "was lost or belongs to another node."
         )
     there = set(numbers)
-    missing = [number for number in range(mark.first_segment, max(numbers, default=0) + 1) if number not in there]
-    if known and missing and missing[0] < mark.start.segment:
+    missing = [number for number in range(checkpoint.first_segment, max(numbers, default=0) + 1) if number not in there]
+    if known and missing and missing[0] < checkpoint.start.segment:
         raise LogDamaged(
-            f"Segment {missing[0]} of the log is not there, and what lies in it is still needed ({len(missing)} "
-            f"missing in all, the log begins with segment {mark.first_segment}); nothing was changed."
+            f"Segment {missing[0]} of the log is missing but still needed ({len(missing)} "
+            f"missing in all, the log begins with segment {checkpoint.first_segment}); nothing was changed."
         )
-    start = mark.start
+    start = checkpoint.start
     if known and (start.segment not in segments or segments.length(start.segment) < start.offset):
         raise LogDamaged(
-            f"The store was written up to byte {start.offset} of segment {start.segment} of the log, which is not "
-            "there."
+            f"The store was written up to byte {start.offset} of segment {start.segment} of the log, which is missing."
         )
 
 
@@ -159,15 +171,15 @@ def open_segment(
     Returns the end and crc of that record, the open file and its capacity in bytes.
     """
     number = reader.end.segment + 1
-    start = SegmentStart(FORMAT_VERSION, number, reader.end, reader.round, reader.end)
+    start = SegmentStart(FORMAT_VERSION, number, reader.end, reader.group_commit, reader.end)
     pieces, crc, length = first_record(salt, start, reader.end_crc)
     try:
         file, capacity = create_segment(segments, number, salt, segment_bytes, 2 * BLOCK_BYTES)
         file.write(0, pieces)
         file.synchronize()
     except OSError as error:
-        if error.errno in NO_ROOM:
-            raise LogFull("The disk has no room for a new segment of the log: free some and start again.") from error
+        if error.errno in NO_SPACE:
+            raise LogFull("The disk is too full for a new log segment: free some space and start again.") from error
         raise
     disk.synchronize_names()
     return Position(number, length), crc, file, capacity
@@ -180,12 +192,12 @@ def create_segment(segments: Segments, number: int, salt: int, segment_bytes: in
     any can be reclaimed. Raises OSError if even a small segment does not fit.
     """
     usual, small = max(segment_bytes, needed), max(segment_bytes // SMALL_SHARE, needed)
-    if segments.free_bytes() >= ROOMY_FILES * segment_bytes:
+    if segments.free_bytes() >= FULL_SIZE_SEGMENTS_MIN * segment_bytes:
         try:
             return segments.create(number, salt, usual), usual
         except OSError as error:
             # A quota may allow less than the disk's free space.
-            if error.errno not in NO_ROOM:
+            if error.errno not in NO_SPACE:
                 raise
     return segments.create(number, salt, small), small
 
@@ -197,7 +209,7 @@ def first_record(salt: int, start: SegmentStart, previous: int) -> tuple[list[by
     return [header, payload], crc, len(header) + len(payload)
 
 
-def _secure(segments: Segments, synced: Position, end: Position) -> None:
+def _rewrite_unsynced(segments: Segments, synced: Position, end: Position) -> None:
     """Rewrite, byte for byte, everything that was read above the synced position, and sync it.
 
     It may exist only in the page cache: a sync that failed or never ran can leave pages that no later sync writes.
@@ -211,7 +223,7 @@ def _secure(segments: Segments, synced: Position, end: Position) -> None:
         file = segments.writable(number)
         try:
             for offset in range(begin, until, _COPY_BYTES):
-                data, unreadable = segments.read_or_tell(number, offset, min(_COPY_BYTES, until - offset))
+                data, unreadable = segments.read_with_errors(number, offset, min(_COPY_BYTES, until - offset))
                 for start, piece in _between(data, offset, unreadable):
                     file.write(start, [piece])
             file.synchronize()
@@ -236,13 +248,3 @@ def _remove(disk: Disk, segments: Segments, surplus: list[int]) -> None:
         segments.remove(number)
     if surplus:
         disk.synchronize_names()
-
-
-def _cut(segments: Segments, end: Position) -> None:
-    """Free the last segment's preallocated space after `end`. The next segment records that end."""
-    if end.segment in segments and segments.length(end.segment) > round_up(end.offset):
-        file = segments.writable(end.segment)
-        try:
-            file.truncate(round_up(end.offset))
-        finally:
-            file.close()

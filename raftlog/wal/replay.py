@@ -21,10 +21,10 @@ from tallymq.raftlog.storage.keys import (
 )
 from tallymq.raftlog.storage.locations import Location, decode_location
 from tallymq.raftlog.storage.store import Store
-from tallymq.raftlog.wal.checkpoint import LogMark
-from tallymq.raftlog.wal.group_commits import RoundPlace, Rounds
+from tallymq.raftlog.wal.checkpoint import Checkpoint
+from tallymq.raftlog.wal.group_commits import GroupCommitIndex, GroupCommitStart
 from tallymq.raftlog.wal.payloads import Base, Position, decode_base, decode_loss
-from tallymq.raftlog.wal.reader import Found
+from tallymq.raftlog.wal.reader import ScannedRecord
 from tallymq.raftlog.wal.records import RAFT_KINDS, Kind, Record
 from tallymq.raftlog.wal.shard_log import ShardLog
 
@@ -32,8 +32,8 @@ from tallymq.raftlog.wal.shard_log import ShardLog
 class Replay:
     """Builds the shards' logs from the checkpoint and the records after it."""
 
-    def __init__(self, mark: LogMark, store: Store) -> None:
-        self._mark = mark
+    def __init__(self, checkpoint: Checkpoint, store: Store) -> None:
+        self._checkpoint = checkpoint
         self._store = store
         self._shards: dict[int, ShardLog] = {}
         self.entries = 0
@@ -42,12 +42,12 @@ class Replay:
         # Error messages for shards with non-contiguous entries. A later `LOSS` clears the error, because a checkpoint
         # taken after the reset does not describe the time before it.
         self._contradictions: dict[int, str] = {}
-        self.rounds = Rounds(mark.start_round)
-        for number, known in mark.shards.items():
+        self.group_commits = GroupCommitIndex(checkpoint.start_group_commit)
+        for number, saved in checkpoint.shards.items():
             log = self._shard(number)
-            log.set_hard_state(known.term, known.voted_for, 0)
-            log.memory = known.memory
-            log.set_base(known.base, 0)
+            log.set_hard_state(saved.term, saved.voted_for, 0)
+            log.storage_id = saved.storage_id
+            log.set_base(saved.base, 0)
 
     def _shard(self, number: int) -> ShardLog:
         log = self._shards.get(number)
@@ -55,20 +55,20 @@ class Replay:
             log = self._shards[number] = ShardLog()
         return log
 
-    def take(self, found: Found) -> None:
+    def take(self, found: ScannedRecord) -> None:
         """Replay the next record."""
         record = found.record
         self.lose(found.lost)
         if record.shard in self.frozen and record.kind in RAFT_KINDS - {Kind.LOSS}:
             return
         match record.kind:
-            case Kind.ROUND:
-                place = RoundPlace(Position(found.segment, record.offset), record.previous)
+            case Kind.GROUP_COMMIT:
+                start = GroupCommitStart(Position(found.segment, record.offset), record.previous)
                 # Wholly lost group commits get the start of this one. Nothing in them is ever looked up.
-                for _ in range(self.rounds.next, record.index + 1):
-                    self.rounds.add(place)
+                for _ in range(self.group_commits.next, record.index + 1):
+                    self.group_commits.add(start)
             case Kind.ENTRY | Kind.REPEAT:
-                self._take_entry(found.segment, found.round, record)
+                self._take_entry(found.segment, found.group_commit, record)
             case Kind.TRUNCATE:
                 self._take_truncate(record)
             case Kind.HARD_STATE:
@@ -84,13 +84,13 @@ class Replay:
                     f"The log holds a record of kind {record.kind}, which this version of TallyMQ does not know."
                 )
 
-    def _take_entry(self, segment: int, round_number: int, record: Record) -> None:
+    def _take_entry(self, segment: int, group_commit: int, record: Record) -> None:
         self.entries += 1
         log = self._shard(record.shard)
         if record.index <= log.base.index:
             return
         if record.kind == Kind.REPEAT:
-            if record.index <= self._mark.applied(record.shard, log.base.generation):
+            if record.index <= self._checkpoint.applied(record.shard, log.base.generation):
                 # The checkpoint may be newer than this group commit, which then need not be complete.
                 return
             if log.holds(record.index) and log.term_of(record.index) == record.term:
@@ -105,11 +105,11 @@ class Replay:
         elif record.index != log.last_index + 1:
             self._contradictions.setdefault(
                 record.shard,
-                f"The log contradicts itself: shard {record.shard} has entry {record.index} after {log.last_index}.",
+                f"The log is inconsistent: shard {record.shard} has entry {record.index} after {log.last_index}.",
             )
             log.start_after(record.index - 1, 0)
         length = len(record.payload)
-        log.append(record.term, Location(segment, record.offset, length, record.term), round_number, length)
+        log.append(record.term, Location(segment, record.offset, length, record.term), group_commit, length)
 
     def _take_truncate(self, record: Record) -> None:
         log = self._shard(record.shard)
@@ -140,9 +140,9 @@ class Replay:
     def _take_loss(self, record: Record) -> None:
         """Replay a reset, written when an earlier recovery found damage or the replica was discarded."""
         log = self._shard(record.shard)
-        memory, base = decode_loss(record.index, record.term, record.payload)
+        storage_id, base = decode_loss(record.index, record.term, record.payload)
         # The checkpoint's base may be newer. Either way, the entries read so far are discarded.
-        log.lose(log.base if _is_later(log.base, base) else base, memory, 0)
+        log.reset(log.base if _is_later(log.base, base) else base, storage_id, 0)
         self._contradictions.pop(record.shard, None)
         # Reset the term and vote too; the next record sets them. If they were taken from earlier records, damage there
         # could roll them back under the same storage ID.
@@ -161,21 +161,21 @@ class Replay:
             self._shard(int.from_bytes(key[1:3], "big"))
         for number, log in self._shards.items():
             if number in self.frozen:
-                self._begin_anew(number, log)
+                self._reset(number, log)
             elif number in self._contradictions:
                 raise LogDamaged(self._contradictions[number])
             else:
                 self._join(number, log)
         return self._shards
 
-    def _begin_anew(self, number: int, log: ShardLog) -> None:
+    def _reset(self, number: int, log: ShardLog) -> None:
         """Keep the shard's applied state, all of which is committed, and discard its log."""
         generation = log.base.generation
         applied = decode_applied(self._store.get(applied_key(number, generation)))
         later = applied_key(number, generation + 1), applied_key(number, GENERATION_MAX)
-        if applied < max(self._mark.applied(number, generation), log.base.index) or self._store.range(*later, 1):
+        if applied < max(self._checkpoint.applied(number, generation), log.base.index) or self._store.range(*later, 1):
             # The store holds a snapshot, and the base record that may have installed it could be among the lost ones.
-            raise self._apart(number, applied)
+            raise self._mismatch(number, applied)
         term = log.base.term if applied == log.base.index else self._applied_term(number, applied)
         base = Base(applied, term, generation, self._configuration(number, log.base, applied))
         log.set_base(base, 0)
@@ -192,30 +192,30 @@ class Replay:
 
     def _join(self, number: int, log: ShardLog) -> None:
         applied = decode_applied(self._store.get(applied_key(number, log.base.generation)))
-        floor = max(applied, log.base.index)
+        last_applied = max(applied, log.base.index)
         empty = log.last_index < log.first
-        if empty and applied > max(self._mark.applied(number, log.base.generation), log.base.index):
-            raise self._apart(number, applied)
-        if not empty and not log.first - 1 <= floor <= log.last_index:
-            raise self._apart(number, applied)
-        term = log.base.term if floor == log.base.index else self._applied_term(number, floor)
-        if empty or floor == log.last_index:
-            log.start_after(floor, term)
-        elif log.holds(floor):
-            log.drop_through(floor)
+        if empty and applied > max(self._checkpoint.applied(number, log.base.generation), log.base.index):
+            raise self._mismatch(number, applied)
+        if not empty and not log.first - 1 <= last_applied <= log.last_index:
+            raise self._mismatch(number, applied)
+        term = log.base.term if last_applied == log.base.index else self._applied_term(number, last_applied)
+        if empty or last_applied == log.last_index:
+            log.start_after(last_applied, term)
+        elif log.holds(last_applied):
+            log.drop_through(last_applied)
         else:
             log.set_term_before(term)
-        log.note_applied(floor)
+        log.note_applied(last_applied)
 
     def _applied_term(self, number: int, index: int) -> int:
         value = self._store.get(location_key(number, index))
         if value is None:
-            raise self._apart(number, index)
+            raise self._mismatch(number, index)
         return decode_location(value).term
 
-    def _apart(self, number: int, applied: int) -> LogDamaged:
+    def _mismatch(self, number: int, applied: int) -> LogDamaged:
         return LogDamaged(
-            f"The log and the store do not meet: shard {number} was applied up to entry {applied}, which the log does "
+            f"The log and the store do not match: shard {number} was applied up to entry {applied}, which the log does "
             "not have; nothing was changed."
         )
 

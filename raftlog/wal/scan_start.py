@@ -31,7 +31,7 @@ REPEATED_SHARDS_MAX = COUNTED_MAX // 2
 class _Repeated(NamedTuple):
     """The new offsets of a shard's entries, from `first` on, that were rewritten in `group_commit`."""
 
-    round: int
+    group_commit: int
     shard: int
     first: int
     segment: int
@@ -45,7 +45,7 @@ class ScanStart:
         self._shards = shards
         self._read = read
         # Unsynced truncations, as (group commit of the truncation, group commit of the first truncated entry).
-        self._withdrawn: list[tuple[int, int]] = []
+        self._truncations: list[tuple[int, int]] = []
         self._repeated: list[_Repeated] = []
         # Per shard, the index and group commit of an unapplied entry that is unreadable.
         self._unreadable: dict[int, tuple[int, int]] = {}
@@ -54,32 +54,32 @@ class ScanStart:
         self.is_awaiting = False
         """Whether `note_synced` has work to do."""
 
-    def note_withdrawn(self, log: ShardLog, index: int, round_open: int) -> None:
+    def note_truncated(self, log: ShardLog, index: int, open_group_commit: int) -> None:
         """Record that the open group commit truncates a shard's log from `index` on."""
         if log.location_of(index) is not None:
-            self._withdrawn.append((round_open, log.round_of(index)))
+            self._truncations.append((open_group_commit, log.group_commit_of(index)))
             self.is_awaiting = True
 
     def note_synced(self, round_synced: int) -> None:
         """Record that everything through the given group commit is durable."""
-        self._withdrawn = [item for item in self._withdrawn if item[0] > round_synced]
-        while self._repeated and self._repeated[0].round <= round_synced:
+        self._truncations = [item for item in self._truncations if item[0] > round_synced]
+        while self._repeated and self._repeated[0].group_commit <= round_synced:
             self._move(self._repeated.pop(0))
             self.is_repeating = bool(self._repeated)
-        self.is_awaiting = bool(self._withdrawn or self._repeated)
+        self.is_awaiting = bool(self._truncations or self._repeated)
 
-    def round(self, applied: Mapping[int, int], end_round: int) -> int:
+    def group_commit(self, applied: Mapping[int, int], end_group_commit: int) -> int:
         """Return the group commit at which recovery must start, or `end_group_commit` if nothing is pending.
 
         `applied` maps each shard to the last index whose effects the store accepted. An omitted shard uses the applied
         index of its log.
         """
-        found = [end_round, *(place for _, place in self._withdrawn)]
+        found = [end_group_commit, *(position for _, position in self._truncations)]
         for shard, log in self._shards.items():
             # While a base record is unsynced, the store's applied index may still be below it.
             index = max(applied.get(shard, log.applied), log.base.index) + 1
             if index <= log.last_index:
-                found.append(log.round_of(index))
+                found.append(log.group_commit_of(index))
         return min(found)
 
     # Rewriting unapplied entries
@@ -97,7 +97,7 @@ class ScanStart:
         left, left_bytes = REPEATED_MAX, (most_bytes := min(bytes_max, REPEATED_BYTES_MAX))
         found: list[Draft] = []
         stuck = set()
-        for shard in self._keeping(segments, end, logged_bytes)[:REPEATED_SHARDS_MAX]:
+        for shard in self._retaining(segments, end, logged_bytes)[:REPEATED_SHARDS_MAX]:
             log = self._shards[shard]
             count, size = log.last_index - log.applied, log.waiting_bytes
             if count > REPEATED_MAX or size > most_bytes or self._is_unreadable(shard, log):
@@ -112,28 +112,32 @@ class ScanStart:
         self.is_repeating = bool(found)
         return found, frozenset(stuck)
 
-    def _keeping(self, segments: Segments, end: Position, logged_bytes: int) -> list[int]:
+    def _retaining(self, segments: Segments, end: Position, logged_bytes: int) -> list[int]:
         """Return the shards whose first unapplied entry is followed by `logged_bytes`, excluding unapplied entries."""
-        places = {
+        locations = {
             shard: log.location_of(log.applied + 1)
             for shard, log in self._shards.items()
             if log.applied < log.last_index
         }
         # These entries are usually in the newest segment, and nothing needs counting.
-        early = {shard: place for shard, place in places.items() if place is not None and place.segment < end.segment}
+        early = {
+            shard: position
+            for shard, position in locations.items()
+            if position is not None and position.segment < end.segment
+        }
         if early:
             # Exclude those of all shards, or stalled shards would keep triggering each other's rewrites.
-            logged_bytes += sum([self._shards[shard].waiting_bytes for shard in places])
+            logged_bytes += sum([self._shards[shard].waiting_bytes for shard in locations])
         return [
             shard
-            for shard, place in early.items()
-            if _is_behind(segments, Position(place.segment, place.offset), end, logged_bytes)
+            for shard, position in early.items()
+            if _is_behind(segments, Position(position.segment, position.offset), end, logged_bytes)
         ]
 
     def _is_unreadable(self, shard: int, log: ShardLog) -> bool:
         """Return whether the entry that was found unreadable is still in the log and unapplied."""
-        index, round_number = self._unreadable.get(shard, (0, 0))
-        return log.applied < index <= log.last_index and log.round_of(index) == round_number
+        index, group_commit = self._unreadable.get(shard, (0, 0))
+        return log.applied < index <= log.last_index and log.group_commit_of(index) == group_commit
 
     def _drafts(self, shard: int, log: ShardLog) -> list[Draft]:
         """Return drafts for all unapplied entries of a shard, or none if any is unreadable."""
@@ -142,19 +146,19 @@ class ScanStart:
             try:
                 payload = self._read(shard, index)
             except BodyDamaged:
-                self._unreadable[shard] = (index, log.round_of(index))
+                self._unreadable[shard] = (index, log.group_commit_of(index))
                 return []
             drafts.append(Draft(Kind.REPEAT, shard, log.term_of(index), index, (payload,), log.length_of(index)))
         return drafts
 
-    def note_written(self, draft: Draft, place: Position, round_number: int) -> None:
+    def note_written(self, draft: Draft, position: Position, group_commit: int) -> None:
         """Record where an entry was rewritten."""
         last = self._repeated[-1] if self._repeated else None
-        if last is None or (last.round, last.shard) != (round_number, draft.shard):
-            last = _Repeated(round_number, draft.shard, draft.index, place.segment, array("Q"))
+        if last is None or (last.group_commit, last.shard) != (group_commit, draft.shard):
+            last = _Repeated(group_commit, draft.shard, draft.index, position.segment, array("Q"))
             self._repeated.append(last)
             self.is_awaiting = True
-        last.offsets.append(place.offset)
+        last.offsets.append(position.offset)
 
     def _move(self, repeated: _Repeated) -> None:
         """Point the entries that are still present and unapplied to their rewritten records."""
@@ -162,17 +166,17 @@ class ScanStart:
         for index, offset in enumerate(repeated.offsets, repeated.first):
             if index <= log.applied:
                 continue
-            if index > log.last_index or log.round_of(index) >= repeated.round:
+            if index > log.last_index or log.group_commit_of(index) >= repeated.group_commit:
                 # Truncated since the rewrite. Any replacement was written later.
                 break
-            log.move(index, Position(repeated.segment, offset), repeated.round)
+            log.move(index, Position(repeated.segment, offset), repeated.group_commit)
 
 
-def _is_behind(segments: Segments, place: Position, end: Position, logged_bytes: int) -> bool:
+def _is_behind(segments: Segments, position: Position, end: Position, logged_bytes: int) -> bool:
     """Return whether `logged_bytes` of log follow `position`. Counts from the end, as the log may be huge."""
     found = end.offset
-    for number in range(end.segment - 1, place.segment, -1):
+    for number in range(end.segment - 1, position.segment, -1):
         if found >= logged_bytes:
             break
         found += segments.length(number)
-    return found >= logged_bytes or found + segments.length(place.segment) - place.offset >= logged_bytes
+    return found >= logged_bytes or found + segments.length(position.segment) - position.offset >= logged_bytes

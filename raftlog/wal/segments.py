@@ -1,7 +1,7 @@
 """The log's segment files: naming, creation and a cache of read handles.
 
-A file is named `log-<number>-<salt>.segment`, each part 16 hexadecimal digits. Numbers are consecutive. Every use of a
-file gets a new random salt, so a recycled file is renamed before it is written.
+A file is named `log-<number>-<salt>.segment`, each part 16 hexadecimal digits. Numbers are consecutive. The
+salt is drawn at random for each segment.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ class Segments:
         for name in disk.names():
             parsed = parse_segment_name(name)
             if parsed is not None:
-                self._note(*parsed)
+                self._register(*parsed)
 
-    def _note(self, number: int, salt: int) -> None:
+    def _register(self, number: int, salt: int) -> None:
         if number in self._salts:
-            raise LogDamaged(f"Two files of the log claim to be segment {number}; remove the one that does not belong.")
+            raise LogDamaged(f"Two log files claim to be segment {number}; remove the one that does not belong.")
         self._salts[number] = salt
 
     def numbers(self) -> list[int]:
@@ -75,7 +75,7 @@ class Segments:
                 self._lengths[number] = length
         return length
 
-    def room(self, number: int) -> int:
+    def length_or_zero(self, number: int) -> int:
         """Like `length`, but return 0 if the disk has lost the file."""
         try:
             return self.length(number)
@@ -85,7 +85,7 @@ class Segments:
     @property
     def size_bytes(self) -> int:
         """Total size of all segments."""
-        return sum(map(self.room, self._salts))
+        return sum(map(self.length_or_zero, self._salts))
 
     def free_bytes(self) -> int:
         """Return the disk's free space."""
@@ -103,13 +103,22 @@ class Segments:
             file.close()
             self._disk.remove(segment_name(number, salt))
             raise
-        self._note(number, salt)
+        self._register(number, salt)
         return file
 
     def writable(self, number: int) -> DiskFile:
         """Open a segment for writing; the caller closes it."""
         self._lengths.pop(number, None)
         return self._disk.open(segment_name(number, self._salts[number]))
+
+    def shrink(self, number: int, length: int) -> None:
+        """Truncate a segment to `length` if it is longer. The file is not synced."""
+        if self.length(number) > length:
+            file = self.writable(number)
+            try:
+                file.truncate(length)
+            finally:
+                file.close()
 
     def remove(self, number: int) -> None:
         """Delete a segment file. The directory is not synced."""
@@ -129,9 +138,9 @@ class Segments:
         Unreadable blocks are returned as zeros, which never form a valid record. Omitting them would look like the end
         of the log. Raises KeyError if there is no such segment.
         """
-        return self.read_or_tell(number, offset, length)[0]
+        return self.read_with_errors(number, offset, length)[0]
 
-    def read_or_tell(self, number: int, offset: int, length: int) -> tuple[bytes, list[int]]:
+    def read_with_errors(self, number: int, offset: int, length: int) -> tuple[bytes, list[int]]:
         """Like `read`, but also return the offsets of the unreadable blocks."""
         try:
             return self._file(number).read(offset, length), []
@@ -145,7 +154,7 @@ class Segments:
 
     def _readable_blocks(self, number: int, offset: int, length: int, unreadable: list[int]) -> Iterator[bytes]:
         # If the file cannot be opened, the whole requested range is unreadable.
-        end = min(offset + length, self.room(number) or offset + length)
+        end = min(offset + length, self.length_or_zero(number) or offset + length)
         while offset < end:
             until = min(end, (offset // BLOCK_BYTES + 1) * BLOCK_BYTES)
             try:

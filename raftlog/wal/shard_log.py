@@ -30,16 +30,16 @@ class ShardLogState:
     last_term: int
     generation: int
     configuration: bytes
-    memory: int = 0
+    storage_id: int = 0
 
 
-class Known(NamedTuple):
+class ShardMetadata(NamedTuple):
     """A shard's term, vote, base and storage ID."""
 
     term: int
     voted_for: str
     base: Base
-    memory: int
+    storage_id: int
 
 
 class ShardLog:
@@ -50,7 +50,7 @@ class ShardLog:
         self.voted_for = ""
         self.base = Base()
         # The storage ID: 0 until the shard first loses durable state on this node, then random after each loss.
-        self.memory = 0
+        self.storage_id = 0
         self.applied = 0
         self.payload_bytes = 0
         # If no entry is held, the base or applied index. A plain attribute because it is read many times per message.
@@ -61,11 +61,11 @@ class ShardLog:
         self._segments = array("Q")
         self._offsets = array("Q")
         self._lengths = array("Q")
-        self._rounds = array("Q")
+        self._group_commits = array("Q")
         self._payloads: dict[int, bytes] = {}
-        self._known = Known(0, "", Base(), 0)
+        self._durable = ShardMetadata(0, "", Base(), 0)
         # The metadata after each change that is not durable yet, with the group commit of that change.
-        self._unsynced: list[tuple[int, Known]] = []
+        self._unsynced: list[tuple[int, ShardMetadata]] = []
 
     @property
     def first(self) -> int:
@@ -89,7 +89,7 @@ class ShardLog:
             last_term=self.last_term,
             generation=self.base.generation,
             configuration=self.base.configuration,
-            memory=self.memory,
+            storage_id=self.storage_id,
         )
 
     def holds(self, index: int) -> bool:
@@ -108,13 +108,13 @@ class ShardLog:
         """Set the term of the entry that precedes the first one held."""
         self._term_before = term
 
-    def append(self, term: int, location: Location | None, round_number: int, length: int) -> int:
+    def append(self, term: int, location: Location | None, group_commit: int, length: int) -> int:
         """Add an entry and return its index. `location` is None until the entry is written."""
         self._terms.append(term)
         self._segments.append(location.segment if location else 0)
         self._offsets.append(location.offset if location else 0)
         self._lengths.append(length)
-        self._rounds.append(round_number)
+        self._group_commits.append(group_commit)
         self.last_index += 1
         return self.last_index
 
@@ -123,16 +123,16 @@ class ShardLog:
         self._payloads[index] = payload
         self.payload_bytes += len(payload)
 
-    def place(self, index: int, position: Position) -> None:
+    def set_position(self, index: int, position: Position) -> None:
         """Record where an entry was written. Ignored if the entry has since been truncated."""
         if self.holds(index):
             at = index - self._first
             self._segments[at], self._offsets[at] = position
 
-    def move(self, index: int, position: Position, round_number: int) -> None:
+    def move(self, index: int, position: Position, group_commit: int) -> None:
         """Point a held entry to its copy in a later group commit."""
-        self.place(index, position)
-        self._rounds[index - self._first] = round_number
+        self.set_position(index, position)
+        self._group_commits[index - self._first] = group_commit
 
     def truncate(self, from_index: int) -> None:
         """Drop all entries from `from_index` on."""
@@ -167,15 +167,15 @@ class ShardLog:
         self.payload_bytes -= len(self._payloads.pop(index, b""))
 
     def _columns(self) -> tuple[array[int], ...]:
-        return (self._terms, self._segments, self._offsets, self._lengths, self._rounds)
+        return (self._terms, self._segments, self._offsets, self._lengths, self._group_commits)
 
     def term_of(self, index: int) -> int:
         """Return the term of a held entry."""
         return self._terms[self._at(index)]
 
-    def round_of(self, index: int) -> int:
+    def group_commit_of(self, index: int) -> int:
         """Return the group commit of a held entry."""
-        return self._rounds[self._at(index)]
+        return self._group_commits[self._at(index)]
 
     def length_of(self, index: int) -> int:
         """Return the payload size of a held entry."""
@@ -199,15 +199,15 @@ class ShardLog:
 
     def _at(self, index: int) -> int:
         if not self._first <= index <= self.last_index:
-            raise IndexError(f"entry {index} is not among {self._first} to {self.last_index}")
+            raise IndexError(f"entry {index} is outside {self._first} to {self.last_index}")
         return index - self._first
 
-    def set_hard_state(self, term: int, voted_for: str, round_number: int) -> None:
+    def set_hard_state(self, term: int, voted_for: str, group_commit: int) -> None:
         """Set the term and vote. They are durable once `group_commit` is synced, or at once if it is 0."""
         self.term, self.voted_for = term, voted_for
-        self._note_known(round_number)
+        self._note_metadata(group_commit)
 
-    def set_base(self, base: Base, round_number: int) -> None:
+    def set_base(self, base: Base, group_commit: int) -> None:
         """Start the log after `base`. This is durable once `group_commit` is synced, or at once if it is 0.
 
         Later entries are kept only if the entry at the base has the base's term.
@@ -220,35 +220,35 @@ class ShardLog:
             self.start_after(base.index, base.term)
         self.base = base
         self.applied = base.index
-        self._note_known(round_number)
+        self._note_metadata(group_commit)
 
-    def lose(self, base: Base, memory: int, round_number: int) -> None:
+    def reset(self, base: Base, storage_id: int, group_commit: int) -> None:
         """Discard all entries and restart after `base`, which is applied, under a new storage ID."""
         self.start_after(base.index, base.term)
-        self.base, self.memory = base, memory
+        self.base, self.storage_id = base, storage_id
         self.applied = base.index
-        self._note_known(round_number)
+        self._note_metadata(group_commit)
 
-    def raise_base(self, base: Base, round_number: int) -> None:
+    def raise_base(self, base: Base, group_commit: int) -> None:
         """Advance the base to an entry of this log and keep later entries. `group_commit` is as in `set_base`."""
         if self.holds(base.index):
             self.drop_through(base.index)
         self.base = base
-        self._note_known(round_number)
+        self._note_metadata(group_commit)
 
-    def _note_known(self, round_number: int) -> None:
-        known = Known(self.term, self.voted_for, self.base, self.memory)
-        if round_number:
-            self._unsynced.append((round_number, known))
+    def _note_metadata(self, group_commit: int) -> None:
+        metadata = ShardMetadata(self.term, self.voted_for, self.base, self.storage_id)
+        if group_commit:
+            self._unsynced.append((group_commit, metadata))
         else:
-            self._known = known
+            self._durable = metadata
 
-    def note_synced(self, round_number: int) -> None:
+    def note_synced(self, group_commit: int) -> None:
         """Record that everything through `group_commit` is durable."""
-        while self._unsynced and self._unsynced[0][0] <= round_number:
-            self._known = self._unsynced.pop(0)[1]
+        while self._unsynced and self._unsynced[0][0] <= group_commit:
+            self._durable = self._unsynced.pop(0)[1]
 
     @property
-    def durable(self) -> Known:
+    def durable(self) -> ShardMetadata:
         """The term, vote, base and storage ID known to be durable."""
-        return self._known
+        return self._durable

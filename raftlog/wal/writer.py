@@ -10,15 +10,15 @@ import msgspec
 
 from tallymq.raftlog.errors import LogFull, LogWriteFailed, SyncFailed
 from tallymq.raftlog.storage.disk import Disk, DiskFile
-from tallymq.raftlog.wal.group_commits import RoundPlace, Rounds
+from tallymq.raftlog.wal.group_commits import GroupCommitIndex, GroupCommitStart
 from tallymq.raftlog.wal.payloads import (
-    COUNTS_NOT_TOLD,
-    ROUND_PAYLOAD_BYTES,
+    COUNTS_UNKNOWN,
+    GROUP_COMMIT_PAYLOAD_BYTES,
     SEGMENT_PAYLOAD_BYTES,
     Position,
     SegmentStart,
     encode_counts,
-    encode_round,
+    encode_group_commit,
 )
 from tallymq.raftlog.wal.records import (
     BLOCK_BYTES,
@@ -29,7 +29,7 @@ from tallymq.raftlog.wal.records import (
     encode_header,
     round_up,
 )
-from tallymq.raftlog.wal.recovery import NO_ROOM, Recovered, create_segment, first_record
+from tallymq.raftlog.wal.recovery import NO_SPACE, Recovered, create_segment, first_record
 from tallymq.raftlog.wal.segments import Segments
 
 UNCACHED_BYTES_MIN = 64 << 10
@@ -48,23 +48,23 @@ class Draft(msgspec.Struct, frozen=True):
     length: int
 
 
-class RoundEnd(msgspec.Struct, frozen=True):
+class GroupCommitEnd(msgspec.Struct, frozen=True):
     """The end position of a group commit and the crc of its last record."""
 
-    round: int
+    group_commit: int
     position: Position
     crc: int
 
 
 @dataclass(slots=True)
-class _Touched:
+class _DirtyFile:
     """A file with writes that may not be durable, and the last group commit written to it."""
 
     file: DiskFile
-    round: int
+    group_commit: int
 
 
-class _Room(msgspec.Struct, frozen=True):
+class _Target(msgspec.Struct, frozen=True):
     """Where the next group commit goes. `pieces` is the first block of a new segment, otherwise empty."""
 
     number: int
@@ -75,7 +75,7 @@ class _Room(msgspec.Struct, frozen=True):
     pieces: list[bytes]
 
 
-class RoundWriter:
+class LogWriter:
     """Appends to the log's tail. All methods except `sync` run on one thread."""
 
     def __init__(
@@ -85,31 +85,31 @@ class RoundWriter:
         self._segments = segments
         self._segment_bytes = segment_bytes
         self._draw_salt = draw_salt
-        self._rounds: Rounds = recovered.rounds
+        self._group_commits: GroupCommitIndex = recovered.group_commits
         self._file = recovered.file
         self._capacity = self._capacity_next = recovered.capacity
-        self._end = RoundEnd(self._rounds.next - 1, recovered.end, recovered.end_crc)
+        self._end = GroupCommitEnd(self._group_commits.next - 1, recovered.end, recovered.end_crc)
         self._synced_end = self._end
-        self._unsynced: deque[RoundEnd] = deque()
+        self._unsynced: deque[GroupCommitEnd] = deque()
         # For each unsynced group commit, the shards that have Raft records in it.
         self._unsynced_shards: deque[Collection[int]] = deque()
-        self._touched: list[_Touched] = []
+        self._dirty: list[_DirtyFile] = []
         # The last group commit that created a file whose directory entry may not be durable; 0 for none.
-        self._names_round = 0
+        self._names_group_commit = 0
         self._failure = ""
         self.is_full = False
         """Whether the last write failed for lack of space."""
         # Record counts of the last group commit. Unknown if an earlier process wrote it.
-        self._counts = COUNTS_NOT_TOLD
+        self._counts = COUNTS_UNKNOWN
         self.bytes_written = 0
 
     @property
     def round_open(self) -> int:
         """Number of the next group commit to be written."""
-        return self._end.round + 1
+        return self._end.group_commit + 1
 
     @property
-    def synced_end(self) -> RoundEnd:
+    def synced_end(self) -> GroupCommitEnd:
         """End of the latest group commit known to be durable."""
         return self._synced_end
 
@@ -128,7 +128,7 @@ class RoundWriter:
         """Whether a sync or a write failed."""
         return bool(self._failure)
 
-    def refuse_if_failed(self) -> None:
+    def raise_if_failed(self) -> None:
         """Raise SyncFailed if a sync or write has failed, because the disk's contents are then unknown."""
         if self._failure:
             raise SyncFailed(self._failure)
@@ -140,66 +140,66 @@ class RoundWriter:
         """
         counts = _counts(drafts)
         encoded = encode_counts(counts)
-        stated_bytes = ROUND_PAYLOAD_BYTES + len(encoded) + len(self._counts)
-        length = HEADER_BYTES + stated_bytes + sum([HEADER_BYTES + draft.length for draft in drafts])
-        stated = encode_round(length, self._synced_end.position, encoded + self._counts)
+        payload_bytes = GROUP_COMMIT_PAYLOAD_BYTES + len(encoded) + len(self._counts)
+        length = HEADER_BYTES + payload_bytes + sum([HEADER_BYTES + draft.length for draft in drafts])
+        payload = encode_group_commit(length, self._synced_end.position, encoded + self._counts)
         try:
-            room = self._room(length)
-            places, end = self._write_into(room, drafts, stated, is_followed)
+            target = self._find_target(length)
+            positions, end = self._write_into(target, drafts, payload, is_followed)
         except OSError as error:
-            if error.errno in NO_ROOM:
+            if error.errno in NO_SPACE:
                 self.is_full = True
-                raise LogFull("The disk is full: the log cannot take the next round.") from error
+                raise LogFull("The disk is full: the log cannot be written.") from error
             self._failure = f"A write to the log failed ({error.strerror}): this node must stop."
             raise LogWriteFailed(self._failure) from error
         self.is_full = False
-        self._rounds.add(RoundPlace(Position(room.number, room.start), room.crc))
-        self._note_written(room, end)
+        self._group_commits.add(GroupCommitStart(Position(target.number, target.start), target.crc))
+        self._note_written(target, end)
         self._unsynced_shards.append(counts)
         self._counts = encoded
-        return places
+        return positions
 
-    def _room(self, length: int) -> _Room:
+    def _find_target(self, length: int) -> _Target:
         """Find space in the newest segment, or create the next segment."""
         end = self._end
         start = round_up(end.position.offset)
         if start + length <= self._capacity or start <= BLOCK_BYTES:
             number = end.position.segment
-            return _Room(number, self._file, self._segments.salt(number), start, end.crc, [])
+            return _Target(number, self._file, self._segments.salt(number), start, end.crc, [])
         number, salt = end.position.segment + 1, self._draw_salt()
         synced = self._synced_end.position
         pieces, crc, _ = first_record(
-            salt, SegmentStart(FORMAT_VERSION, number, end.position, end.round, synced), end.crc
+            salt, SegmentStart(FORMAT_VERSION, number, end.position, end.group_commit, synced), end.crc
         )
         needed = BLOCK_BYTES + round_up(length)
         file, self._capacity_next = create_segment(self._segments, number, salt, self._segment_bytes, needed)
-        return _Room(number, file, salt, BLOCK_BYTES, crc, [*pieces, _FIRST_PADDING])
+        return _Target(number, file, salt, BLOCK_BYTES, crc, [*pieces, _FIRST_PADDING])
 
     def _write_into(
-        self, room: _Room, drafts: Sequence[Draft], stated: bytes, is_followed: Callable[[int], bool] | None
-    ) -> tuple[list[Position], RoundEnd]:
-        pieces, places, end = self._encode(room, drafts, stated)
+        self, target: _Target, drafts: Sequence[Draft], payload: bytes, is_followed: Callable[[int], bool] | None
+    ) -> tuple[list[Position], GroupCommitEnd]:
+        pieces, positions, end = self._encode(target, drafts, payload)
         # Skip the per-record call for small group commits.
-        is_large = end.position.offset - room.start >= UNCACHED_BYTES_MIN
-        uncached = _followed_stretches(drafts, places, is_followed) if is_large and is_followed else ()
+        is_large = end.position.offset - target.start >= UNCACHED_BYTES_MIN
+        uncached = _followed_spans(drafts, positions, is_followed) if is_large and is_followed else ()
         try:
-            room.file.write(0 if room.pieces else room.start, pieces, uncached)
+            target.file.write(0 if target.pieces else target.start, pieces, uncached)
         except OSError:
-            if room.pieces:
-                room.file.close()
-                self._segments.remove(room.number)
+            if target.pieces:
+                target.file.close()
+                self._segments.remove(target.number)
                 self._disk.synchronize_names()
             raise
-        return places, end
+        return positions, end
 
     def _encode(
-        self, room: _Room, drafts: Sequence[Draft], stated: bytes
-    ) -> tuple[list[bytes], list[Position], RoundEnd]:
-        offset, salt, number = room.start, room.salt, self.round_open
-        header, crc = encode_header(salt, room.crc, offset, Kind.ROUND, (stated,), len(stated), index=number)
-        pieces = [*room.pieces, header, stated]
-        offset += HEADER_BYTES + len(stated)
-        places = []
+        self, target: _Target, drafts: Sequence[Draft], payload: bytes
+    ) -> tuple[list[bytes], list[Position], GroupCommitEnd]:
+        offset, salt, number = target.start, target.salt, self.round_open
+        header, crc = encode_header(salt, target.crc, offset, Kind.GROUP_COMMIT, (payload,), len(payload), index=number)
+        pieces = [*target.pieces, header, payload]
+        offset += HEADER_BYTES + len(payload)
+        positions = []
         for draft in drafts:
             header, crc = encode_header(
                 salt,
@@ -214,73 +214,73 @@ class RoundWriter:
             )
             pieces.append(header)
             pieces += draft.pieces
-            places.append(Position(room.number, offset))
+            positions.append(Position(target.number, offset))
             offset += HEADER_BYTES + draft.length
         # Pad to whole blocks: a partial write would make the kernel read the block's old contents first.
         pieces.append(bytes(round_up(offset) - offset))
-        return pieces, places, RoundEnd(number, Position(room.number, offset), crc)
+        return pieces, positions, GroupCommitEnd(number, Position(target.number, offset), crc)
 
-    def _note_written(self, room: _Room, end: RoundEnd) -> None:
-        if room.pieces:
-            old, self._file = self._file, room.file
+    def _note_written(self, target: _Target, end: GroupCommitEnd) -> None:
+        if target.pieces:
+            old, self._file = self._file, target.file
             self._capacity = self._capacity_next
-            if all(touched.file is not old for touched in self._touched):
+            if all(dirty.file is not old for dirty in self._dirty):
                 old.close()
-            self._names_round = end.round
-        if self._touched and self._touched[-1].file is room.file:
-            self._touched[-1].round = end.round
+            self._names_group_commit = end.group_commit
+        if self._dirty and self._dirty[-1].file is target.file:
+            self._dirty[-1].group_commit = end.group_commit
         else:
-            self._touched.append(_Touched(room.file, end.round))
-        self.bytes_written += round_up(end.position.offset) - (0 if room.pieces else room.start)
+            self._dirty.append(_DirtyFile(target.file, end.group_commit))
+        self.bytes_written += round_up(end.position.offset) - (0 if target.pieces else target.start)
         self._unsynced.append(end)
         self._end = end
 
     def sync(self) -> None:
         """Make every group commit written before the call durable. Blocks, and may run in another thread."""
-        self.refuse_if_failed()
+        self.raise_if_failed()
         try:
             # Iterate over a copy: the event loop may add a file meanwhile, which waits for the next sync.
-            for touched in tuple(self._touched):
-                touched.file.synchronize()
-            if self._names_round:
+            for dirty in tuple(self._dirty):
+                dirty.file.synchronize()
+            if self._names_group_commit:
                 self._disk.synchronize_names()
         except OSError as error:
             self._failure = f"A sync of the log failed ({error.strerror}): this node must stop."
             raise SyncFailed(self._failure) from error
 
-    def note_synced(self, round_number: int) -> set[int]:
+    def note_synced(self, group_commit: int) -> set[int]:
         """Record that everything through `group_commit` is durable. Return the shards with newly durable records."""
         shards: set[int] = set()
-        while self._unsynced and self._unsynced[0].round <= round_number:
+        while self._unsynced and self._unsynced[0].group_commit <= group_commit:
             self._synced_end = self._unsynced.popleft()
             shards.update(self._unsynced_shards.popleft())
-        for touched in [touched for touched in self._touched if touched.round <= round_number]:
-            self._touched.remove(touched)
-            if touched.file is not self._file:
-                touched.file.close()
-        if self._names_round <= round_number:
-            self._names_round = 0
+        for dirty in [dirty for dirty in self._dirty if dirty.group_commit <= group_commit]:
+            self._dirty.remove(dirty)
+            if dirty.file is not self._file:
+                dirty.file.close()
+        if self._names_group_commit <= group_commit:
+            self._names_group_commit = 0
         return shards
 
     def close(self) -> None:
         """Close the files without syncing."""
-        for touched in self._touched:
-            touched.file.close()
-        self._touched.clear()
+        for dirty in self._dirty:
+            dirty.file.close()
+        self._dirty.clear()
         self._file.close()
 
 
-def _followed_stretches(
-    drafts: Sequence[Draft], places: Sequence[Position], is_followed: Callable[[int], bool]
+def _followed_spans(
+    drafts: Sequence[Draft], positions: Sequence[Position], is_followed: Callable[[int], bool]
 ) -> list[range]:
     """Return the long byte ranges of a group commit that hold only records of followed shards."""
-    stretches: list[range] = []
-    for draft, place in zip(drafts, places, strict=True):
+    spans: list[range] = []
+    for draft, position in zip(drafts, positions, strict=True):
         if is_followed(draft.shard):
-            is_adjacent = bool(stretches) and stretches[-1].stop == place.offset
-            start = stretches.pop().start if is_adjacent else place.offset
-            stretches.append(range(start, place.offset + HEADER_BYTES + draft.length))
-    return [stretch for stretch in stretches if len(stretch) >= UNCACHED_BYTES_MIN]
+            is_adjacent = bool(spans) and spans[-1].stop == position.offset
+            start = spans.pop().start if is_adjacent else position.offset
+            spans.append(range(start, position.offset + HEADER_BYTES + draft.length))
+    return [span for span in spans if len(span) >= UNCACHED_BYTES_MIN]
 
 
 def _counts(drafts: Sequence[Draft]) -> dict[int, int]:

@@ -15,16 +15,15 @@ import msgspec
 from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.apply.state_format import bring_up_to_date
 from tallymq.raftlog.errors import BodyDamaged, DirectoryFormatUnknown, DirectoryRefused, LogDamaged, LogFull
-from tallymq.raftlog.maintenance.entry_locations import first_place
+from tallymq.raftlog.maintenance.entry_locations import first_location
 from tallymq.raftlog.maintenance.scrubbing import Scrubbing
 from tallymq.raftlog.snapshot.stage import Stage, decode_stage, encode_stage
 from tallymq.raftlog.storage.data_directory import DataDirectory
-from tallymq.raftlog.storage.keys import applied_key, encode_applied, encode_index, first_place_key, scrub_key
+from tallymq.raftlog.storage.keys import applied_key, encode_applied, encode_index, first_location_key, scrub_key
 from tallymq.raftlog.storage.locations import Location, decode_location, encode_location
 from tallymq.raftlog.storage.starts import STARTS_FILE, count_start, note_other_copy
-from tallymq.raftlog.storage.store import MemoryStore
 from tallymq.raftlog.wal import payloads
-from tallymq.raftlog.wal.checkpoint import LogMark, ShardMark, decode_mark, encode_mark
+from tallymq.raftlog.wal.checkpoint import Checkpoint, ShardCheckpoint, decode_mark, encode_mark
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
 from tallymq.raftlog.wal.payloads import Base, Position, SegmentStart
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, Record, encode_header, round_up, verify_next
@@ -32,6 +31,7 @@ from tallymq.raftlog.wal.segments import segment_name
 from tallymq.txn.model import draft, state
 from tests.fuzz.samples import sample
 from tests.support.memory_disk import Content, MemoryDisk
+from tests.support.memory_store import MemoryStore
 
 Pairs = Sequence[tuple[bytes, bytes]]
 SCRUBBED = b"\x00" * 18
@@ -92,7 +92,7 @@ def _recover(files: Mapping[str, bytes], pairs: Pairs = (), *, may_lose: bool = 
         if known.last_index > known.base_index:
             with contextlib.suppress(BodyDamaged):
                 log.read_entry(shard, known.last_index)
-        assert first_place(store, shard, known.memory) >= 0
+        assert first_location(store, shard, known.storage_id) >= 0
         Replica(shard, store, log)
     Scrubbing(log, store, {})
     log.close()
@@ -115,13 +115,13 @@ def _log_of(data: bytes) -> bytes:
     while at + DESCRIBED.size <= len(data) and len(described) < 64:
         kind, shard, term, index, length = DESCRIBED.unpack_from(data, at)
         at += DESCRIBED.size
-        if index >= FAR_FROM and kind != Kind.ROUND:
+        if index >= FAR_FROM and kind != Kind.GROUP_COMMIT:
             index += FAR
         described.append((kind, shard, term, index, data[at : at + length]))
         at += length
-    length = HEADER_BYTES + payloads.ROUND_PAYLOAD_BYTES + sum(HEADER_BYTES + len(one[4]) for one in described)
-    round_payload = payloads.encode_round(length, Position(0, 0))
-    header, crc = encode_header(SALT, crc, begin, Kind.ROUND, (round_payload,), len(round_payload), index=1)
+    length = HEADER_BYTES + payloads.GROUP_COMMIT_PAYLOAD_BYTES + sum(HEADER_BYTES + len(one[4]) for one in described)
+    round_payload = payloads.encode_group_commit(length, Position(0, 0))
+    header, crc = encode_header(SALT, crc, begin, Kind.GROUP_COMMIT, (round_payload,), len(round_payload), index=1)
     segment += header + round_payload
     for kind, shard, term, index, body in described:
         header, crc = encode_header(
@@ -154,7 +154,7 @@ def _sound_node() -> tuple[Mapping[str, bytes], Pairs]:
     store.write(log.flush_mark({0: 3, 1: 3}))
     log.close()
     bring_up_to_date(store)
-    store.write([(scrub_key(), SCRUBBED), (first_place_key(0), encode_index(1))])
+    store.write([(scrub_key(), SCRUBBED), (first_location_key(0), encode_index(1))])
     return {name: bytes(content.data) for name, content in disk.files.items()}, store.pairs()
 
 
@@ -207,7 +207,7 @@ def read_payload(data: bytes) -> None:
     """Payloads of the log's own records."""
     decoders = (
         payloads.decode_segment,
-        payloads.decode_round,
+        payloads.decode_group_commit,
         lambda packed: payloads.decode_base(1, 1, packed),
         lambda packed: payloads.decode_loss(1, 1, packed),
     )
@@ -222,8 +222,8 @@ def payload_seeds() -> list[bytes]:
     """One of each."""
     return [
         payloads.encode_segment(SegmentStart(1, 2, Position(1, 4096), 7, Position(1, 2048))),
-        payloads.encode_round(400, Position(1, 4096)),
-        payloads.encode_round(
+        payloads.encode_group_commit(400, Position(1, 4096)),
+        payloads.encode_group_commit(
             400, Position(1, 4096), payloads.encode_counts({0: 3, 5: 1}) + payloads.encode_counts({2: 1})
         ),
         payloads.encode_base(Base(5, 2, 1, b"configuration")),
@@ -242,8 +242,8 @@ def read_mark(data: bytes) -> None:
 
 def mark_seeds() -> list[bytes]:
     """Without shards and with two."""
-    shards = {0: ShardMark(7, 3, "node-2", Base()), 5: ShardMark(9, 4, "", Base(4, 2, 1, b"configuration"))}
-    return [encode_mark(LogMark(Position(2, 8192), 40, 99, Position(2, 4096), known)) for known in ({}, shards)]
+    shards = {0: ShardCheckpoint(7, 3, "node-2", Base()), 5: ShardCheckpoint(9, 4, "", Base(4, 2, 1, b"configuration"))}
+    return [encode_mark(Checkpoint(Position(2, 8192), 40, 99, Position(2, 4096), known)) for known in ({}, shards)]
 
 
 def read_location(data: bytes) -> None:

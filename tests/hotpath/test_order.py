@@ -12,7 +12,7 @@ import pytest
 from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.node.group_commit import Rounds
 from tallymq.raftlog.node.host import Host
-from tallymq.raftlog.wal.writer import RoundWriter
+from tallymq.raftlog.wal.writer import LogWriter
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import DOER, VirtualLinks, running
 from tests.hotpath.work import Stream, Work, prepared
@@ -41,7 +41,7 @@ def events_of_a_frame(patch: pytest.MonkeyPatch, body_bytes: int = 1024) -> tupl
             for number in range(1, 4):
                 await streams[0].frame(number, 0, "publish")
             note(VirtualLinks, "_flush", "sends")
-            note(RoundWriter, "write", "writes")
+            note(LogWriter, "write", "writes")
             note(Rounds, "_synced", "has synced")
             note(Rounds, "_turn", "looks around")
             note(Host, "peer_frames", "hears")

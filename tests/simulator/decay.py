@@ -25,7 +25,7 @@ def decay(disk: SimulatedDisk, store: SimulatedStore, stated: Position, chance: 
     # The file's first record is not among them: without it nothing can be told, and there is nothing to see.
     found = [item for item in found if item[1].kind != Kind.SEGMENT]
     if chance.random() > ROUNDS_SHARE:
-        found = [item for item in found if item[1].kind != Kind.ROUND] or found
+        found = [item for item in found if item[1].kind != Kind.GROUP_COMMIT] or found
     if not found:
         segments.close()
         return NOWHERE

@@ -10,9 +10,10 @@ from collections.abc import Callable, Iterable
 from random import Random
 
 from tallymq.raftlog.errors import StoreFull
-from tallymq.raftlog.storage.store import MemoryStore, Pair
+from tallymq.raftlog.storage.store import Pair
 from tallymq.raftlog.wal.records import BLOCK_BYTES
 from tests.support.memory_disk import Content, MemoryDisk, MemoryFile, overwrite
+from tests.support.memory_store import MemoryStore
 
 Point = Callable[[str], None]
 """Called before and after whatever becomes durable or leaves the node; may end the process there."""

@@ -46,10 +46,10 @@ class NodeSnapshots:
         self._intake = Intake(self._taken, node.disk.free_bytes, 0, node.now_ms)
         rate, slots = Rate(SETTINGS.bytes_per_s, node.now_ms()), Slots(SETTINGS.sends_max)
         self.shards = {shard: Snapshots(self._parts(shard), SETTINGS, rate, slots) for shard in node.members}
-        carry_share = node.chance.choice((0.2, 0.6, 1.0))
+        live_share_max = node.chance.choice((0.2, 0.6, 1.0))
         for shard in self.shards:
             node.handles[shard].on_damaged = partial(self._damaged, shard)
-        self._reclaiming = Reclaiming(node.log, node.store, node.replicas, carry_share, self._drop_prefix)
+        self._reclaiming = Reclaiming(node.log, node.store, node.replicas, live_share_max, self._drop_prefix)
         self._reclaiming.kept_bytes = KEPT_BYTES
 
     def _taken(self) -> Taken | None:

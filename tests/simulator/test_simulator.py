@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.storage.keys import stage_key
-from tallymq.raftlog.wal.payloads import GIVEN_UP
+from tallymq.raftlog.wal.payloads import DISCARDED
 from tests.linearizability.models import build_models
 from tests.simulator.judging import judge
 from tests.simulator.leftovers import copies_left
@@ -105,7 +105,7 @@ def test_shards_on_some_of_the_nodes_move_as_these_come_and_go_and_return_to_whe
     assert places[0] == {"a", "b", "c", "d"}
     assert all(len(voters) == 3 for voters in places[1:])
     assert len(set(map(frozenset, places))) == 4, "each begins elsewhere"
-    returned = [place for shard in range(4) for place in world.roster.newest(shard).voters if place.memory >= GIVEN_UP]
+    returned = [place for shard in range(4) for place in world.roster.newest(shard).voters if place.memory >= DISCARDED]
     assert returned, "a copy that was given up came back, as another member"
     leaders = [leader for shard in range(4) if (leader := world.leader(shard)) is not None]
     assert [*copies_left(leaders)] == []

@@ -187,7 +187,7 @@ def observed(log: NodeLog, shards: int) -> list[ShardShadow]:
     for shard in range(shards):
         state = log.shard_state(shard)
         terms = [log.term_at(shard, index) or 0 for index in range(1, state.last_index + 1)]
-        found.append(ShardShadow(state.term, state.voted_for, terms, state.memory))
+        found.append(ShardShadow(state.term, state.voted_for, terms, state.storage_id))
     return found
 
 
@@ -308,10 +308,10 @@ class Watch:
         """Look at what a node found on its disk."""
         found = observed(node.log, self._world.shape.shards)
         for shard, state in enumerate(found):
-            if not node.shadow.may_have(shard, state.memory):
+            if not node.shadow.may_have(shard, state.storage_id):
                 if not node.damaged and not node.is_decayed:
                     raise Violation(f"{node.name} gives shard {shard} up, and nothing is damaged")
-                self._world.note("lost memory", node.name, shard, state.memory)
+                self._world.note("lost memory", node.name, shard, state.storage_id)
                 self.losses += 1
                 node.shadow.forgot(shard, state)
         if not node.shadow.matches(found):

@@ -191,7 +191,8 @@ class LogMachine:
         shard = self.random.choice(SHARDS)
         durable = self.applied[shard]
         while (
-            durable < len(self.model[shard].entries) and self.log.round_of(shard, durable + 1) <= self.log.round_synced
+            durable < len(self.model[shard].entries)
+            and self.log.group_commit_of(shard, durable + 1) <= self.log.round_synced
         ):
             durable += 1
         until = self.random.randint(self.applied[shard], durable)
@@ -236,7 +237,7 @@ class LogMachine:
             payload = entries[index - 1][1]
             start = self.random.randint(0, len(payload))
             length = self.random.randint(0, len(payload) - start)
-            if self.log.round_of(shard, index) < self.log.round_open or self.random.random() < 0.5:
+            if self.log.group_commit_of(shard, index) < self.log.round_open or self.random.random() < 0.5:
                 assert self.log.read_entry(shard, index) == payload
                 assert self.log.read_slice(shard, index, start, length) == payload[start : start + length]
 
@@ -285,4 +286,4 @@ class LogMachine:
         self.applied = {shard: decode_applied(self.store.get(self.applied_key(shard))) for shard in SHARDS}
         for shard in SHARDS:
             behind = range(self.log.shard_state(shard).base_index + 1, len(found[shard].entries) + 1)
-            assert all(self.log.round_of(shard, index) == 0 for index in behind)
+            assert all(self.log.group_commit_of(shard, index) == 0 for index in behind)

@@ -140,10 +140,6 @@ class MemoryDisk:
     def names(self) -> list[str]:
         return sorted(self.files)
 
-    def rename(self, old: str, new: str) -> None:
-        self.before("rename")
-        self._do(lambda names: names.__setitem__(new, names.pop(old)))
-
     def remove(self, name: str) -> None:
         self.before("remove")
         self._do(lambda names: names.pop(name))

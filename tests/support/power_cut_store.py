@@ -3,7 +3,8 @@
 from collections.abc import Callable, Iterable
 from random import Random
 
-from tallymq.raftlog.storage.store import MemoryStore, Pair
+from tallymq.raftlog.storage.store import Pair
+from tests.support.memory_store import MemoryStore
 
 
 class PowerCutStore(MemoryStore):

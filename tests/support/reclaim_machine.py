@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Callable, Sequence
 
-from tallymq.raftlog.maintenance.entry_locations import first_place
+from tallymq.raftlog.maintenance.entry_locations import first_location
 from tallymq.raftlog.maintenance.reclaiming import Reclaiming
 from tallymq.raftlog.storage.keys import decode_applied, location_key, location_range, state_key
 from tallymq.raftlog.storage.store import Pair, Store
@@ -50,8 +50,8 @@ class ReclaimMachine(LogMachine):
     def open_reclaiming(self) -> None:
         self.pins = []
         self.states = {shard: self.state(shard) for shard in SHARDS}
-        carry_share = self.random.choice((0.2, 0.6, 1.0))
-        self.reclaiming = Reclaiming(self.log, self.store, self.states, carry_share, self.drop_prefix)
+        live_share_max = self.random.choice((0.2, 0.6, 1.0))
+        self.reclaiming = Reclaiming(self.log, self.store, self.states, live_share_max, self.drop_prefix)
 
     def state(self, shard: int) -> StoredState:
         return StoredState(self.store, shard, self.log.shard_state(shard).generation)
@@ -134,8 +134,8 @@ class ReclaimMachine(LogMachine):
             for index in lookup.needed_bodies(self.states[shard].view, 0, 10_000):
                 payload = self.model[shard].entries[index - 1][1]
                 assert self.log.read_slice(shard, index, 0, len(payload)) == payload
-            memory = self.log.shard_state(shard).memory
-            first, (start, _) = first_place(self.store, shard, memory), location_range(shard, 1)
+            memory = self.log.shard_state(shard).storage_id
+            first, (start, _) = first_location(self.store, shard, memory), location_range(shard, 1)
             before = self.store.range(start, location_key(shard, first), 1)
             assert not before, "a pass would begin behind a place there is"
             assert not lookup.needed_bodies(self.states[shard].view, 0, 1, first - 1)

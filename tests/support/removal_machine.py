@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 from tallymq.raftlog.snapshot.stage import sweep
-from tallymq.raftlog.wal.payloads import GIVEN_UP, Base
+from tallymq.raftlog.wal.payloads import DISCARDED, Base
 from tests.support.log_machine import SHARDS
 from tests.support.reclaim_machine import ReclaimMachine
 
@@ -23,7 +23,7 @@ class RemovalMachine(ReclaimMachine):
         """One record, which is durable before anything else is done with the shard; or the power goes before."""
         shard = self.random.choice(SHARDS)
         state = self.log.shard_state(shard)
-        memory = self.random.getrandbits(63) | GIVEN_UP
+        memory = self.random.getrandbits(63) | DISCARDED
         self.log.append_loss(shard, Base(generation=state.generation + 2), memory)
         self.note(("loss", shard, 0, 0, b""))
         self.note(("hard state", shard, 0, state.term, state.voted_for.encode()))

@@ -6,13 +6,13 @@ import pytest
 
 from tallymq.raftlog.apply.replica import Overlay, Replica
 from tallymq.raftlog.storage.keys import applied_key, decode_applied
-from tallymq.raftlog.storage.store import MemoryStore
 from tallymq.raftlog.transport.codec import UnknownEntry, encode_entry
 from tallymq.txn.model.commands import CreateTopic
 from tallymq.txn.model.outcomes import Refusal, TopicMade
 from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries import lookup
 from tests.raftlog.raft.memory_log import MemoryLog
+from tests.support.memory_store import MemoryStore
 
 
 class StallingStore(MemoryStore):

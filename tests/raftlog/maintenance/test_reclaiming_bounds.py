@@ -21,10 +21,10 @@ def test_many_needed_bodies_are_carried_a_few_at_a_time(monkeypatch: pytest.Monk
     monkeypatch.setattr(reclaiming, "ENTRIES_MAX", 15, raising=False)
     monkeypatch.setattr(reclaiming, "COPIES_MAX", 4, raising=False)
     needed = range(1, 60)
-    shard = OneShard(*needed, carry_share=1.0)
+    shard = OneShard(*needed, live_share_max=1.0)
     carried: list[int] = []
     written: list[int] = []
-    carry, write = Reclaiming._carry, shard.store.write
+    carry, write = Reclaiming._copy_live, shard.store.write
 
     def noting_carry(self: Reclaiming, entries: list) -> object:  # type: ignore[type-arg]
         carried.append(len(entries))
@@ -35,7 +35,7 @@ def test_many_needed_bodies_are_carried_a_few_at_a_time(monkeypatch: pytest.Monk
         written.append(sum(value is not None and key[:1] == b"\x03" for key, value in listed))
         return write(listed)
 
-    monkeypatch.setattr(Reclaiming, "_carry", noting_carry)
+    monkeypatch.setattr(Reclaiming, "_copy_live", noting_carry)
     monkeypatch.setattr(shard.store, "write", noting_write)
     assert shard.reclaim(), "files go all the same"
     assert 0 < max(carried) <= 15 + SEGMENT_BYTES // BODY_BYTES, "with what the oldest file has"
@@ -194,9 +194,9 @@ def test_how_long_the_log_is_costs_no_look_at_every_file(monkeypatch: pytest.Mon
 
 def test_what_was_given_up_since_the_look_at_it_is_forgotten_one_in_a_slice(monkeypatch: pytest.MonkeyPatch) -> None:
     needed = range(1, 7)
-    shard = OneShard(*needed, carry_share=1)
+    shard = OneShard(*needed, live_share_max=1)
     shard.reclaim(passes=1)
-    carry, write = Reclaiming._carry, shard.store.write
+    carry, write = Reclaiming._copy_live, shard.store.write
     forgotten = 0
 
     def given_up(self: Reclaiming, entries: list[tuple[int, int, Location]]) -> Iterator[bool]:
@@ -209,7 +209,7 @@ def test_what_was_given_up_since_the_look_at_it_is_forgotten_one_in_a_slice(monk
         forgotten += 1
         return write(pairs)
 
-    monkeypatch.setattr(Reclaiming, "_carry", given_up)
+    monkeypatch.setattr(Reclaiming, "_copy_live", given_up)
     slices = [forgotten]
     while shard.reclaiming.step() is not None:
         slices.append(forgotten)
@@ -221,7 +221,7 @@ def test_of_many_damaged_bodies_a_pass_tells_of_some_and_looks_at_one_in_a_slice
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(reclaiming, "DAMAGED_MAX", 3)
-    shard = OneShard(*range(1, 7), carry_share=1)
+    shard = OneShard(*range(1, 7), live_share_max=1)
     asked: list[int] = []
     slices: list[int] = []
     for index in range(1, 7):
@@ -240,7 +240,7 @@ def test_a_damaged_body_is_read_once_and_told_of_in_each_pass_until_a_repair_has
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A disk that goes bad may hold the loop for half a minute each time."""
-    shard = OneShard(1, carry_share=1)
+    shard = OneShard(1, live_share_max=1)
     damage(shard, 1, 0)
     asked: list[int] = []
     read: list[int] = []

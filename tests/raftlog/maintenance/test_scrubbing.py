@@ -9,7 +9,7 @@ import pytest
 
 from tallymq.raftlog.maintenance import entry_locations, scrubbing
 from tallymq.raftlog.maintenance.scrubbing import Scrubbing, Work
-from tallymq.raftlog.storage.keys import first_place_key, location_key, scrub_key
+from tallymq.raftlog.storage.keys import first_location_key, location_key, scrub_key
 from tallymq.raftlog.storage.locations import Location
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES
 from tallymq.raftlog.wal.segments import segment_name
@@ -65,7 +65,7 @@ def test_whatever_part_of_an_entry_that_raft_has_is_damaged_is_found(at: int) ->
 
 
 def test_behind_the_base_what_is_needed_is_looked_at_and_nothing_else() -> None:
-    shard = OneShard(*NEEDED, carry_share=0.0)
+    shard = OneShard(*NEEDED, live_share_max=0.0)
     shard.drop_prefix(0, 60)
     shard.flush()
     for index in (7, 8, 30, 50, 59):
@@ -163,7 +163,7 @@ def test_a_piece_of_work_is_bounded() -> None:
 def test_where_it_is_lies_apart_from_all_other_keys_and_none_means_the_beginning() -> None:
     shard = OneShard()
     assert scrub_key() == b"\x08"
-    assert first_place_key(0xFFFF) < scrub_key()
+    assert first_location_key(0xFFFF) < scrub_key()
     assert scrubbed(shard).finished_ms == 0
 
 

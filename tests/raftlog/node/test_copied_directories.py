@@ -45,10 +45,10 @@ def listen_for(cluster: Growing, *names: str) -> list[bytes]:
     return heard
 
 
-async def told_off(cluster: Growing, folder: Path, name: str, *by: str, is_told: bool = False) -> None:
+async def told_off(cluster: Growing, folder: Path, name: str, *by: str, is_attributed: bool = False) -> None:
     """Start a node of that name on a copy: these refuse it, and hear nothing that it says.
 
-    `is_told`: that it has another directory or an old copy, so that it ends.
+    `is_attributed`: that it has another directory or an old copy, so that it ends.
     """
     original = cluster.hosts.pop(name, None)
     for shard in SHARDS:
@@ -60,7 +60,7 @@ async def told_off(cluster: Growing, folder: Path, name: str, *by: str, is_told:
     del cluster.hosts[name]
     ended = cluster.ears[name].reasons
     await until(lambda: ended or refusals(cluster, *by) >= before + 2 * len(by), "the copy to be refused by all")
-    assert bool(ended) == is_told
+    assert bool(ended) == is_attributed
     assert all("the command that this prints, with an empty data directory" in reason for reason in ended)
     assert not copy.connected_peers()
     assert not any(shard.is_leader for shard in copy.shards.values())
@@ -84,7 +84,7 @@ async def test_a_second_process_on_a_copy_is_refused_while_the_node_runs(
         if is_of_this_start:
             # As a snapshot of its volume has it: to the peers it looks like the node's next start.
             shutil.copy(tmp_path / "n1" / STARTS_FILE, tmp_path / "copy" / "n1")
-        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_told=not is_of_this_start)
+        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_attributed=not is_of_this_start)
         assert cluster.hosts["n1"].connected_peers() == {"n2", "n3"}
         await load.more()
         await load.end()
@@ -102,9 +102,9 @@ async def test_an_old_copy_is_refused_also_when_the_node_is_away(tmp_path: Path,
         await until(lambda: not any("n1" in host.connected_peers() for host in cluster.hosts.values()))
         for _ in range(starts_alone):
             count_start(tmp_path / "copy" / "n1")
-        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_told=True)
+        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_attributed=True)
         # Whatever the others remember by then.
-        with pytest.raises(DirectoryRefused, match=r"two copies that n1 has run with: node n[23] has met the other"):
+        with pytest.raises(DirectoryRefused, match=r"two copies that n1 has run with: node n[23] has seen the other"):
             await cluster.start_one("n1", tmp_path / "copy")
         await cluster.start("n1")
         await until(lambda: cluster.hosts["n1"].connected_peers() == {"n2", "n3"})
@@ -150,7 +150,7 @@ async def test_a_copy_of_before_the_node_was_added_again_is_refused(tmp_path: Pa
         for name in ("n2", "n3"):
             await cluster.stop(name)
         await cluster.start("n2", "n3")
-        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_told=True)
+        await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_attributed=True)
         await cluster.start("n1")
         for shard in SHARDS:
             assert await cluster.publish(shard, 100 + shard) == before[shard] + 1

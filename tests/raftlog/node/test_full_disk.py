@@ -28,7 +28,7 @@ from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings, Space
 from tallymq.raftlog.settings import HostSettings
 from tallymq.raftlog.storage.rocks import MERGE_BYTES_MAX
 from tallymq.raftlog.wal.log import NodeLog
-from tallymq.raftlog.wal.recovery import ROOMY_FILES, SMALL_SHARE
+from tallymq.raftlog.wal.recovery import FULL_SIZE_SEGMENTS_MIN, SMALL_SHARE
 from tallymq.txn.model import commands
 from tallymq.txn.model import commands as commands_nodes
 from tallymq.txn.model.outcomes import Stored
@@ -227,7 +227,7 @@ async def test_a_node_that_starts_below_its_least_room_refuses_writes_from_the_f
 async def test_a_copy_that_waits_for_room_has_the_node_give_back_what_it_can(tmp_path: Path) -> None:
     async with running(settings_for(tmp_path)) as host:
         assert not host.reclaiming._reclaiming.is_pressed
-        assert not host.snapshots._intake.may_come(1, 1 << 60, has_begun=False)
+        assert not host.snapshots._intake.admit(1, 1 << 60, has_begun=False)
         await until(lambda: host.reclaiming._reclaiming.is_pressed)
         host.reclaiming._took_s = 10
         assert host.reclaiming._rest_s() == 100, "that may last for days"
@@ -236,7 +236,7 @@ async def test_a_copy_that_waits_for_room_has_the_node_give_back_what_it_can(tmp
 def test_where_little_room_is_left_the_log_does_not_reserve_what_the_store_needs_to_merge_its_files() -> None:
     disk = MemoryDisk()
     log = open_log(disk, PowerCutStore(), segment_bytes=MIB)
-    disk.capacity = disk.used_bytes() + ROOMY_FILES * MIB
+    disk.capacity = disk.used_bytes() + FULL_SIZE_SEGMENTS_MIN * MIB
     for size in (MIB - 20_000, MIB - 20_000, 15_000):
         append(log, 0, bytes(size))
         finish_round(log)
@@ -310,7 +310,7 @@ async def test_a_follower_whose_log_is_full_takes_nothing_more_and_goes_on_with_
             raise OSError(errno.ENOSPC, "No space left on device")
 
         with monkeypatch.context() as full:
-            full.setattr(log._writer, "_room", no_room)
+            full.setattr(log._writer, "_find_target", no_room)
             number = 0
             while handle.last_index - host.shards[0].last_index < 60:
                 number += 1

@@ -52,7 +52,7 @@ async def test_a_damaged_shard_is_rebuilt_by_itself_and_counts_again(tmp_path: P
         await cluster.start("n2")
         damaged = cluster.hosts["n2"]
         # It may have been added anew by now.
-        assert [shard for shard in range(4) if damaged._opened.log.shard_state(shard).memory] == [1]
+        assert [shard for shard in range(4) if damaged._opened.log.shard_state(shard).storage_id] == [1]
         for shard in (0, 2, 3, 1):
             assert await cluster.publish(shard, 9_000 + shard) > 0
         handle = await cluster.led(1)
@@ -104,7 +104,7 @@ async def test_a_node_that_was_told_not_to_rebuild_says_what_is_damaged_and_does
     async with a_cluster(tmp_path, **LASTING, rebuilds_damaged=False) as cluster:
         await filled(cluster)
         flip(await killed(cluster, "n2"), 1, Kind.ENTRY)
-        with pytest.raises(LogDamaged, match="The log is damaged: up to byte"):
+        with pytest.raises(LogDamaged, match="The log is damaged: it had been synced up to byte"):
             await cluster.start("n2")
         for shard in range(4):
             assert await cluster.publish(shard, 9_000 + shard) > 0
@@ -121,5 +121,5 @@ async def test_a_node_alone_says_what_is_damaged_and_does_not_start(tmp_path: Pa
     await asyncio.to_thread(shutil.rmtree, tmp_path / "n1")
     (tmp_path / "copy").rename(tmp_path / "n1")
     flip(tmp_path / "n1", 1, Kind.ENTRY)
-    with pytest.raises(LogDamaged, match="The log is damaged: up to byte"):
+    with pytest.raises(LogDamaged, match="The log is damaged: it had been synced up to byte"):
         await Host.start(settings, Ear(), "test")

@@ -19,7 +19,7 @@ class ShardLogInMemory:
     base_term: int = 0
     generation: int = 0
     configuration: bytes = b""
-    memory: int = 0
+    storage_id: int = 0
 
     def holds(self, index: int) -> bool:
         return self.base_index < index <= self.last_index
@@ -50,7 +50,7 @@ class ShardLogInMemory:
             assert record[1] > self.base_index, "entries below the base are never truncated"
             del self.entries[record[1] - 1 :]
         elif kind == "loss":
-            _, index, self.memory, self.generation = record
+            _, index, self.storage_id, self.generation = record
             del self.entries[index:]
             self.base_index, self.base_term = index, self.entries[-1][0] if index else 0
         elif kind == "base":
@@ -141,7 +141,7 @@ class MemoryLog:
             return state.base_term
         return state.entries[index - 1][0] if state.holds(index) else None
 
-    def round_of(self, shard, index):
+    def group_commit_of(self, shard, index):
         self._must_hold(shard, index)
         return self._rounds[shard][index - 1]
 
@@ -165,7 +165,7 @@ class MemoryLog:
     def location_pair(self, shard, index):
         return b"\x03%d/%d" % (shard, index), b"somewhere"
 
-    def let_go(self, shard) -> None:
+    def unpin_pre_reset(self, shard) -> None:
         self.let_gone.append(shard)
 
     # Called by the host and the disk

@@ -9,7 +9,7 @@ from tallymq.raftlog.membership import AddLearner, Demote, Promote, Remove, node
 from tallymq.raftlog.node.placement import Wished, is_as_wished, next_change
 from tallymq.raftlog.raft.messages import AppendEntries, RemovalNotice, RequestVote
 from tallymq.raftlog.settings import Member
-from tallymq.raftlog.wal.payloads import GIVEN_UP
+from tallymq.raftlog.wal.payloads import DISCARDED
 from tests.raftlog.raft.test_added_again import redone
 from tests.raftlog.raft.test_membership import beat, change, settle
 from tests.raftlog.raft.test_rejoin import lose, promises, regained, started
@@ -106,8 +106,8 @@ def test_a_shard_that_moves_under_faults_loses_nothing_and_leaves_nothing_behind
         desired = set(chance.sample("abcde", 3))
     world.check_all()
     assert len(world.acknowledged) > 10
-    storage_ids = [node.log.shard_state(SHARD).memory for node in world.nodes.values()]
-    assert any(storage_id >= GIVEN_UP for storage_id in storage_ids)
+    storage_ids = [node.log.shard_state(SHARD).storage_id for node in world.nodes.values()]
+    assert any(storage_id >= DISCARDED for storage_id in storage_ids)
 
 
 def taken_away() -> tuple[World, Node, Node]:
@@ -146,7 +146,7 @@ def test_a_node_that_gave_up_its_replica_promises_nothing_and_can_be_readded() -
         assert node.consensus.health == "ok", "nothing was damaged"
     place = leader.consensus.configuration.place_on("c")
     assert place is not None
-    assert (place.memory, node.consensus.member) == (node.log.shard_state(SHARD).memory, place.member)
+    assert (place.memory, node.consensus.member) == (node.log.shard_state(SHARD).storage_id, place.member)
     assert node.state == leader.state
     assert not node.consensus.is_removed
 

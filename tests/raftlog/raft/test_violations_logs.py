@@ -13,13 +13,13 @@ from pysyncobj.serializer import SERIALIZER_STATE
 from tallymq.raftlog.membership import AddLearner, Refusal
 from tallymq.raftlog.raft.consensus import ProposalKind
 from tallymq.raftlog.storage.locations import Location, decode_location, encode_location
-from tallymq.raftlog.storage.store import MemoryStore
 from tallymq.raftlog.wal.payloads import Position, SegmentStart, decode_segment, encode_segment
 from tallymq.raftlog.wal.shard_log import ShardLog
 from tests.raftlog.raft.stock import StockWorld
 from tests.raftlog.raft.world import SHARD, Node, World
 from tests.support.logs import append, apply_all, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
+from tests.support.memory_store import MemoryStore
 
 
 class Killed(BaseException):

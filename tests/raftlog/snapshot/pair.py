@@ -20,7 +20,7 @@ from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapsho
 from tallymq.raftlog.storage.keys import applied_range, location_range, stage_key, state_range
 from tallymq.raftlog.transport.codec import encode_entry
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
-from tallymq.raftlog.wal.payloads import GIVEN_UP
+from tallymq.raftlog.wal.payloads import DISCARDED
 from tallymq.txn.model.commands import Command, Decide, Decision, EnsureQueue, Prepare, Publish
 from tallymq.txn.model.outcomes import Refusal
 from tallymq.txn.model.types import Batch, Identity
@@ -86,7 +86,7 @@ class Place:
     def give_up(self) -> None:
         assert self.journal is not None
         self.is_left_over = False
-        self.journal.give_up(GIVEN_UP | 7)
+        self.journal.give_up(DISCARDED | 7)
 
     def given_up(self) -> None:
         assert self.journal is not None

@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq.raftlog.errors import Taken
-from tallymq.raftlog.snapshot.admission import FULL_MS_MAX, MARGIN_COPIES, MARGIN_SHARE, Intake
+from tallymq.raftlog.snapshot.admission import FULL_MS_MAX, MARGIN_REPLICAS, MARGIN_SHARE, Intake
 from tallymq.raftlog.snapshot.messages import Ack, Offer, Pieces, Refused
 from tests.raftlog.snapshot.pair import Pair2, check_equal, fill, is_done, started
 
@@ -43,7 +43,7 @@ def test_a_copy_that_does_not_fit_is_refused_and_begins_once_it_does() -> None:
     wait(pair, 50)
     assert count(pair, Pieces) == 0
     assert pair.b.snapshots.receiver.stage is None
-    pair.b.free_bytes = (MARGIN_COPIES + 2) * offered_bytes(pair)
+    pair.b.free_bytes = (MARGIN_REPLICAS + 2) * offered_bytes(pair)
     wait(pair, 50)
     check_equal(pair)
 
@@ -114,21 +114,21 @@ def test_a_node_that_counts_gets_its_snapshot_on_a_full_disk_too(has_state: bool
 def test_what_is_still_to_come_of_others_is_not_free() -> None:
     intake = Intake(lambda: None, lambda: 100 * GIB, 400 * GIB, lambda: 0)
     margin = 400 // MARGIN_SHARE
-    assert intake.may_come(1, 50 * GIB, has_begun=False)
-    assert not intake.may_come(2, (51 - margin) * GIB, has_begun=False)
-    assert intake.may_come(2, (50 - margin) * GIB, has_begun=False)
-    assert intake.may_come(1, 50 * GIB, has_begun=False), "it has its room"
-    assert not intake.may_come(3, 20 * GIB, has_begun=False)
-    intake.came(1, 20 * GIB)
-    assert intake.may_come(3, 20 * GIB, has_begun=False)
-    assert intake.may_come(4, 90 * GIB, has_begun=True), "begun before a restart"
+    assert intake.admit(1, 50 * GIB, has_begun=False)
+    assert not intake.admit(2, (51 - margin) * GIB, has_begun=False)
+    assert intake.admit(2, (50 - margin) * GIB, has_begun=False)
+    assert intake.admit(1, 50 * GIB, has_begun=False), "it has its room"
+    assert not intake.admit(3, 20 * GIB, has_begun=False)
+    intake.note_received(1, 20 * GIB)
+    assert intake.admit(3, 20 * GIB, has_begun=False)
+    assert intake.admit(4, 90 * GIB, has_begun=True), "begun before a restart"
     for shard in (1, 2, 3, 4):
         intake.ended(shard)
-    assert intake.may_come(5, 80 * GIB, has_begun=False)
+    assert intake.admit(5, 80 * GIB, has_begun=False)
 
 
 def test_what_is_small_fits_on_a_disk_that_is_nearly_full() -> None:
     intake = Intake(lambda: None, lambda: GIB, 1000 * GIB, lambda: 0)
-    assert intake.may_come(1, 1 << 20, has_begun=False)
-    assert not intake.may_come(2, GIB // 2, has_begun=False)
-    assert intake.may_come(3, 0, has_begun=False), "an earlier version does not say how much comes"
+    assert intake.admit(1, 1 << 20, has_begun=False)
+    assert not intake.admit(2, GIB // 2, has_begun=False)
+    assert intake.admit(3, 0, has_begun=False), "an earlier version does not say how much comes"

@@ -31,7 +31,7 @@ def is_gone(node: Node) -> bool:
 
 def whole(node: Node) -> tuple[object, ...]:
     state = node.log.shard_state(SHARD)
-    return state.memory, state.last_index, node.applied, node.state()
+    return state.storage_id, state.last_index, node.applied, node.state()
 
 
 def test_a_copy_that_was_taken_away_goes_and_comes_back_by_a_snapshot() -> None:
@@ -39,7 +39,7 @@ def test_a_copy_that_was_taken_away_goes_and_comes_back_by_a_snapshot() -> None:
     assert not is_gone(pair.b)
     pair.b.place.is_left_over = True
     pair.run(lambda: is_gone(pair.b))
-    assert pair.b.log.shard_state(SHARD).memory
+    assert pair.b.log.shard_state(SHARD).storage_id
     assert pair.b.installed == 0
     pair.a.snapshots.behind("b")
     pair.run(lambda: is_done(pair))
@@ -144,10 +144,10 @@ def test_a_snapshot_that_is_being_switched_to_comes_first(monkeypatch: pytest.Mo
         pair.b.place.is_left_over = True
         for _ in range(10):
             pair.step()
-        assert not pair.b.log.shard_state(SHARD).memory
+        assert not pair.b.log.shard_state(SHARD).storage_id
     pair.run(lambda: is_gone(pair.b))
     assert pair.b.place.restored_to == [pair.a.applied]
-    assert pair.b.log.shard_state(SHARD).memory
+    assert pair.b.log.shard_state(SHARD).storage_id
 
 
 @pytest.mark.parametrize("power", [False, True])
@@ -165,7 +165,7 @@ def test_killed_at_any_step_the_copy_is_there_as_a_whole_or_gone_as_a_whole(powe
         except CrashError:
             disarm(pair)
             node = pair.crash("b", power=power)
-            is_out = node.log.shard_state(SHARD).memory != 0
+            is_out = node.log.shard_state(SHARD).storage_id != 0
             seen.add(is_out)
             assert is_out or whole(node) == old
             assert not is_out or (node.log.shard_state(SHARD).last_index, node.applied) == (0, 0)

@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.snapshot.awaited import WAIT_MS_MAX
 from tallymq.raftlog.snapshot.messages import BodyFound, BodyWanted, Envelope, Offer
-from tallymq.raftlog.snapshot.repair import LEFT_OUT_AT_ONCE, WANTED_MAX
+from tallymq.raftlog.snapshot.repair import OMITTED_IN_FLIGHT_MAX, WANTED_MAX
 from tallymq.raftlog.snapshot.settings import NEVER_MS, SnapshotSettings
+from tallymq.raftlog.snapshot.source import WAIT_MS_MAX
 from tallymq.raftlog.storage.keys import location_key
 from tallymq.raftlog.storage.locations import decode_location
 from tallymq.raftlog.wal.records import HEADER_BYTES
@@ -314,13 +314,13 @@ def left_out(count: int) -> tuple[Pair2, dict[Reference, bytes]]:
     whole = {reference: pair.a.read(reference) for reference in references(pair.a)}
     for reference in whole:
         forget_place(pair.b, reference)
-        pair.b.snapshots.repair.left_out(reference.index)
+        pair.b.snapshots.repair.note_omitted(reference.index)
     return pair, whole
 
 
 def test_no_more_of_what_a_snapshot_left_out_is_asked_for_than_a_link_holds() -> None:
     pair, whole = left_out(60)
-    pair.answers_bytes_max = LEFT_OUT_AT_ONCE * (max(map(len, whole.values())) + 200)
+    pair.answers_bytes_max = OMITTED_IN_FLIGHT_MAX * (max(map(len, whole.values())) + 200)
     pair.run(lambda: pair.b.snapshots.next_deadline_ms == NEVER_MS)
     assert {reference: pair.b.read(reference) for reference in whole} == whole
     assert len([message for _, message in pair.sent if isinstance(message, BodyWanted)]) == len(whole)
@@ -339,7 +339,7 @@ def test_what_a_snapshot_left_out_is_not_asked_for_before_it_is_applied_and_not_
     pair, _ = left_out(2)
     fill(pair.a, 1, first=4)
     index = pair.a.applied
-    pair.b.snapshots.repair.left_out(index)
+    pair.b.snapshots.repair.note_omitted(index)
     pair.run(lambda: pair.b.snapshots.next_deadline_ms == NEVER_MS)
     fill(pair.b, 1, first=4)
     (reference,) = [found for found in references(pair.b) if found.index == index]

@@ -25,7 +25,7 @@ def test_what_disk_or_store_do_not_take_is_sent_once(stuck: str, monkeypatch: py
         for number in range(4_000):
             pair.step()
             if number % 50 == 0 and "given up" in stuck:
-                node.snapshots.receiver.begin_anew()
+                node.snapshots.receiver.discard_stage()
             if pair.a.place.done:
                 pair.a.place.done.clear()
                 pair.a.snapshots.behind("b")

@@ -96,7 +96,7 @@ def test_a_directory_keeps_its_number_of_copies_and_one_of_an_earlier_version_ha
     found = json.loads((tmp_path / "all" / "node.json").read_text(encoding="utf-8"))
     assert "copies" not in found, "an earlier version opens it, and this one opens an earlier one's"
     (tmp_path / "some" / "node.json").write_text(json.dumps(found | {"format": 2}), encoding="utf-8")
-    with pytest.raises(DirectoryDamaged, match="does not say how many copies"):
+    with pytest.raises(DirectoryDamaged, match="does not say how many replicas"):
         DataDirectory(tmp_path / "some", **identity, copies=3)
 
 
@@ -133,7 +133,7 @@ def test_a_directory_that_does_not_say_who_founded_the_cluster_is_refused(
     identity = json.loads((tmp_path / "node.json").read_text(encoding="utf-8"))
     del identity["founders"]
     (tmp_path / "node.json").write_text(json.dumps(identity | change), encoding="utf-8")
-    with pytest.raises(DirectoryFormatUnknown, match="does not say who founded the cluster"):
+    with pytest.raises(DirectoryFormatUnknown, match="does not list the bootstrap members"):
         DataDirectory(tmp_path, node="a", cluster="c", shard_count=4, founders=["a"])
 
 

@@ -14,9 +14,9 @@ from tallymq.raftlog.apply import replica
 from tallymq.raftlog.apply.replica import LOOKS_MAX, Overlay, ShardView
 from tallymq.raftlog.storage import empty_ranges, rocks
 from tallymq.raftlog.storage.keys import state_key
-from tallymq.raftlog.storage.store import MemoryStore
 from tallymq.txn.model import keys
 from tests.raftlog.node.traffic import running, settings_for
+from tests.support.memory_store import MemoryStore
 
 SHARD, GENERATION = 3, 1
 SEAT = keys.cursor_id_of(1, 0, 1)
@@ -83,7 +83,7 @@ def test_a_look_finds_what_is_there_whatever_was_written_and_deleted(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chooser = random.Random(seed)
-    monkeypatch.setattr(empty_ranges, "GAPS_MAX", chooser.choice((1, 5, 100)))
+    monkeypatch.setattr(empty_ranges, "RANGES_MAX", chooser.choice((1, 5, 100)))
     monkeypatch.setattr(replica, "LOOKS_MAX", chooser.choice((1, 2, 100)))
     monkeypatch.setattr(replica, "FIRST_LOOKS_MAX", chooser.choice((1, 2, 100)))
     store, known = MemoryStore(), empty_ranges.Gaps()
@@ -168,7 +168,7 @@ def test_who_looks_over_thousands_of_gaps_asks_the_store_a_few_times() -> None:
 
 
 def test_what_is_of_use_is_remembered_while_much_else_is_looked_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(empty_ranges, "GAPS_MAX", 10)
+    monkeypatch.setattr(empty_ranges, "RANGES_MAX", 10)
     store = Marking()
     known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
@@ -264,7 +264,7 @@ def test_who_looks_for_the_next_key_behind_thousands_of_gaps_asks_the_store_so_o
 async def test_what_a_node_remembers_does_not_grow_with_its_shards(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(empty_ranges, "GAPS_MAX", 10)
+    monkeypatch.setattr(empty_ranges, "RANGES_MAX", 10)
     async with running(settings_for(tmp_path)) as host:
         for shard in host.shards.values():
             for key_hash in range(0, 100, 2):

@@ -67,7 +67,7 @@ def test_many_pieces_and_large_ones_are_written_whole(tmp_path: Path) -> None:
     file.close()
 
 
-def test_names_are_made_renamed_and_removed(tmp_path: Path) -> None:
+def test_files_are_created_listed_and_removed(tmp_path: Path) -> None:
     disk = RealDisk(tmp_path / "log")
     disk.create("b").close()
     disk.create("a").close()
@@ -75,12 +75,11 @@ def test_names_are_made_renamed_and_removed(tmp_path: Path) -> None:
         disk.create("a")
     (tmp_path / "log" / "folder").mkdir()
     assert disk.names() == ["a", "b"]
-    disk.rename("b", "c")
     disk.remove("a")
     disk.synchronize_names()
-    assert disk.names() == ["c"]
+    assert disk.names() == ["b"]
     with pytest.raises(FileNotFoundError):
-        disk.open("b")
+        disk.open("a")
     assert disk.free_bytes() > 0
 
 

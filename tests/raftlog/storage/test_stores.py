@@ -20,7 +20,8 @@ from tallymq.raftlog.storage.keys import (
     state_range_end,
 )
 from tallymq.raftlog.storage.rocks import MERGE_BYTES_MAX, RocksSettings, RocksStore
-from tallymq.raftlog.storage.store import MemoryStore, Pair, Store
+from tallymq.raftlog.storage.store import Pair, Store
+from tests.support.memory_store import MemoryStore
 from tests.support.waiting import wait_for
 
 
@@ -194,7 +195,7 @@ def test_a_stalled_write_fails_at_once_and_is_taken_later(tmp_path: Path) -> Non
             assert store.get(b"k%08d" % number) is None
             assert stalled < 1_000
             store.flush()
-            store.compact()
+            store._open().compact_range(None, None)
     assert stalled > 0
     assert len(store.range(b"k", b"l", 10_000)) == 3_000
     store.close()
@@ -228,7 +229,7 @@ def test_reading_a_key_of_a_large_file_does_not_read_the_whole_index(tmp_path: P
     for _ in range(2):  # Of one file alone RocksDB would keep what it knows.
         store.write([(key, bytes(4_000)) for key in keys])
         store.flush()
-    store.compact()
+    store._open().compact_range(None, None)
     before = read_bytes()
     for key in keys[::30]:
         assert store.get(key) == bytes(4_000)

@@ -11,7 +11,6 @@ import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, DirectoryFormatUnknown, LogDamaged
 from tallymq.raftlog.storage.keys import applied_key, location_key, log_mark_key
-from tallymq.raftlog.storage.store import MemoryStore
 from tallymq.raftlog.wal.checkpoint import decode_mark, encode_mark
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, encode_header, peek_header
 from tallymq.raftlog.wal.segments import parse_segment_name, segment_name
@@ -20,6 +19,7 @@ from tests.raftlog.wal.test_freeing import OneShard
 from tests.support.log_machine import Model, observed
 from tests.support.logs import append, apply_all, entries, finish_round, open_log
 from tests.support.memory_disk import Content, MemoryDisk, MemoryFile
+from tests.support.memory_store import MemoryStore
 
 
 def sealed_log(store: MemoryStore, *, flushed: bool) -> tuple[MemoryDisk, Model]:
@@ -221,7 +221,7 @@ def test_a_log_with_a_segment_missing_in_the_middle_is_damage() -> None:
 def test_a_lost_log_beside_a_flushed_store_is_damage() -> None:
     store = MemoryStore()
     sealed_log(store, flushed=True)
-    with pytest.raises(LogDamaged, match="is not there"):
+    with pytest.raises(LogDamaged, match="is missing"):
         open_log(MemoryDisk(), store)
 
 
@@ -235,7 +235,7 @@ def test_a_log_that_ends_before_what_was_applied_is_damage() -> None:
     append(log, 0, b"second")
     finish_round(log)
     apply_all(log, store, 0, 2)
-    with pytest.raises(LogDamaged, match="do not meet"):
+    with pytest.raises(LogDamaged, match="do not match"):
         open_log(earlier, store, seed=2)
 
 
@@ -244,17 +244,17 @@ def test_a_store_that_holds_what_no_version_writes_is_damage(key: bytes) -> None
     store = MemoryStore()
     disk, _ = sealed_log(store, flushed=True)
     store.write([(key, b"short")])
-    with pytest.raises(LogDamaged, match="what no version of TallyMQ writes"):
+    with pytest.raises(LogDamaged, match="contains invalid data"):
         open_log(disk, store)
 
 
-@pytest.mark.parametrize("start_round", [0, (1 << 64) - 1])
-def test_a_mark_of_a_round_that_cannot_be_is_damage(start_round: int) -> None:
+@pytest.mark.parametrize("start_group_commit", [0, (1 << 64) - 1])
+def test_a_mark_of_a_round_that_cannot_be_is_damage(start_group_commit: int) -> None:
     store = MemoryStore()
     disk, _ = sealed_log(store, flushed=True)
     mark = decode_mark(store.get(log_mark_key()) or b"")
-    store.write([(log_mark_key(), encode_mark(replace(mark, start_round=start_round)))])
-    with pytest.raises(LogDamaged, match="what no version of TallyMQ writes"):
+    store.write([(log_mark_key(), encode_mark(replace(mark, start_group_commit=start_group_commit)))])
+    with pytest.raises(LogDamaged, match="contains invalid data"):
         open_log(disk, store)
 
 
@@ -284,7 +284,7 @@ def test_a_body_that_imitates_rounds_is_never_taken_for_them() -> None:
     for number in range(4):
         offset = (3 + number) * BLOCK_BYTES
         stated = (100).to_bytes(8, "little") + (9).to_bytes(8, "little") + (0).to_bytes(8, "little")
-        header, _ = encode_header(guessed, 0, offset, Kind.ROUND, (stated,), len(stated), index=number + 3)
+        header, _ = encode_header(guessed, 0, offset, Kind.GROUP_COMMIT, (stated,), len(stated), index=number + 3)
         blocks.append((header + stated).ljust(BLOCK_BYTES, b"\0"))
     # Behind the round's own record, which counts one shard's records here and in the round before.
     before = bytes(BLOCK_BYTES - 64 - 16 - 40)

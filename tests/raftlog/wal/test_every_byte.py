@@ -6,8 +6,7 @@ from random import Random
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, LogDamaged
-from tallymq.raftlog.storage.store import MemoryStore
-from tallymq.raftlog.wal.checkpoint import LogMark
+from tallymq.raftlog.wal.checkpoint import Checkpoint
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.payloads import NOWHERE, Position
 from tallymq.raftlog.wal.reader import LogReader
@@ -15,6 +14,7 @@ from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind, round_up
 from tallymq.raftlog.wal.segments import Segments
 from tests.support.logs import append, apply_all, finish_round, open_log
 from tests.support.memory_disk import Content, MemoryDisk
+from tests.support.memory_store import MemoryStore
 
 SHARDS = (0, 5)
 LOG_BYTES = 1 << 20
@@ -33,13 +33,15 @@ class OneMib:
         ((self.name, content),) = disk.files.items()
         self.data = bytes(content.data[:LOG_BYTES])
         self.places: list[tuple[int, int, int]] = []
-        self.marks = {0: LogMark(start=Position(1, 0), start_round=1, start_crc=0, synced=NOWHERE)}
+        self.marks = {0: Checkpoint(start=Position(1, 0), start_group_commit=1, start_crc=0, synced=NOWHERE)}
         crc = 0
         for found in LogReader(self.until(LOG_BYTES)[1], self.marks[0]).records():
-            if found.record.kind == Kind.ROUND:
+            if found.record.kind == Kind.GROUP_COMMIT:
                 start = Position(1, found.record.offset)
-                self.marks[found.round] = LogMark(start=start, start_round=found.round, start_crc=crc, synced=NOWHERE)
-            self.places.append((found.record.offset, found.record.end, found.round))
+                self.marks[found.group_commit] = Checkpoint(
+                    start=start, start_group_commit=found.group_commit, start_crc=crc, synced=NOWHERE
+                )
+            self.places.append((found.record.offset, found.record.end, found.group_commit))
             crc = found.record.crc
 
     def until(self, end: int) -> tuple[Content, Segments]:
@@ -79,7 +81,7 @@ def flip_between_rounds(log: OneMib, step: int) -> int:
     return flipped
 
 
-def offsets_read(segments: Segments, mark: LogMark) -> list[int]:
+def offsets_read(segments: Segments, mark: Checkpoint) -> list[int]:
     return [seen.record.offset for seen in LogReader(segments, mark).records()]
 
 

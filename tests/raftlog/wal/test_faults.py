@@ -5,9 +5,9 @@ import errno
 import pytest
 
 from tallymq.raftlog.errors import LogFull, LogWriteFailed, SyncFailed
-from tallymq.raftlog.storage.store import MemoryStore
 from tests.support.logs import append, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
+from tests.support.memory_store import MemoryStore
 
 
 def fail(disk: MemoryDisk, operation: str, number: int) -> None:
@@ -64,7 +64,7 @@ def test_a_disk_that_is_full_at_start_is_said_so_and_nothing_is_lost() -> None:
     full = disk.killed()
     full.create("somebody else's").allocate(1 << 20)
     full.capacity = (1 << 20) + 3 * 4096
-    with pytest.raises(LogFull, match="no room"):
+    with pytest.raises(LogFull, match="too full"):
         open_log(full, MemoryStore(), seed=2)
     full.capacity = 1 << 30
     assert entries(open_log(full, MemoryStore(), seed=3), 0) == [b"kept"]
@@ -157,16 +157,16 @@ def test_what_a_caller_may_not_do_is_refused_and_changes_nothing() -> None:
     before = log.shard_state(0)
     with pytest.raises(ValueError, match="cannot follow"):
         log.append_entry(0, 3, 1, [b"gap"])
-    with pytest.raises(ValueError, match="not 5"):
+    with pytest.raises(ValueError, match="cannot truncate shard 0 at 5"):
         log.append_truncate(0, 5)
     with pytest.raises(ValueError, match="not written"):
         log.location_pair(0, 1)
     log.append_hard_state(0, 4, "a")
-    with pytest.raises(ValueError, match="term 4"):
+    with pytest.raises(ValueError, match="cannot decrease from 4 to 3"):
         log.append_hard_state(0, 3, "a")
     finish_round(log)
     log.applied(0, 1)
-    with pytest.raises(ValueError, match="not 1"):
+    with pytest.raises(ValueError, match="cannot truncate shard 0 at 1"):
         log.append_truncate(0, 1)
     assert log.shard_state(0).last_index == before.last_index
     with pytest.raises(IndexError):

@@ -6,17 +6,17 @@ from random import Random
 import pytest
 
 from tallymq.raftlog.maintenance import entry_locations
-from tallymq.raftlog.maintenance.entry_locations import about_bytes, first_place, note_first_place
+from tallymq.raftlog.maintenance.entry_locations import about_bytes, first_location, note_first_location
 from tallymq.raftlog.maintenance.scrubbing import Scrubbing
 from tallymq.raftlog.storage import keys
-from tallymq.raftlog.storage.keys import INDEX_MAX, first_place_key, location_key, location_range
+from tallymq.raftlog.storage.keys import INDEX_MAX, first_location_key, location_key, location_range
 from tallymq.raftlog.storage.locations import Location, encode_location
-from tallymq.raftlog.storage.store import MemoryStore
-from tallymq.raftlog.wal.payloads import GIVEN_UP, Base
+from tallymq.raftlog.wal.payloads import DISCARDED, Base
 from tallymq.txn.model.keys import body_key
 from tallymq.txn.queries import lookup
 from tests.raftlog.wal.test_freeing import BODY_BYTES, COUNT, OneShard
 from tests.support.logs import append, finish_round
+from tests.support.memory_store import MemoryStore
 
 SPAN = 10
 
@@ -65,7 +65,7 @@ def test_a_page_asks_the_store_for_few_indexes_wherever_they_lie(
     shard = OneShard(1, 95)
     shard.reclaim()
     if is_given_up:
-        shard.log.append_loss(0, Base(generation=2), GIVEN_UP | 5)
+        shard.log.append_loss(0, Base(generation=2), DISCARDED | 5)
     asked = looked_at(shard, monkeypatch, run)
     assert len(asked) > COUNT // SPAN
     bounded = [(first, end) for first, end in asked if end < INDEX_MAX]
@@ -90,7 +90,7 @@ def test_a_pass_begins_where_the_last_one_found_the_first_place_also_after_a_sta
 ) -> None:
     shard = OneShard(95)
     shard.reclaim()
-    first = first_place(shard.store, 0, 0)
+    first = first_location(shard.store, 0, 0)
     assert SPAN < first <= 95
     assert min(begin for begin, _ in looked_at(shard, monkeypatch)) == first
     shard.attach(shard.reopen())
@@ -118,10 +118,10 @@ def test_a_pass_goes_on_where_it_was_after_the_store_took_nothing_for_a_moment(
 
 def test_a_first_place_that_cannot_be_read_costs_one_pass_from_the_beginning() -> None:
     shard = OneShard(95)
-    shard.store.write([(first_place_key(0), b"\1")])
-    assert first_place(shard.store, 0, 0) == 1
+    shard.store.write([(first_location_key(0), b"\1")])
+    assert first_location(shard.store, 0, 0) == 1
     shard.reclaim()
-    assert SPAN < first_place(shard.store, 0, 0) <= 95
+    assert SPAN < first_location(shard.store, 0, 0) <= 95
 
 
 def test_a_needed_body_without_a_place_holds_the_beginning(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -131,30 +131,30 @@ def test_a_needed_body_without_a_place_holds_the_beginning(monkeypatch: pytest.M
     assert place is not None
     shard.store.write([(location_key(0, 3), None)])
     shard.reclaim()
-    assert first_place(shard.store, 0, 0) <= 3
+    assert first_location(shard.store, 0, 0) <= 3
     assert lookup.needed_bodies(shard.reclaiming._states[0].view, 0, 10) == [3, 60]
 
 
 def test_the_first_place_lies_apart_from_all_other_keys_and_none_means_the_beginning() -> None:
     """An earlier version does not know it, and what it wrote has none."""
     shard = OneShard()
-    assert first_place(shard.store, 0, 0) == 1
-    assert first_place_key(0x0102) == b"\x07\x01\x02"
+    assert first_location(shard.store, 0, 0) == 1
+    assert first_location_key(0x0102) == b"\x07\x01\x02"
     assert keys.decode_index(keys.encode_index(1 << 40)) == (1 << 40, 0)
-    assert keys.decode_index(keys.encode_index(1 << 40, GIVEN_UP | 5)) == (1 << 40, GIVEN_UP | 5)
+    assert keys.decode_index(keys.encode_index(1 << 40, DISCARDED | 5)) == (1 << 40, DISCARDED | 5)
     others = [location_range(0xFFFF, 1), keys.applied_range(), keys.state_range(0, 0, keys.GENERATION_MAX)]
-    assert all(not start <= first_place_key(0xFFFF) < end for start, end in others)
+    assert all(not start <= first_location_key(0xFFFF) < end for start, end in others)
 
 
 def test_what_was_noted_of_a_copy_that_was_given_up_says_nothing_of_the_next_one() -> None:
     """That begins at the first entry again: whatever lies there would be taken for gone, and its files given back."""
     shard = OneShard()
-    note_first_place(shard.store, 0, 0, 1, 50)
-    assert first_place(shard.store, 0, 0) == 50
-    assert first_place(shard.store, 0, GIVEN_UP | 5) == 1
-    assert first_place(shard.store, 0, 7) == 1, "damaged since, and perhaps given up before that"
-    note_first_place(shard.store, 0, GIVEN_UP | 5, 1, 60)
-    assert (first_place(shard.store, 0, GIVEN_UP | 5), first_place(shard.store, 0, GIVEN_UP | 6)) == (60, 1)
+    note_first_location(shard.store, 0, 0, 1, 50)
+    assert first_location(shard.store, 0, 0) == 50
+    assert first_location(shard.store, 0, DISCARDED | 5) == 1
+    assert first_location(shard.store, 0, 7) == 1, "damaged since, and perhaps given up before that"
+    note_first_location(shard.store, 0, DISCARDED | 5, 1, 60)
+    assert (first_location(shard.store, 0, DISCARDED | 5), first_location(shard.store, 0, DISCARDED | 6)) == (60, 1)
 
 
 @pytest.mark.parametrize(("count", "error_percent"), [(1, 0), (2_000, 25), (50_000, 25)])

@@ -7,7 +7,7 @@ from tallymq.raftlog.maintenance.reclaiming import FREE_SHARE, Reclaiming
 from tallymq.raftlog.storage.keys import applied_key, encode_applied, log_mark_key, state_key
 from tallymq.raftlog.wal.checkpoint import decode_mark, encode_mark
 from tallymq.raftlog.wal.log import NodeLog
-from tallymq.raftlog.wal.payloads import GIVEN_UP, Base
+from tallymq.raftlog.wal.payloads import DISCARDED, Base
 from tallymq.raftlog.wal.segments import segment_name
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import encode
@@ -25,7 +25,7 @@ COUNT = 100
 class OneShard:
     """A log of a hundred entries in some ten files, all applied and flushed; `needed` are those somebody refers to."""
 
-    def __init__(self, *needed: int, carry_share: float = 0.5) -> None:
+    def __init__(self, *needed: int, live_share_max: float = 0.5) -> None:
         self.disk, self.store = MemoryDisk(), PowerCutStore()
         self.log = open_log(self.disk, self.store, segment_bytes=SEGMENT_BYTES)
         self.log.append_hard_state(0, 3, "node-b")
@@ -38,14 +38,14 @@ class OneShard:
                 pairs.append((self.body_key(index), encode(BodyState(1))))
             self.store.write(pairs)
         self.log.applied(0, COUNT)
-        self.carry_share = carry_share
+        self.live_share_max = live_share_max
         self.attach(self.log)
         self.flush()
 
     def attach(self, log: NodeLog) -> None:
         self.log = log
         states = {0: StoredState(self.store, 0)}
-        self.reclaiming = Reclaiming(log, self.store, states, self.carry_share, self.drop_prefix)
+        self.reclaiming = Reclaiming(log, self.store, states, self.live_share_max, self.drop_prefix)
 
     def drop_prefix(self, shard: int, index: int) -> None:
         self.log.drop_prefix(shard, index, 3, b"")
@@ -114,7 +114,7 @@ def test_files_go_also_while_the_record_that_gives_a_copy_up_finds_no_room() -> 
     shard.reclaim()
     before = shard.log.flushes.released
     shard.store.write([(shard.body_key(index), None) for index in needed])
-    shard.log.append_loss(0, Base(generation=2), GIVEN_UP | 5)
+    shard.log.append_loss(0, Base(generation=2), DISCARDED | 5)
     while shard.reclaiming.step() is not None:
         pass
     assert shard.log.flushes.released > before + 4
@@ -124,7 +124,7 @@ def test_files_go_also_while_the_record_that_gives_a_copy_up_finds_no_room() -> 
 def test_files_of_which_more_is_needed_stay_unless_room_is_short(spared: int, pressure: str) -> None:
     """Long before new messages are refused half of them may be copied, and nearly all once somebody waits for room."""
     needed = [index for index in range(1, COUNT + 1) if index % spared]
-    shard = OneShard(*needed, carry_share=0.3)
+    shard = OneShard(*needed, live_share_max=0.3)
     assert shard.reclaim() == []
     assert shard.reclaiming.carried_bytes == 0
     setattr(shard.reclaiming, pressure, True)
@@ -235,13 +235,13 @@ def test_a_prefix_is_dropped_only_as_far_as_a_completed_flush_has_it() -> None:
     for index in (1, 2, 3):
         store.write([log.location_pair(0, index), (applied_key(0), encode_applied(index))])
     log.applied(0, 3)
-    with pytest.raises(ValueError, match="cannot begin"):
+    with pytest.raises(ValueError, match="cannot move the base"):
         log.drop_prefix(0, 2, 2, b"")
     store.write(log.flush_mark({0: 2}))
     log.flushes.completed()
-    with pytest.raises(ValueError, match="cannot begin"):
+    with pytest.raises(ValueError, match="cannot move the base"):
         log.drop_prefix(0, 3, 2, b"")
-    with pytest.raises(ValueError, match="not of term"):
+    with pytest.raises(ValueError, match="does not have term"):
         log.drop_prefix(0, 2, 1, b"")
     log.drop_prefix(0, 2, 2, b"members")
     finish_round(log)
@@ -256,14 +256,14 @@ def test_a_prefix_is_dropped_only_as_far_as_a_completed_flush_has_it() -> None:
 
 @pytest.mark.parametrize("which", [0, 1, -3])
 def test_a_file_that_should_be_there_is_missed_at_start(which: int) -> None:
-    shard = OneShard(*range(60, COUNT), carry_share=0.1)
+    shard = OneShard(*range(60, COUNT), live_share_max=0.1)
     shard.reclaim()
     numbers = shard.log.segments.numbers()
     assert numbers[0] == shard.log.flushes.first_segment > 1
     disk = shard.disk.killed()
     disk.remove(segment_name(numbers[which], shard.log.segments.salt(numbers[which])))
     before = dict(disk.files)
-    with pytest.raises(LogDamaged, match=r"not there|damaged"):
+    with pytest.raises(LogDamaged, match=r"missing|damaged"):
         open_log(disk, shard.store.at_batch(0), segment_bytes=SEGMENT_BYTES)
     assert disk.files == before, "nothing was changed"
 

@@ -3,8 +3,8 @@
 import pytest
 
 from tallymq.raftlog.maintenance import entry_locations
-from tallymq.raftlog.wal.checkpoint import LogMark, ShardMark, decode_mark, encode_mark
-from tallymq.raftlog.wal.payloads import GIVEN_UP, Base, Position
+from tallymq.raftlog.wal.checkpoint import Checkpoint, ShardCheckpoint, decode_mark, encode_mark
+from tallymq.raftlog.wal.payloads import DISCARDED, Base, Position
 from tests.support.logs import append, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore
@@ -36,7 +36,7 @@ def test_a_start_that_meets_the_former_copy_goes_by_none_of_it() -> None:
     log.append_base(1, Base(10, 2, 1, b"members"))
     append(log, 1, b"behind a snapshot", term=2)
     finish_round(log)
-    log.append_loss(1, Base(generation=3), GIVEN_UP | 5)
+    log.append_loss(1, Base(generation=3), DISCARDED | 5)
     finish_round(log)
     append(log, 1, b"new", term=3)
     finish_round(log)
@@ -45,16 +45,16 @@ def test_a_start_that_meets_the_former_copy_goes_by_none_of_it() -> None:
     log.flushes.completed()
     log = open_log(disk.killed(), store, seed=2)
     state = log.shard_state(1)
-    assert (state.memory, state.generation, state.base_index) == (GIVEN_UP | 5, 3, 0)
+    assert (state.storage_id, state.generation, state.base_index) == (DISCARDED | 5, 3, 0)
     assert entries(log, 1) == [b"new"]
     assert entries(log, 0) == [b"not applied yet"]
 
 
-@pytest.mark.parametrize(("memory", "version"), [(0, 2), (5, 3), (GIVEN_UP | 5, 4)])
+@pytest.mark.parametrize(("memory", "version"), [(0, 2), (5, 3), (DISCARDED | 5, 4)])
 def test_an_earlier_build_refuses_the_directory_by_its_marks_version(memory: int, version: int) -> None:
     """It would go by what was before the copy was given up, of which the store has nothing any more."""
-    known = {0: ShardMark(7, 2, "b", Base()), 1: ShardMark(0, 3, "", Base(generation=2), memory)}
-    mark = LogMark(Position(2, 4096), 9, 77, Position(2, 0), known)
+    known = {0: ShardCheckpoint(7, 2, "b", Base()), 1: ShardCheckpoint(0, 3, "", Base(generation=2), memory)}
+    mark = Checkpoint(Position(2, 4096), 9, 77, Position(2, 0), known)
     value = encode_mark(mark)
     assert int.from_bytes(value[:4], "little") == version
     assert decode_mark(value) == mark

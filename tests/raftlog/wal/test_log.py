@@ -6,11 +6,11 @@ import pytest
 
 from tallymq.raftlog.errors import BodyDamaged
 from tallymq.raftlog.storage.keys import applied_key, encode_applied
-from tallymq.raftlog.storage.store import MemoryStore
 from tallymq.raftlog.wal.payloads import Base
 from tallymq.raftlog.wal.shard_log import ShardLog
 from tests.support.logs import append, apply_all, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
+from tests.support.memory_store import MemoryStore
 from tests.support.power_cut_store import PowerCutStore
 
 
@@ -61,17 +61,17 @@ def test_memory_for_applied_entries_is_bounded_and_old_ones_are_found_through_th
     assert len(log._shards[3]._terms) <= 2048
     assert log.read_entry(3, 1) == b"0"
     assert (log.term_at(3, 1), log.term_at(3, 1001), log.term_at(3, 5000), log.term_at(3, 5001)) == (1, 2, 5, None)
-    assert log.round_of(3, 1) == 0
+    assert log.group_commit_of(3, 1) == 0
 
 
 def test_durability_is_told_by_round_also_for_an_index_used_again() -> None:
     log = open_log(MemoryDisk(), MemoryStore())
     append(log, 0, b"of term 1", term=1)
     first = finish_round(log)
-    assert log.round_of(0, 1) == first
+    assert log.group_commit_of(0, 1) == first
     log.append_truncate(0, 1)
     append(log, 0, b"of term 2", term=2)
-    assert log.round_of(0, 1) > log.round_synced
+    assert log.group_commit_of(0, 1) > log.round_synced
     assert (log.read_entry(0, 1), log.term_at(0, 1)) == (b"of term 2", 2)
 
 

@@ -7,7 +7,7 @@ import pytest
 from tallymq.raftlog.errors import BodyDamaged, LogDamaged
 from tallymq.raftlog.storage.disk import Disk
 from tallymq.raftlog.storage.keys import applied_key, encode_applied, log_mark_key
-from tallymq.raftlog.storage.store import MemoryStore, Store
+from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.checkpoint import decode_mark
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
 from tallymq.raftlog.wal.payloads import COUNTED_MAX
@@ -16,6 +16,7 @@ from tallymq.raftlog.wal.records import HEADER_BYTES, RAFT_KINDS, Kind, Record
 from tallymq.raftlog.wal.segments import Segments
 from tests.support.logs import append, apply_all, finish_round
 from tests.support.memory_disk import MemoryDisk
+from tests.support.memory_store import MemoryStore
 
 SHARDS = (0, 3, 7)
 
@@ -73,11 +74,11 @@ def expected_loss(disk: MemoryDisk, store: MemoryStore, place: int) -> set[int]:
     """Whose log is not whole any more without record `place` of those a start reads; all of a round for its first."""
     found = places(disk, store)
     _, record = found[place]
-    if record.kind != Kind.ROUND:
+    if record.kind != Kind.GROUP_COMMIT:
         return {record.shard} if record.kind in RAFT_KINDS else set()
     lost = set()
     for _, later in found[place + 1 :]:
-        if later.kind in (Kind.ROUND, Kind.SEGMENT):
+        if later.kind in (Kind.GROUP_COMMIT, Kind.SEGMENT):
             break
         lost |= {later.shard} if later.kind in RAFT_KINDS else set()
     return lost
@@ -88,7 +89,7 @@ def test_damage_costs_the_shards_it_took_something_from_and_no_others() -> None:
     disk = busy_log(store)
     whole = {shard: observed(opened(disk.killed(), MemoryStore(store.pairs()), 2), shard) for shard in SHARDS}
     found, chance = places(disk, store), Random(8)
-    last_round = max(place for place, (_, record) in enumerate(found) if record.kind == Kind.ROUND)
+    last_round = max(place for place, (_, record) in enumerate(found) if record.kind == Kind.GROUP_COMMIT)
     seen: set[Kind] = set()
     for place, (name, record) in enumerate(found):
         if record.kind == Kind.SEGMENT or place >= last_round:
@@ -97,7 +98,7 @@ def test_damage_costs_the_shards_it_took_something_from_and_no_others() -> None:
             copy, kept = disk.killed(), MemoryStore(store.pairs())
             copy.files[name].data[offset] ^= 1 << chance.randrange(8)
             log = opened(copy, kept, 5 + place)
-            lost = {shard for shard in SHARDS if log.shard_state(shard).memory}
+            lost = {shard for shard in SHARDS if log.shard_state(shard).storage_id}
             assert lost == expected_loss(disk, store, place) or (lost > expected_loss(disk, store, place))
             if offset >= record.offset + HEADER_BYTES:
                 assert lost == expected_loss(disk, store, place), "the next record is where the damaged one says"
@@ -108,7 +109,7 @@ def test_damage_costs_the_shards_it_took_something_from_and_no_others() -> None:
                 else:
                     assert observed(log, shard) == whole[shard]
             seen.add(Kind(record.kind))
-    assert seen >= {Kind.ENTRY, Kind.TRUNCATE, Kind.HARD_STATE, Kind.ROUND}
+    assert seen >= {Kind.ENTRY, Kind.TRUNCATE, Kind.HARD_STATE, Kind.GROUP_COMMIT}
 
 
 def test_on_a_node_that_nobody_can_give_it_back_to_it_is_still_damage_and_nothing_is_changed() -> None:
@@ -126,7 +127,7 @@ def test_on_a_node_that_nobody_can_give_it_back_to_it_is_still_damage_and_nothin
 def test_two_rounds_lost_in_a_row_cannot_be_told_and_stop_the_node() -> None:
     store = MemoryStore()
     disk = busy_log(store)
-    rounds = [item for item in places(disk, store) if item[1].kind == Kind.ROUND]
+    rounds = [item for item in places(disk, store) if item[1].kind == Kind.GROUP_COMMIT]
     for name, record in rounds[1:3]:
         disk.files[name].data[record.offset + 8] ^= 1
     with pytest.raises(LogDamaged):
@@ -141,7 +142,7 @@ def test_a_loss_is_remembered_and_what_came_before_it_never_comes_back() -> None
     shard = record.shard
     disk.files[name].data[record.offset + 20] ^= 1
     log = opened(disk, store, 5)
-    memory = log.shard_state(shard).memory
+    memory = log.shard_state(shard).storage_id
     assert memory
     others = {other: observed(log, other) for other in SHARDS if other != shard}
     for seed in range(6, 12):
@@ -149,7 +150,7 @@ def test_a_loss_is_remembered_and_what_came_before_it_never_comes_back() -> None
         disk = disk.killed() if seed % 2 else disk.power_cut(Random(seed))
         log = opened(disk, store, seed)
         state = log.shard_state(shard)
-        assert state.memory == memory
+        assert state.storage_id == memory
         assert observed(log, shard)[3] == [b"new %d" % number for number in range(6, seed)]
         assert {other: observed(log, other) for other in others} == others
         append(log, shard, b"new %d" % seed, term=50)
@@ -159,14 +160,14 @@ def test_a_loss_is_remembered_and_what_came_before_it_never_comes_back() -> None
             log.flushes.completed()
             value = store.get(log_mark_key())
             assert value is not None
-            assert decode_mark(value).shards[shard].memory == memory
+            assert decode_mark(value).shards[shard].storage_id == memory
     log.append_hard_state(shard, 60, "c")
     finish_round(log)
     log.close()
     name, record = next(item for item in reversed(places(disk, store)) if item[1].kind == Kind.HARD_STATE)
     disk.files[name].data[record.end - 1] ^= 1
     again = opened(disk, store, 20).shard_state(shard)
-    assert again.memory not in (0, memory)
+    assert again.storage_id not in (0, memory)
     assert again.last_index == 1
 
 
@@ -199,7 +200,7 @@ def test_killed_before_the_loss_is_durable_it_is_found_again() -> None:
         copy = copy.power_cut(Random(step)) if step % 2 else copy.killed()
         copy.before = copy.after = lambda operation: None
         state = opened(copy, MemoryStore(store.pairs()), 6).shard_state(record.shard)
-        assert state.memory
+        assert state.storage_id
         assert state.last_index == 1
 
 
@@ -218,7 +219,7 @@ def test_a_shard_of_which_nothing_else_is_there_is_lost_all_the_same(is_last: bo
     content = disk.files[disk.names()[0]].data
     content[content.index(b"vote of a lifetime")] ^= 1
     log = opened(disk, store, 2)
-    assert [shard for shard in SHARDS if log.shard_state(shard).memory] == [3]
+    assert [shard for shard in SHARDS if log.shard_state(shard).storage_id] == [3]
 
 
 def test_what_the_store_has_applied_beyond_the_damage_is_kept() -> None:
@@ -234,7 +235,7 @@ def test_what_the_store_has_applied_beyond_the_damage_is_kept() -> None:
     disk.files[disk.names()[0]].data[place] ^= 1
     log = opened(disk, store, 2)
     state = log.shard_state(0)
-    assert (state.memory != 0, state.base_index, state.last_index) == (True, 4, 4)
+    assert (state.storage_id != 0, state.base_index, state.last_index) == (True, 4, 4)
     assert log.read_slice(0, 4, 0, 7) == b"entry 3"
     assert log.read_slice(0, 3, 0, 7) != b"entry 2", "whoever reads it knows its checksum, and has it repaired"
     with pytest.raises(BodyDamaged):
@@ -249,12 +250,12 @@ def test_a_shard_whose_snapshot_may_have_been_switched_to_cannot_be_told() -> No
     name, record = next(item for item in places(disk, store) if item[1].kind == Kind.ENTRY)
     disk.files[name].data[record.end - 1] ^= 1
     store.write([(applied_key(record.shard, 1), encode_applied(9))])
-    with pytest.raises(LogDamaged, match="do not meet"):
+    with pytest.raises(LogDamaged, match="do not match"):
         opened(disk, store, 5)
 
 
-@pytest.mark.parametrize(("shards", "is_told"), [(COUNTED_MAX, True), (COUNTED_MAX + 1, False)])
-def test_where_a_round_does_not_say_what_it_holds_the_node_stops(shards: int, is_told: bool) -> None:
+@pytest.mark.parametrize(("shards", "is_attributed"), [(COUNTED_MAX, True), (COUNTED_MAX + 1, False)])
+def test_where_a_round_does_not_say_what_it_holds_the_node_stops(shards: int, is_attributed: bool) -> None:
     disk, store = MemoryDisk(), MemoryStore()
     log = opened(disk, store, 1, segment_bytes=1 << 20)
     for number in range(3):
@@ -264,9 +265,9 @@ def test_where_a_round_does_not_say_what_it_holds_the_node_stops(shards: int, is
     log.close()
     (name,) = disk.names()
     disk.files[name].data[disk.files[name].data.index(b"entry 1 of shard 20.")] ^= 1
-    if is_told:
+    if is_attributed:
         log = opened(disk, store, 2, segment_bytes=1 << 20)
-        assert [shard for shard in range(shards) if log.shard_state(shard).memory] == [20]
+        assert [shard for shard in range(shards) if log.shard_state(shard).storage_id] == [20]
     else:
         with pytest.raises(LogDamaged):
             opened(disk, store, 2, segment_bytes=1 << 20)

@@ -6,7 +6,6 @@ import pytest
 
 from tallymq.raftlog.errors import LogDamaged
 from tallymq.raftlog.maintenance.disk_space import Ballast, make_way
-from tallymq.raftlog.storage.store import MemoryStore
 from tallymq.raftlog.wal.checkpoint import BEGINNING
 from tallymq.raftlog.wal.damage import DamagedLogReader
 from tallymq.raftlog.wal.payloads import Position
@@ -17,10 +16,11 @@ from tests.raftlog.wal.test_damage import BadBlocks
 from tests.raftlog.wal.test_losses import SHARDS, busy_log, opened, places
 from tests.support.logs import append, apply_all, finish_round
 from tests.support.memory_disk import MemoryDisk
+from tests.support.memory_store import MemoryStore
 
 
 def rounds_of(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:
-    return [item for item in places(disk, store) if item[1].kind == Kind.ROUND]
+    return [item for item in places(disk, store) if item[1].kind == Kind.GROUP_COMMIT]
 
 
 def test_two_rounds_lost_on_the_two_sides_of_a_files_end_cannot_be_told_either() -> None:
@@ -54,7 +54,7 @@ def lost_once(store: MemoryStore, *, shards: tuple[int, ...] = (3,)) -> MemoryDi
         content = disk.files[disk.names()[0]].data
         content[content.index(b"second of %d" % shard)] ^= 1
     log = opened(disk, store, 2)
-    assert [shard for shard in SHARDS if log.shard_state(shard).memory] == list(shards)
+    assert [shard for shard in SHARDS if log.shard_state(shard).storage_id] == list(shards)
     return disk
 
 
@@ -62,12 +62,12 @@ def test_what_is_said_under_a_memory_rests_on_nothing_that_lies_before() -> None
     """A second damage, to the term and vote that were found at the loss, must not take them back under that memory."""
     store = MemoryStore()
     disk = lost_once(store)
-    memory = opened(disk.killed(), MemoryStore(store.pairs()), 3).shard_state(3).memory
+    memory = opened(disk.killed(), MemoryStore(store.pairs()), 3).shard_state(3).storage_id
     found = [item for item in places_from_start(disk) if (item[1].kind, item[1].shard) == (Kind.HARD_STATE, 3)]
     name, record = found[0]
     disk.files[name].data[record.end - 1] ^= 1
     state = opened(disk, store, 4).shard_state(3)
-    assert state.memory == memory
+    assert state.storage_id == memory
     assert (state.term, state.voted_for) == (4, "b")
 
 
@@ -87,7 +87,7 @@ def test_what_began_anew_is_in_the_term_of_what_it_had_applied() -> None:
     for seed in (2, 3):
         log = opened(disk, store, seed)
         state = log.shard_state(3)
-        assert (state.memory != 0, state.base_term, state.term, state.voted_for) == (True, 5, 5, "")
+        assert (state.storage_id != 0, state.base_term, state.term, state.voted_for) == (True, 5, 5, "")
         log.close()
 
 
@@ -96,7 +96,7 @@ def test_what_is_missing_behind_a_loss_in_its_own_round_is_another_loss() -> Non
     store = MemoryStore()
     disk = lost_once(store, shards=SHARDS)
     log = opened(disk, store, 3)
-    memories = {shard: log.shard_state(shard).memory for shard in SHARDS}
+    memories = {shard: log.shard_state(shard).storage_id for shard in SHARDS}
     # They began anew in one round: the first one's loss is damaged, and the last one's term and vote.
     names = {int(name.split("-")[1], 16): name for name in disk.names()}
     reader = DamagedLogReader(Segments(disk, 4), BEGINNING, Position(9, 0))
@@ -109,7 +109,7 @@ def test_what_is_missing_behind_a_loss_in_its_own_round_is_another_loss() -> Non
         disk.files[name].data[record.end - 1] ^= 1
     log = opened(disk, store, 4)
     for shard in (first[1].shard, SHARDS[-1]):
-        assert log.shard_state(shard).memory not in (0, memories[shard])
+        assert log.shard_state(shard).storage_id not in (0, memories[shard])
 
 
 def test_a_loss_is_stated_to_be_synced_before_anybody_hears_of_it() -> None:
@@ -119,10 +119,10 @@ def test_a_loss_is_stated_to_be_synced_before_anybody_hears_of_it() -> None:
     content = disk.files[disk.names()[-1]].data
     reader = DamagedLogReader(Segments(disk, 4), BEGINNING, Position(9, 0))
     losses = [item for item in reader.records() if item.record.kind == Kind.LOSS]
-    before = opened(disk.killed(), MemoryStore(store.pairs()), 8).shard_state(3).memory
+    before = opened(disk.killed(), MemoryStore(store.pairs()), 8).shard_state(3).storage_id
     content[losses[0].record.end - 1] ^= 1
     assert reader.synced >= Position(losses[0].segment, losses[0].record.end)
-    assert opened(disk, store, 9).shard_state(3).memory not in (0, before)
+    assert opened(disk, store, 9).shard_state(3).storage_id not in (0, before)
 
 
 def test_the_files_of_what_was_lost_stay_until_others_do_without() -> None:
@@ -143,10 +143,10 @@ def test_the_files_of_what_was_lost_stay_until_others_do_without() -> None:
             log.flushes.release(log.flushes.start_segment - 1)
         log.flushes.remove(log.flushes.detach())
         assert kept in disk.names()
-        log.let_go(0)
+        log.unpin_pre_reset(0)
         log.close()
     log = opened(disk, store, 6)
-    log.let_go(3)
+    log.unpin_pre_reset(3)
     for _ in range(2):
         store.write(log.flush_mark({}))
         log.flushes.completed()
@@ -167,10 +167,10 @@ def test_a_block_of_the_last_round_that_cannot_be_read_is_damage_and_no_tail() -
         append(log, 0, b"large".ljust(14_000, b"."))
         log.append_hard_state(7, 9, "b")
         finish_round(log)
-        begin = max(record.offset for _, record in places_from_start(disk) if record.kind == Kind.ROUND)
+        begin = max(record.offset for _, record in places_from_start(disk) if record.kind == Kind.GROUP_COMMIT)
         bad = BadBlocks(disk, disk.names()[0], begin // BLOCK_BYTES + block)
         before = {name: bytes(content.data) for name, content in bad.files.items()}
-        with pytest.raises(LogDamaged, match="the disk gives an error at byte"):
+        with pytest.raises(LogDamaged, match="the disk reports an error at byte"):
             opened(bad, MemoryStore(store.pairs()), 2, may_lose=False, segment_bytes=1 << 20)
         assert before == {name: bytes(content.data) for name, content in bad.files.items()}
         if block == 0:
@@ -179,13 +179,13 @@ def test_a_block_of_the_last_round_that_cannot_be_read_is_damage_and_no_tail() -
                 opened(bad, store, 2, segment_bytes=1 << 20)
             continue
         log = opened(bad, store, 2, segment_bytes=1 << 20)
-        lost = [shard for shard in SHARDS if log.shard_state(shard).memory]
+        lost = [shard for shard in SHARDS if log.shard_state(shard).storage_id]
         # The entry's own record lies in all of its blocks, and what is behind it in the last.
         assert lost == ([0, 7] if block == 3 else [0])
         assert log.read_entry(3, 2) == b"small"
         log.close()
         again = opened(bad, store, 3, segment_bytes=1 << 20)
-        assert [shard for shard in SHARDS if again.shard_state(shard).memory] == lost
+        assert [shard for shard in SHARDS if again.shard_state(shard).storage_id] == lost
         assert again.read_entry(3, 2) == b"small"
 
 
@@ -197,14 +197,14 @@ def test_a_start_on_a_full_disk_leaves_the_block_that_tells_of_a_lost_round() ->
         append(log, 0, payload)
         finish_round(log)
     (name,) = disk.names()
-    begin = max(record.offset for _, record in places_from_start(disk) if record.kind == Kind.ROUND)
+    begin = max(record.offset for _, record in places_from_start(disk) if record.kind == Kind.GROUP_COMMIT)
     bad = BadBlocks(disk, name, begin // BLOCK_BYTES)
     bad.capacity = bad.used_bytes()
     make_way(bad, Ballast(bad, 0, 0), 1 << 16)
     assert bad.files[name].data == disk.files[name].data, (
         "what is left of the round is there for whoever mends the disk"
     )
-    with pytest.raises(LogDamaged, match="the disk gives an error at byte"):
+    with pytest.raises(LogDamaged, match="the disk reports an error at byte"):
         opened(bad, store, 2, may_lose=False, segment_bytes=1 << 20)
 
 

@@ -10,9 +10,9 @@ from random import Random
 import pytest
 
 from tallymq.raftlog.storage.disk import RealDisk
-from tallymq.raftlog.storage.store import MemoryStore
 from tallymq.raftlog.wal.writer import UNCACHED_BYTES_MIN
 from tests.support.logs import append, open_log
+from tests.support.memory_store import MemoryStore
 
 LED, FOLLOWED = 1, 2
 

@@ -73,7 +73,7 @@ def test_check_passes_without_writing_binding_or_connecting(arguments, capsys):
         (f"{PEER} --node node-2", "is of node 'node-1', this node is 'node-2'"),
         (f"{PEER} --set peer_ca_key=certs/node-1-key.pem", "is not the key of a certificate in peer_ca"),
         ("--data junk/data", "junk is not a directory"),
-        ("--data certs", "holds other things"),
+        ("--data certs", "contains unrelated files"),
         ("--data used --set shards=8", "was made with shards = 4"),
         ("--data used --processes 3", "holds a single node"),
         ("--set joins=true", "needs the address of a member"),
