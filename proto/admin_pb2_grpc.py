@@ -6,17 +6,20 @@ from tallymq.proto import admin_pb2 as tallymq_dot_proto_dot_admin__pb2
 
 
 class AdminStub(object):
-    """For operators.
+    """The API for operators.
 
-    CreateTopic, DeleteTopic, ListTopics, GetTopic, PutGroup, ListGroups and GetGroup are linearizable in what they do with
-    topics and groups and say of them: the leader of shard 0 answers, to a question after a majority told it that it still
-    leads, and others refuse with NOT_LEADER and its address. A page of a list is of one moment. A deletion has two moments:
-    the topic is marked, and then gone. Browse is answered by the leader of the queue's shard in the same way. GetMessage,
-    GetTransaction and ListTransactions see all that was answered before in shards that the node asked leads, and in
-    others all but the newest entries. Of a shard that nobody leads ListTransactions says that it is missing; the others
-    are refused with NOT_LEADER then, unless they find what was asked for in another one. All else that is said of queues
-    and positions is what the copies of the node asked hold, and may be behind; where it has no copy, the shard's leader
-    says it. Of nodes and shards it says what it sees itself.
+    Consistency:
+    * CreateTopic, DeleteTopic, ListTopics, GetTopic, PutGroup, ListGroups and GetGroup are linearizable for topic and
+    group metadata. The leader of shard 0 serves them, and confirms its leadership with a majority before a read.
+    Other nodes return NOT_LEADER with the leader's address. Each page of a list is one snapshot. A deletion takes
+    effect in two steps: the topic is marked, and then it is gone.
+    * Browse is served in the same way by the leader of the queue's shard.
+    * GetMessage, GetTransaction and ListTransactions see every acknowledged write on shards that the responding node
+    leads, and may miss the newest entries of other shards. ListTransactions reports a leaderless shard as missing.
+    The other two then return NOT_LEADER, unless they find the item on another shard.
+    * All other data on queues and positions comes from the responding node's replicas and may be stale. If it has no
+    replica of a shard, it asks that shard's leader.
+    * Node and shard status is the responding node's own view.
     """
 
     def __init__(self, channel):
@@ -178,21 +181,24 @@ class AdminStub(object):
 
 
 class AdminServicer(object):
-    """For operators.
+    """The API for operators.
 
-    CreateTopic, DeleteTopic, ListTopics, GetTopic, PutGroup, ListGroups and GetGroup are linearizable in what they do with
-    topics and groups and say of them: the leader of shard 0 answers, to a question after a majority told it that it still
-    leads, and others refuse with NOT_LEADER and its address. A page of a list is of one moment. A deletion has two moments:
-    the topic is marked, and then gone. Browse is answered by the leader of the queue's shard in the same way. GetMessage,
-    GetTransaction and ListTransactions see all that was answered before in shards that the node asked leads, and in
-    others all but the newest entries. Of a shard that nobody leads ListTransactions says that it is missing; the others
-    are refused with NOT_LEADER then, unless they find what was asked for in another one. All else that is said of queues
-    and positions is what the copies of the node asked hold, and may be behind; where it has no copy, the shard's leader
-    says it. Of nodes and shards it says what it sees itself.
+    Consistency:
+    * CreateTopic, DeleteTopic, ListTopics, GetTopic, PutGroup, ListGroups and GetGroup are linearizable for topic and
+    group metadata. The leader of shard 0 serves them, and confirms its leadership with a majority before a read.
+    Other nodes return NOT_LEADER with the leader's address. Each page of a list is one snapshot. A deletion takes
+    effect in two steps: the topic is marked, and then it is gone.
+    * Browse is served in the same way by the leader of the queue's shard.
+    * GetMessage, GetTransaction and ListTransactions see every acknowledged write on shards that the responding node
+    leads, and may miss the newest entries of other shards. ListTransactions reports a leaderless shard as missing.
+    The other two then return NOT_LEADER, unless they find the item on another shard.
+    * All other data on queues and positions comes from the responding node's replicas and may be stale. If it has no
+    replica of a shard, it asks that shard's leader.
+    * Node and shard status is the responding node's own view.
     """
 
     def CreateTopic(self, request, context):
-        """Makes a topic.
+        """Creates a topic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -206,35 +212,35 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListTopics(self, request, context):
-        """All topics.
+        """Lists topics.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetTopic(self, request, context):
-        """One topic.
+        """Returns a topic and its queues.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PutGroup(self, request, context):
-        """Makes or changes a group.
+        """Creates or updates a consumer group.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListGroups(self, request, context):
-        """All groups.
+        """Lists consumer groups.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetGroup(self, request, context):
-        """One group.
+        """Returns a consumer group and its positions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -248,154 +254,154 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListDeadLetters(self, request, context):
-        """Messages given up.
+        """Lists a group's dead letters.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteDeadLetters(self, request, context):
-        """Deletes messages given up, at the leader of the queue's shard; others refuse with NOT_LEADER and its address.
+        """Deletes dead letters. Nodes other than the leader of the queue's shard return NOT_LEADER with its address.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Browse(self, request, context):
-        """Reads without leasing, at the leader of the queue's shard; others refuse with NOT_LEADER and its address.
+        """Reads without leasing. Nodes other than the leader of the queue's shard return NOT_LEADER with its address.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetMessage(self, request, context):
-        """One message.
+        """Finds a message by id.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTransactions(self, request, context):
-        """Transactions.
+        """Lists transactions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetTransaction(self, request, context):
-        """One transaction.
+        """Returns a transaction and its history.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CheckTransaction(self, request, context):
-        """Checks now.
+        """Checks a transaction with its producer group now.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DecideTransaction(self, request, context):
-        """Decides.
+        """Commits or rolls back a transaction as an operator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetClusterStatus(self, request, context):
-        """The cluster.
+        """Returns the status of all nodes and shards.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListNodes(self, request, context):
-        """The nodes.
+        """Lists nodes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetNode(self, request, context):
-        """One node.
+        """Returns one node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListShards(self, request, context):
-        """The shards.
+        """Lists shards.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetShard(self, request, context):
-        """One shard.
+        """Returns one shard.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddNode(self, request, context):
-        """Lets a new node join.
+        """Issues a join token for a new node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveNode(self, request, context):
-        """Takes a node's copies away.
+        """Removes a node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReplaceNode(self, request, context):
-        """Lets a new node take another's place.
+        """Replaces a node with a new one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TransferShard(self, request, context):
-        """Hands the lead of a shard over.
+        """Transfers a shard's leadership.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListOperations(self, request, context):
-        """Operations.
+        """Lists node operations.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetOperation(self, request, context):
-        """One operation.
+        """Returns one node operation.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CancelOperation(self, request, context):
-        """Undoes an operation.
+        """Cancels and undoes a node operation.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetAuthority(self, request, context):
-        """Who the cluster's authority is.
+        """Returns the cluster's CA certificate.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Join(self, request, context):
-        """A new machine joins with its token.
+        """Redeems a join token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -562,17 +568,20 @@ def add_AdminServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Admin(object):
-    """For operators.
+    """The API for operators.
 
-    CreateTopic, DeleteTopic, ListTopics, GetTopic, PutGroup, ListGroups and GetGroup are linearizable in what they do with
-    topics and groups and say of them: the leader of shard 0 answers, to a question after a majority told it that it still
-    leads, and others refuse with NOT_LEADER and its address. A page of a list is of one moment. A deletion has two moments:
-    the topic is marked, and then gone. Browse is answered by the leader of the queue's shard in the same way. GetMessage,
-    GetTransaction and ListTransactions see all that was answered before in shards that the node asked leads, and in
-    others all but the newest entries. Of a shard that nobody leads ListTransactions says that it is missing; the others
-    are refused with NOT_LEADER then, unless they find what was asked for in another one. All else that is said of queues
-    and positions is what the copies of the node asked hold, and may be behind; where it has no copy, the shard's leader
-    says it. Of nodes and shards it says what it sees itself.
+    Consistency:
+    * CreateTopic, DeleteTopic, ListTopics, GetTopic, PutGroup, ListGroups and GetGroup are linearizable for topic and
+    group metadata. The leader of shard 0 serves them, and confirms its leadership with a majority before a read.
+    Other nodes return NOT_LEADER with the leader's address. Each page of a list is one snapshot. A deletion takes
+    effect in two steps: the topic is marked, and then it is gone.
+    * Browse is served in the same way by the leader of the queue's shard.
+    * GetMessage, GetTransaction and ListTransactions see every acknowledged write on shards that the responding node
+    leads, and may miss the newest entries of other shards. ListTransactions reports a leaderless shard as missing.
+    The other two then return NOT_LEADER, unless they find the item on another shard.
+    * All other data on queues and positions comes from the responding node's replicas and may be stale. If it has no
+    replica of a shard, it asks that shard's leader.
+    * Node and shard status is the responding node's own view.
     """
 
     @staticmethod

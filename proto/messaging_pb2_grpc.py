@@ -6,7 +6,7 @@ from tallymq.proto import messaging_pb2 as tallymq_dot_proto_dot_messaging__pb2
 
 
 class MessagingStub(object):
-    """For producers and consumers.
+    """The API for producers and consumers.
     """
 
     def __init__(self, channel):
@@ -88,11 +88,11 @@ class MessagingStub(object):
 
 
 class MessagingServicer(object):
-    """For producers and consumers.
+    """The API for producers and consumers.
     """
 
     def Publish(self, request, context):
-        """Stores messages that are visible at once.
+        """Stores messages that become visible without a commit.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -113,77 +113,77 @@ class MessagingServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RollBack(self, request, context):
-        """Rolls half messages back.
+        """Rolls back half messages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Produce(self, request_iterator, context):
-        """Publish, prepare and decide in frames; many may be under way. The cheapest way to send.
+        """Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Session(self, request_iterator, context):
-        """Checks arrive here and are answered here.
+        """Delivers checks to a producer and receives its answers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Subscribe(self, request_iterator, context):
-        """Messages arrive here, as credit allows.
+        """Streams messages to a consumer, as its credit allows.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Fetch(self, request, context):
-        """Messages for those who would rather ask.
+        """Long-polls for messages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Acknowledge(self, request, context):
-        """Messages are done.
+        """Marks messages as handled.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def NegativeAcknowledge(self, request, context):
-        """Messages must come again.
+        """Schedules messages for redelivery, or makes them dead letters.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Extend(self, request, context):
-        """A lease must last longer.
+        """Extends leases.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Release(self, request, context):
-        """Messages were not handled and go back without using an attempt.
+        """Returns unhandled messages without using an attempt.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def JoinGroup(self, request, context):
-        """Fixes where a group starts, before it consumes.
+        """Fixes a group's starting position before it consumes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Route(self, request, context):
-        """Where topics, shards and nodes are.
+        """Returns the locations of topics, shards and nodes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -270,7 +270,7 @@ def add_MessagingServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Messaging(object):
-    """For producers and consumers.
+    """The API for producers and consumers.
     """
 
     @staticmethod
