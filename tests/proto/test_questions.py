@@ -5,7 +5,7 @@ import pytest
 from tests.proto import questions
 
 
-def test_nothing_that_another_version_asks_or_answers_has_changed() -> None:
+def test_peer_queries_are_unchanged() -> None:
     assert questions.broken(questions.recorded(), questions.current()) == []
 
 
@@ -25,7 +25,7 @@ def test_additions_are_recorded() -> None:
         ("struct QueueInfo 99", "int size"),
     ],
 )
-def test_the_guard_sees_what_would_be_misread(place: str, instead: str | None) -> None:
+def test_the_guard_detects_incompatible_changes(place: str, instead: str | None) -> None:
     now = questions.current()
     now.pop(place, None)
     if instead is not None:
@@ -40,5 +40,5 @@ def test_the_guard_sees_what_would_be_misread(place: str, instead: str | None) -
         {"question sizes": "Size", "arguments sizes 0": "str topic", "tuple Size 0": "int bytes"},
     ],
 )
-def test_the_guard_lets_pass_what_an_earlier_version_passes_over(added: dict[str, str]) -> None:
+def test_the_guard_accepts_additions_that_older_versions_ignore(added: dict[str, str]) -> None:
     assert questions.broken(questions.recorded(), {**questions.current(), **added}) == []

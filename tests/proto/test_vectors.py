@@ -74,11 +74,11 @@ def each(kind: str) -> pytest.MarkDecorator:
     )
 
 
-def test_the_file_is_what_its_maker_makes() -> None:
+def test_the_vectors_file_is_up_to_date() -> None:
     assert vectors.vectors() == VECTORS, "run: python tests/proto/vectors.py"
 
 
-def test_the_second_way_knows_the_published_examples() -> None:
+def test_the_independent_implementation_matches_published_examples() -> None:
     assert xxh64(b"") == 0xEF46DB3751D8E999
     assert xxh64(b"Nobody inspects the spammish repetition") == 0xFBCEA83C8A378BF1
     assert crc32c(b"123456789") == 0xE3069283

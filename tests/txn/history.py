@@ -1,4 +1,4 @@
-"""Random histories: what clients might say to one shard, well and badly, checked after each step against the model."""
+"""Random histories of valid and invalid commands on one shard, checked against the model after each step."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions over several half batches, slowly and obviously; and random words about them."""
+"""The reference model of cross-shard transactions, and random commands for them."""
 
 from __future__ import annotations
 

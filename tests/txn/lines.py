@@ -1,4 +1,4 @@
-"""The slow obvious lines of a topic that is ordered by key: everybody looks at everybody."""
+"""The reference model of hold queues: it compares every message with every other."""
 
 from __future__ import annotations
 

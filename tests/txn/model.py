@@ -1,4 +1,4 @@
-"""The slow obvious shard: messages one by one in plain dicts. What it says, the rules must say."""
+"""A slow, simple reference model of a shard, with one dict entry per message. The state machine must match it."""
 
 from __future__ import annotations
 

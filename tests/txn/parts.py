@@ -1,4 +1,4 @@
-"""What the slow obvious shard is made of."""
+"""The data types of the reference model."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The groups of a history, made and deleted: each has a number of its own, and on every queue a seat."""
+"""Tracks the groups that a history creates and deletes, with their numbers and cursor ids."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bit sets: the shortcuts answer what counting bit by bit does."""
+"""Bit set operations agree with bit-by-bit counting."""
 
 import random
 
@@ -15,7 +15,7 @@ SETS = [0, 1, 0b1010, bits.full(1024), 1 << 16_383, *(random.Random(seed).getran
 
 
 @pytest.mark.parametrize("bit_set", SETS, ids=lambda bit_set: f"{hash(bit_set):x}")
-def test_a_set_is_stored_and_found_again(bit_set: int) -> None:
+def test_pack_and_unpack_round_trip(bit_set: int) -> None:
     assert bits.unpack(bits.pack(bit_set)) == bit_set
     assert len(bits.pack(bit_set)) <= 2 + (bit_set.bit_length() + 7) // 8
 
@@ -25,7 +25,7 @@ def test_one_bit_of_a_large_batch_takes_three_bytes() -> None:
 
 
 @pytest.mark.parametrize("bit_set", SETS, ids=lambda bit_set: f"{hash(bit_set):x}")
-def test_runs_are_the_bits(bit_set: int) -> None:
+def test_runs_cover_exactly_the_set_bits(bit_set: int) -> None:
     found = [n for first, count in bits.runs(bit_set) for n in range(first, first + count)]
     assert found == slow(bit_set)
 

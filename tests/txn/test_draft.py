@@ -1,4 +1,4 @@
-"""A draft reads as if its changes were written, and says at the end what they are."""
+"""A draft reads its own writes and returns them as effects."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -49,7 +49,7 @@ def test_ranges_see_the_changes_of_the_entry(steps: list[tuple[str, int, int, in
         assert draft.get(key_of(first), CursorState) == expected.get(key_of(first))
 
 
-def test_of_two_changes_of_a_key_the_later_one_is_the_effect() -> None:
+def test_the_last_write_to_a_key_wins() -> None:
     draft = draft_of(SortedView())
     draft.put(b"A", cursor(1))
     draft.delete(b"A")
@@ -58,7 +58,7 @@ def test_of_two_changes_of_a_key_the_later_one_is_the_effect() -> None:
     assert draft.effects() == (Delete(b"A"), Put(b"B", b"\x90"))
 
 
-def test_of_several_due_times_the_earliest_of_each_group_is_announced() -> None:
+def test_only_the_earliest_due_time_per_group_is_announced() -> None:
     draft = draft_of(SortedView())
     for due_ms in (30, 10, 20):
         draft.check_set(due_ms, "p", "x")

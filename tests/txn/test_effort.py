@@ -1,4 +1,4 @@
-"""How much one entry may handle: told beforehand, also where one decision moves many messages."""
+"""Apply cost estimates and chunking, including decisions that move many messages."""
 
 from __future__ import annotations
 
@@ -120,13 +120,13 @@ def test_a_coordinators_decision_counts_all_that_it_moves_and_once_only() -> Non
     assert effort(shard.view, command, shard.index) == 1
 
 
-def test_records_that_need_not_be_looked_at_hardly_count() -> None:
+def test_records_decided_in_bulk_cost_little() -> None:
     shard = shard_with(ordered=False)
     decision = coordinate(shard, 1, 1_000, ordered=False)
     assert effort(shard.view, deciding(decision), shard.index) == 1 + 2 * HALF_COST
 
 
-def test_decisions_are_divided_by_what_they_move(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decisions_are_chunked_by_the_records_they_move(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=True)
     decisions = [coordinate(shard, sequence, 20) for sequence in range(1, 6)]
@@ -139,14 +139,14 @@ def test_decisions_are_divided_by_what_they_move(monkeypatch: pytest.MonkeyPatch
     assert [len(portion) for portion in portions] == [1, 2, 2, 1]
 
 
-def test_what_is_listed_counts_wherever_it_is() -> None:
+def test_listed_participants_count_on_any_shard() -> None:
     shard = shard_with(ordered=False)
     elsewhere = [Participant(HOME + 1, index, 0) for index in range(1, 501)]
     decision = coordinate(shard, 1, 2, *elsewhere, ordered=False)
     assert effort(shard.view, deciding(decision), shard.index) == 1 + 500 + 2 * HALF_COST
 
 
-def test_a_half_batch_is_weighed_once_and_one_that_is_not_applied_yet_as_the_largest() -> None:
+def test_a_half_batch_counts_once_and_an_unapplied_one_as_the_maximum() -> None:
     shard = shard_with(ordered=True)
     decision = coordinate(shard, 1, 20)
     again = [replace(decision, sequence=sequence) for sequence in range(2, 50)]
@@ -169,7 +169,7 @@ def test_leased_ranges_count_by_message_and_one_that_is_too_large_stands_alone()
             assert effort(view, command, 0) == 10_000
 
 
-def test_who_gives_messages_up_that_were_published_one_by_one_is_weighed_by_them() -> None:
+def test_dead_lettering_singly_published_messages_costs_per_message() -> None:
     shard = shard_with(ordered=False)
     command = NegativeAcknowledge("g", lease_one_by_one(shard, 200), 0, "reason", dead_letter=True)
     weight = effort(shard.view, command, shard.index)
@@ -177,7 +177,7 @@ def test_who_gives_messages_up_that_were_published_one_by_one_is_weighed_by_them
     assert weight == sum(key[:1] == keys.DEAD_LETTERS for key, _ in shard.view.items()) == 200
 
 
-def test_who_fails_is_weighed_with_what_goes_back_behind_him(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_is_charged_for_the_messages_it_revokes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of each key the first fails; all that are leased behind it wait for their turn again."""
     monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=True)
@@ -200,9 +200,7 @@ def test_who_fails_is_weighed_with_what_goes_back_behind_him(monkeypatch: pytest
 
 
 @pytest.mark.parametrize(("attempts_max", "limit"), [(1, 2), (2, 5)])
-def test_leases_that_end_for_the_last_time_are_ended_in_portions(
-    monkeypatch: pytest.MonkeyPatch, attempts_max: int, limit: int
-) -> None:
+def test_last_attempt_expiries_are_chunked(monkeypatch: pytest.MonkeyPatch, attempts_max: int, limit: int) -> None:
     """Each message becomes a dead letter; before that all of a lease wait together."""
     monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=False)
@@ -211,7 +209,7 @@ def test_leases_that_end_for_the_last_time_are_ended_in_portions(
     assert expiry_limit(shard.view, shard.now_ms, 1_000) == limit
 
 
-def test_participants_are_decided_so_many_records_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resolutions_are_chunked_by_record_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=True)
     owner = Coordinator(HOME, 1, 9, shard.now_ms + 60_000)
@@ -240,7 +238,7 @@ def test_what_falls_due_together_is_released_in_portions(monkeypatch: pytest.Mon
     assert not any(key[:1] == keys.DELAYED for key, _ in shard.view.items())
 
 
-def test_what_falls_due_after_the_look_is_not_released_with_it() -> None:
+def test_timers_due_after_the_estimate_are_left_for_the_next_expire() -> None:
     """An entry is stamped later than it is thought of."""
     shard = shard_with(ordered=True)
     due_ms = shard.now_ms + 1_000
@@ -255,7 +253,7 @@ def test_what_falls_due_after_the_look_is_not_released_with_it() -> None:
     assert info.next_offset == 30
 
 
-def test_a_half_batch_that_was_decided_one_by_one_is_forgotten_at_once() -> None:
+def test_a_half_batch_decided_record_by_record_expires_in_one_command() -> None:
     shard = shard_with(ordered=False)
     for sequence in (1, 2):
         prepared(shard.do(Prepare(named(shard, sequence), "p", "x", (batch(0, 30, ordered=False),), 6_000)))
@@ -268,7 +266,7 @@ def test_a_half_batch_that_was_decided_one_by_one_is_forgotten_at_once() -> None
     assert not any(key[:1] == keys.HALVES for key, _ in shard.view.items())
 
 
-def test_a_decision_that_is_refused_or_of_a_whole_half_batch_hardly_counts() -> None:
+def test_rejected_and_whole_batch_decisions_cost_little() -> None:
     shard = shard_with(ordered=True)
     decision = coordinate(shard, 1, 500)
     assert effort(shard.view, deciding(decision, group="other"), shard.index) == 1
@@ -279,7 +277,7 @@ def test_a_decision_that_is_refused_or_of_a_whole_half_batch_hardly_counts() -> 
     assert effort(plain.view, deciding(whole), plain.index) == HALF_COST
 
 
-def test_a_lease_counts_what_it_may_come_to() -> None:
+def test_a_lease_counts_the_messages_it_may_scan() -> None:
     """On a topic that is ordered by key also what it may have to pass over."""
     command = Lease("g", "t", 0, 1, 300, 1 << 20, 1_000, start_at_latest=False, key_records_max=2)
     for ordered, before in ((True, 500), (False, 300)):
@@ -292,7 +290,7 @@ def test_a_lease_counts_what_it_may_come_to() -> None:
         assert effort(shard.view, command, shard.index) == 200
 
 
-def test_a_lease_counts_what_comes_again() -> None:
+def test_a_lease_counts_redeliveries() -> None:
     shard = shard_with(ordered=False)
     for leased in lease_one_by_one(shard, 200):
         for offset in range(leased.first_offset, leased.first_offset + leased.count):
@@ -305,7 +303,7 @@ def test_a_lease_counts_what_comes_again() -> None:
     assert effort(shard.view, replace(command, records_max=300), shard.index) == 300
 
 
-def test_a_lease_counts_what_may_come_with_those_whose_turn_it_is() -> None:
+def test_a_lease_counts_messages_behind_key_lock_holders() -> None:
     """Of one key: the others wait behind the first, and one lease may hold some of them."""
     shard = shard_with(ordered=True)
     shard.do(default_group("g"))
@@ -335,11 +333,11 @@ def test_a_lease_counts_what_may_come_with_those_whose_turn_it_is() -> None:
     ],
     ids=lambda command: type(command).__name__,
 )
-def test_what_may_go_counts_as_much_as_is_asked_for(command: Command) -> None:
+def test_a_removal_costs_its_limit(command: Command) -> None:
     assert effort(shard_with(ordered=False).view, command, 0) == 300
 
 
-def test_what_other_shards_say_counts_for_each_half_batch() -> None:
+def test_cross_shard_commands_cost_per_half_batch() -> None:
     """After an outage all of them ask one at the same time, and what comes together is stored together."""
     owner = Coordinator(HOME, 1, 1, 60_000)
     questions = (Question(Participant(3, 7, 0), owner, "p", "x"),) * 256
@@ -350,7 +348,7 @@ def test_what_other_shards_say_counts_for_each_half_batch() -> None:
     assert effort(view, RecordChecks((CheckSent(7, 0, 1),) * 256), 0) == 256
 
 
-def test_leases_that_end_together_are_ended_in_portions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simultaneous_lease_expiries_are_chunked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
     shard = shard_with(ordered=True)
     shard.do(default_group("g"))

@@ -1,4 +1,4 @@
-"""10,000 random histories against the slow obvious model, most of them in the long part. `SEED=n` replays one."""
+"""10,000 random histories against the reference model, most of them marked long. `SEED=n` replays one."""
 
 import gc
 import multiprocessing

@@ -1,4 +1,4 @@
-"""Keys: ordered by number, and no name is the beginning of another's range."""
+"""Keys sort numerically, and no name is a prefix of another name's range."""
 
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import CreateTopic, EnsureQueue, Publish, PutGroup
@@ -9,7 +9,7 @@ from tests.support.view import Shard
 NAMES = ["a", "a.", "a/b", "a0", "ab", "aa", "b"]
 
 
-def test_every_kind_of_key_begins_with_a_letter_of_its_own() -> None:
+def test_every_kind_of_key_has_a_unique_prefix() -> None:
     """That of checks in older states too: it is still looked for in a store that an earlier version wrote."""
     letters = {name: value for name, value in vars(keys).items() if name.isupper() and isinstance(value, bytes)}
     letters = {name: value for name, value in letters.items() if not name.startswith("_")}
@@ -29,7 +29,7 @@ def test_the_keys_of_a_queue_and_no_others_lie_in_its_range() -> None:
         assert inside == sorted(key for key in all_keys if key[1:13] == place)
 
 
-def test_the_entry_that_holds_an_offset_is_the_first_key_from_it_on() -> None:
+def test_a_seek_to_an_offset_finds_its_queue_entry() -> None:
     shard = Shard()
     shard.do(EnsureQueue("t", 1, 0, 1, 0, 0))
     for sequence, count in enumerate((1, 5, 1, 9, 300)):

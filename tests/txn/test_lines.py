@@ -1,4 +1,4 @@
-"""Order by key: what earlier versions stored, how much one entry does, and conflicting rows."""
+"""Key ordering: state from older versions, the work limit per entry, and conflicting rows."""
 
 import random
 
@@ -64,7 +64,7 @@ def visible(shard: Shard) -> list[int]:
         ),
     ],
 )
-def test_what_was_stored_before_topics_were_ordered_is_read_as_not_ordered(
+def test_state_from_before_key_ordering_decodes_as_unordered(
     kind: type[TopicState], recorded: str, length: int
 ) -> None:
     stored = decode(bytes.fromhex(recorded), kind)
@@ -76,7 +76,7 @@ def test_what_was_stored_before_topics_were_ordered_is_read_as_not_ordered(
     assert len(msgpack.decode(bytes.fromhex(recorded))) == length
 
 
-def test_one_entry_lets_only_so_many_go_and_timers_let_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_entry_releases_a_limited_number_and_timers_release_the_rest(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hold_queue, "FREED_MAX", 10)
     shard = ordered_shard()
     first = prepare(shard, 1, KEY)
@@ -99,7 +99,7 @@ def test_one_entry_lets_only_so_many_go_and_timers_let_the_others(monkeypatch: p
     assert not any(key[:1] in (keys.HOLD_QUEUES, keys.HELD) for key, _ in shard.view.items())
 
 
-def test_what_is_decided_leaves_nothing_of_its_line() -> None:
+def test_decided_messages_leave_no_hold_queue_state() -> None:
     shard = ordered_shard()
     index = prepare(shard, 1, KEY, KEY + 1, KEY, KEY + 2)
     assert sum(key[:1] == keys.HOLD_QUEUES for key, _ in shard.view.items()) == 4
@@ -110,7 +110,7 @@ def test_what_is_decided_leaves_nothing_of_its_line() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_what_waits_for_one_moment_keeps_its_keys_in_whatever_order_it_was_decided(seed: int) -> None:
+def test_delayed_records_keep_their_key_hashes_in_any_decision_order(seed: int) -> None:
     shard, count, chance = ordered_shard(), 50, random.Random(seed)
     due_ms = shard.now_ms + 1_000
     made = replace(batch(*range(count)), delivery_times_ms=(due_ms,) * count)

@@ -1,4 +1,4 @@
-"""The machine as a whole: pure, total, the same everywhere, and no dearer than what it is asked."""
+"""The state machine as a whole is pure, total and deterministic, and its cost is bounded."""
 
 import ast
 from pathlib import Path
@@ -43,7 +43,7 @@ PURE = STANDARD | {"msgspec", "tallymq"}
 
 
 @pytest.mark.parametrize("path", sorted(ROOM.glob("*.py")), ids=lambda path: path.stem)
-def test_the_rules_know_no_clock_chance_or_world(path: Path) -> None:
+def test_the_state_machine_imports_no_clock_randomness_or_io(path: Path) -> None:
     for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
         names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
         if isinstance(node, ast.ImportFrom):
@@ -52,7 +52,7 @@ def test_the_rules_know_no_clock_chance_or_world(path: Path) -> None:
         assert {name.split(".")[0] for name in names} <= PURE
 
 
-def test_a_command_without_a_rule_stops_the_shard() -> None:
+def test_an_unknown_command_stops_the_shard() -> None:
     class Unheard(Struct, frozen=True, tag=99):
         """Of another version."""
 
@@ -60,12 +60,12 @@ def test_a_command_without_a_rule_stops_the_shard() -> None:
         machine.apply(SortedView(), Entry(1, 1, (Unheard(),)))  # type: ignore[arg-type]
 
 
-def test_every_command_has_a_rule() -> None:
+def test_every_command_has_a_handler() -> None:
     kinds = set(commands.Command.__args__)
     assert kinds == set(machine._FRAMES) | set(machine._COMMANDS) | set(machine._METADATA_COMMANDS)
 
 
-def test_topics_are_the_metadata_shards_alone() -> None:
+def test_only_the_metadata_shard_accepts_topic_commands() -> None:
     shard = Shard(metadata_shard=False)
     assert shard.do(CreateTopic("t", (0,), 0, 0)) is Refusal.NOT_METADATA_SHARD
     for command in (
@@ -129,7 +129,7 @@ def test_no_value_grows_with_the_messages_a_group_has_had() -> None:
     assert sum(key[:1] in (keys.CURSORS, keys.IN_FLIGHT, keys.WAITING) for key, _ in shard.view.items()) == 1
 
 
-def test_an_empty_half_batch_is_asked_about_by_nobody() -> None:
+def test_an_empty_half_batch_is_never_checked() -> None:
     shard = Shard()
     shard.do(EnsureQueue("t", 1, 0, 1, 0, 0))
     empty = Batch("t", 0, 1, 0, 0, 0, 0)
@@ -143,7 +143,7 @@ def test_an_empty_half_batch_is_asked_about_by_nobody() -> None:
     assert lookup.next_timer_ms(shard.view) == 0
 
 
-def test_a_half_decided_record_by_record_is_forgotten_in_parts() -> None:
+def test_a_half_batch_with_many_decisions_expires_in_chunks() -> None:
     shard = Shard()
     shard.do(EnsureQueue("t", 1, 0, 1, 0, 0))
     shard.do(Prepare(Identity(1, 1, shard.now_ms), "g", "p", (Batch("t", 0, 1, 50, 0, 50, 0),), 6000))
@@ -171,7 +171,7 @@ def test_replicas_that_apply_the_same_entries_are_the_same() -> None:
     assert one.view.items() == other.view.items()
 
 
-def test_a_group_made_only_if_new_leaves_one_that_is_there_as_it_is() -> None:
+def test_put_group_with_new_only_keeps_an_existing_group() -> None:
     shard = Shard()
     shard.do(PutGroup("g", 3, 1000, 1000, 8000, new_only=True))
     shard.do(PutGroup("g", 9, 9000, 9000, 9000, new_only=True))

@@ -1,4 +1,4 @@
-"""Nodes and operations: whatever is asked in whatever order, the registry says who is to hold copies."""
+"""Nodes and operations: the registry stays consistent under any order of commands."""
 
 import random
 
@@ -91,7 +91,7 @@ def check(shard: Shard) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 @pytest.mark.sample(6)
-def test_whatever_is_asked_in_whatever_order_one_node_stays_and_one_operation_runs(seed: int) -> None:
+def test_any_command_order_keeps_a_node_and_runs_one_operation_at_most(seed: int) -> None:
     chance = random.Random(seed)
     shard = founded(chance.randint(1, 5))
     begun = ended = 0
@@ -108,7 +108,7 @@ def test_whatever_is_asked_in_whatever_order_one_node_stays_and_one_operation_ru
     assert ended > 5
 
 
-def test_a_command_may_say_that_there_are_to_be_more_than_five() -> None:
+def test_a_command_can_raise_the_node_limit_above_five() -> None:
     """Only so an entry means the same to every version that ever applies it."""
     shard = founded(5)
     sixth = replace(put("n6"), nodes_max=7)
@@ -121,7 +121,7 @@ def test_a_command_may_say_that_there_are_to_be_more_than_five() -> None:
 
 
 @pytest.mark.parametrize("count", [4, 5])
-def test_that_members_know_of_more_than_five_nodes_is_kept_by_the_command_that_lets_them_come(count: int) -> None:
+def test_raising_the_node_limit_records_the_state_machine_version(count: int) -> None:
     shard = founded(count)
     assert shard.do(replace(add("n7", shard), nodes_max=count)) == Refusal.TOO_MANY_NODES
     assert cross_shard.rules_known(shard.view) == 0
@@ -130,7 +130,7 @@ def test_that_members_know_of_more_than_five_nodes_is_kept_by_the_command_that_l
     assert cross_shard.rules_known(shard.view) == rules_version([enters]) == 9
 
 
-def test_nodes_are_the_metadata_shards_alone() -> None:
+def test_only_the_metadata_shard_accepts_node_commands() -> None:
     shard = Shard(metadata_shard=False)
     assert {shard.do(command) for command in ALONE} == {Refusal.NOT_METADATA_SHARD}
     assert shard.view.items() == []
@@ -147,7 +147,7 @@ def test_every_change_of_a_node_or_operation_is_announced() -> None:
         assert changed == bool(shard.notices)
 
 
-def test_what_is_kept_of_nodes_and_operations_is_bounded() -> None:
+def test_node_and_operation_records_are_bounded() -> None:
     shard = founded()
     for number in range(node.RECORDS_MAX + 20):
         begun = shard.do(add(f"m{number}", shard))
@@ -176,7 +176,7 @@ def test_operations_are_listed_page_by_page_the_newest_first() -> None:
     assert found == [f"m{number}" for number in reversed(range(7))]
 
 
-def test_a_secrets_digest_is_in_no_answer() -> None:
+def test_no_query_returns_a_token_digest() -> None:
     shard = founded()
     shard.do(BeginAdd("m", "", b"the digest", shard.now_ms + 1_000, "han"))
     answers = [lookup.nodes(shard.view), lookup.operations(shard.view, 0, 10)]

@@ -1,4 +1,4 @@
-"""What a command reads: as much as it is about, whatever lies behind that, and wherever it stands in its entry."""
+"""A command's reads are bounded, whatever else is stored and wherever it is in its entry."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ def lines_run(work: Callable[[], object]) -> int:
 
 
 @pytest.mark.parametrize("made", [hot_key, turns_from_behind, delayed_one_by_one])
-def test_what_is_decided_or_done_late_in_an_entry_costs_as_much_as_what_is_first(
+def test_a_command_costs_the_same_early_or_late_in_an_entry(
     made: Callable[[int], tuple[Shard, Command]],
 ) -> None:
     costs: list[float] = []
@@ -147,7 +147,7 @@ def test_what_is_decided_or_done_late_in_an_entry_costs_as_much_as_what_is_first
     assert costs[1] < 1.1 * costs[0]
 
 
-def test_who_speaks_of_a_dead_letter_does_not_let_all_behind_it_be_read() -> None:
+def test_acting_on_a_dead_letter_does_not_read_the_later_ones() -> None:
     shard, view = counting_shard(ordered=False)
     publish_one_by_one(shard, [0] * 1_000, ordered=False)
     held = lease(shard, 1_000)
@@ -157,7 +157,7 @@ def test_who_speaks_of_a_dead_letter_does_not_let_all_behind_it_be_read() -> Non
     assert view.pairs_read <= 100 * 20
 
 
-def test_of_all_the_groups_that_hold_a_queue_only_the_first_ones_are_looked_at() -> None:
+def test_is_held_stops_at_the_first_lagging_groups() -> None:
     shard, view = counting_shard(ordered=False)
     shard.do(Publish(Identity(1, 1, shard.now_ms + 60_000), "p", "x", (Batch("t", 0, 1, 10, 0, 100, 1),)))
     assert not lookup.is_held(view, "t", 0)
@@ -169,7 +169,7 @@ def test_of_all_the_groups_that_hold_a_queue_only_the_first_ones_are_looked_at()
     assert view.pairs_read < 100
 
 
-def test_of_a_queue_whose_messages_are_young_retention_reads_only_the_first_ones() -> None:
+def test_retention_reads_only_the_start_of_a_young_queue() -> None:
     shard, view = counting_shard(ordered=False)
     publish_one_by_one(shard, [0] * 1_000, ordered=False)
     view.pairs_read = 0
@@ -195,7 +195,7 @@ def test_who_speaks_late_does_not_let_all_that_was_done_since_be_passed_over(mon
         assert view.marks_passed <= 30
 
 
-def test_where_a_message_stands_is_told_without_passing_over_all_behind_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_status_query_does_not_scan_later_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(in_flight, "SPAN_MAX", 20)
     shard, view = counting_shard(ordered=False)
     shard.do(Prepare(Identity(9, 1, shard.now_ms + 60_000), "p", "x", (Batch("t", 0, 1, 1, 0, 100, 1),), 6_000))
@@ -214,7 +214,7 @@ def test_where_a_message_stands_is_told_without_passing_over_all_behind_it(monke
     assert view.marks_passed <= 50
 
 
-def test_of_groups_that_have_done_with_all_nothing_is_looked_for() -> None:
+def test_caught_up_groups_need_no_range_scan() -> None:
     shard, view = counting_shard(ordered=False)
     publish_one_by_one(shard, [0] * 100, ordered=False)
     shard.do(Acknowledge("g", tuple([lease(shard, 1) for _ in range(100)])))
@@ -226,7 +226,7 @@ def test_of_groups_that_have_done_with_all_nothing_is_looked_for() -> None:
     assert view.marks_passed == 0
 
 
-def test_what_is_leased_behind_a_message_that_fails_is_looked_for_together() -> None:
+def test_revoked_messages_are_read_in_bulk() -> None:
     shard, view = counting_shard(ordered=True)
     publish_one_by_one(shard, [7] * 500, ordered=True)
     command = Lease("g", "t", 0, 1, 500, 1 << 20, 60_000, start_at_latest=False, key_records_max=500)
@@ -242,7 +242,7 @@ def test_what_is_leased_behind_a_message_that_fails_is_looked_for_together() -> 
     assert view.looks <= 500 // 10
 
 
-def test_who_decides_does_not_pass_over_what_was_rolled_back_behind_one_in_doubt() -> None:
+def test_a_decision_does_not_scan_rollbacks_behind_a_message_in_doubt() -> None:
     shard, view = counting_shard(ordered=True)
     made: list[int] = []
     for sequence in range(501):

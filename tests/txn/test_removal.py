@@ -1,4 +1,4 @@
-"""What was deleted goes a little at a time, and no step reads again what those before it removed."""
+"""Deleted state is removed in chunks, and no step rereads what earlier steps removed."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def past(shard: Shard, until_ms: int, limit: int) -> list[Seat]:
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3])
-def test_where_dead_letters_are_old_enough_is_found_until_they_went(limit: int) -> None:
+def test_expired_dead_letters_are_found_until_deleted(limit: int) -> None:
     shard = with_dead_letters()
     shard.do(PutGroup("other", 1, 30_000, 0, 0))
     shard.do(Lease("other", "t", 0, 1, 3, 1 << 30, 0, start_at_latest=False))
@@ -117,7 +117,7 @@ def test_where_dead_letters_are_old_enough_is_found_until_they_went(limit: int) 
 @pytest.mark.parametrize(
     ("what", "letter"), [("group", keys.DEAD_LETTERS), ("queue", keys.DEAD_LETTERS), ("queue", keys.ENTRIES)]
 )
-def test_a_step_begins_where_the_one_before_it_ended(what: str, letter: bytes) -> None:
+def test_a_removal_step_resumes_where_the_last_one_ended(what: str, letter: bytes) -> None:
     shard = with_dead_letters()
     assert isinstance(shard.view, Watched)
     command: Command = DropQueue("t", 1, 0, 7)
@@ -141,7 +141,7 @@ def test_a_step_begins_where_the_one_before_it_ended(what: str, letter: bytes) -
     assert not shard.view.range(keys.DEAD_LETTERS, keys.end_of(keys.DEAD_LETTERS), 1)
 
 
-def test_what_was_trimmed_of_a_queue_is_not_passed_over_when_it_goes() -> None:
+def test_dropping_a_queue_skips_its_trimmed_entries() -> None:
     shard = Shard()
     shard.view = view = Watched()
     shard.do(EnsureQueue("t", 1, 0, 1, 0, 0))
@@ -156,7 +156,7 @@ def test_what_was_trimmed_of_a_queue_is_not_passed_over_when_it_goes() -> None:
     assert not view.range(keys.ENTRIES, keys.end_of(keys.ENTRIES), 1)
 
 
-def test_what_was_decided_at_once_is_forgotten_without_a_search() -> None:
+def test_a_batch_with_one_decision_expires_without_a_scan() -> None:
     """As nearly all is, and an hour later as many are forgotten as are stored."""
     shard = Shard()
     shard.view = view = Watched()
