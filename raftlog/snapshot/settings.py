@@ -51,7 +51,7 @@ class SnapshotSettings:
             raise ValueError("required: message_bytes <= window_bytes and retry_ms <= patience_ms <= progress_ms_max")
 
 
-class Place(Protocol):
+class ShardRaft(Protocol):
     """What snapshots need from the shard's Raft instance."""
 
     @property
@@ -136,7 +136,7 @@ class Parts:
     store: Store
     log: NodeLog
     replica: Replica
-    place: Place
+    place: ShardRaft
     flushes: Flushes
     configuration: Callable[[int], bytes]
     send: Callable[[str, Envelope, bool], bool]

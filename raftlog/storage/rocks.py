@@ -96,7 +96,7 @@ class RocksStore:
             raise _failure("read", error) from error
 
     def range(self, start: bytes, end: bytes, limit: int, tombstones_max: int = 0) -> list[tuple[bytes, bytes]]:
-        """Read with an iterator whose status is checked: `items()` would end silently at a damaged block."""
+        """Iterate and check the iterator's status, because `items()` would end silently at a damaged block."""
         bounds = ReadOptions()
         bounds.set_iterate_upper_bound(end)
         if tombstones_max:

@@ -1,4 +1,4 @@
-"""Room is given back only where nothing needs it, whenever the power goes; what is needed is carried forward."""
+"""Segment compaction frees only dead data and copies live bodies forward, across power cuts at any moment."""
 
 import pytest
 
@@ -28,7 +28,7 @@ def test_what_is_needed_survives_power_cuts_while_files_are_given_back(seed: int
     assert machine.crashes == 6
 
 
-def test_enough_was_given_back_and_carried_for_that_to_mean_something() -> None:
+def test_the_power_cut_runs_free_and_copy_enough_data_to_be_meaningful() -> None:
     assert CUTS["freed"] > 100
     assert CUTS["carried"] > 100_000
     assert CUTS["skipped"] > 1_000

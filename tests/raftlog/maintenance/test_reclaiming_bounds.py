@@ -1,4 +1,4 @@
-"""What a pass remembers and writes at once has bounds, however many bodies, shards and files there are."""
+"""A compaction pass has bounded memory and writes for any number of bodies, shards and segments."""
 
 from collections.abc import Iterable, Iterator
 
@@ -17,7 +17,7 @@ from tests.support.power_cut_store import PowerCutStore
 from tests.support.reclaim_machine import StoredState
 
 
-def test_many_needed_bodies_are_carried_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_live_bodies_are_copied_in_bounded_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reclaiming, "ENTRIES_MAX", 15, raising=False)
     monkeypatch.setattr(reclaiming, "COPIES_MAX", 4, raising=False)
     needed = range(1, 60)
@@ -43,7 +43,7 @@ def test_many_needed_bodies_are_carried_a_few_at_a_time(monkeypatch: pytest.Monk
     assert all(shard.log.read_slice(0, index, 0, 20) == shard.body(index)[:20] for index in needed)
 
 
-def test_an_oldest_file_that_is_full_of_small_needed_entries_keeps_no_dead_ones_behind_it(
+def test_an_oldest_segment_full_of_small_live_entries_does_not_retain_later_dead_segments(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(reclaiming, "ENTRIES_MAX", 5)
@@ -52,7 +52,9 @@ def test_an_oldest_file_that_is_full_of_small_needed_entries_keeps_no_dead_ones_
     assert all(shard.log.read_slice(0, index, 0, 20) == shard.body(index)[:20] for index in (1, 6, 60, 90))
 
 
-def test_copies_count_only_until_the_files_are_gone_that_they_were_made_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copies_count_toward_the_budget_only_until_their_source_segments_are_deleted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Snapshots that overlap always hold some files, but never the same for long."""
     monkeypatch.setattr(reclaiming, "SEGMENTS_AT_ONCE", 4)
     monkeypatch.setattr(reclaiming, "COPIED_BYTES_MAX", BODY_BYTES)
@@ -80,7 +82,7 @@ class Counted(dict[tuple[int, int], int]):
             yield item
 
 
-def test_the_last_entries_of_all_files_are_looked_at_once_and_not_for_each_shard(
+def test_the_last_entries_of_the_segments_are_scanned_once_for_all_shards(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk, store, shards, rounds = MemoryDisk(), PowerCutStore(), range(20), 6
@@ -114,7 +116,7 @@ def test_the_last_entries_of_all_files_are_looked_at_once_and_not_for_each_shard
     assert dropped.keys() == set(shards)
 
 
-def test_a_pass_gives_more_of_a_longer_log_up_and_the_next_goes_on_behind_it_whoever_holds_the_files() -> None:
+def test_a_pass_releases_more_of_a_longer_log_and_the_next_continues_despite_pins() -> None:
     """Each reads every place there is: a log would outgrow passes that always gave the same up."""
     store, count = PowerCutStore(), 200
     log = open_log(MemoryDisk(), store, segment_bytes=32 * 1024)
@@ -145,7 +147,7 @@ def test_a_pass_gives_more_of_a_longer_log_up_and_the_next_goes_on_behind_it_who
     assert len(flush()) == log.flushes.released
 
 
-def test_no_more_is_copied_than_in_one_pass_while_somebody_holds_the_files_that_copies_were_made_for(
+def test_passes_share_one_copy_budget_while_released_segments_are_pinned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A snapshot may take hours, and pass after pass would fill the disk meanwhile."""
@@ -164,7 +166,7 @@ def test_no_more_is_copied_than_in_one_pass_while_somebody_holds_the_files_that_
     assert len(shard.reclaim()) > 8
 
 
-def test_how_long_the_log_is_costs_no_look_at_every_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_log_size_is_computed_without_querying_every_file(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = MemoryDisk()
     log = open_log(disk, PowerCutStore(), segment_bytes=32 * 1024)
 
@@ -192,7 +194,7 @@ def test_how_long_the_log_is_costs_no_look_at_every_file(monkeypatch: pytest.Mon
     assert log_bytes() == disk.used_bytes()
 
 
-def test_what_was_given_up_since_the_look_at_it_is_forgotten_one_in_a_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bodies_that_died_after_the_scan_are_dropped_one_per_slice(monkeypatch: pytest.MonkeyPatch) -> None:
     needed = range(1, 7)
     shard = OneShard(*needed, live_share_max=1)
     shard.reclaim(passes=1)
@@ -217,7 +219,7 @@ def test_what_was_given_up_since_the_look_at_it_is_forgotten_one_in_a_slice(monk
     assert set(slices) == set(range(len(needed) + 1))
 
 
-def test_of_many_damaged_bodies_a_pass_tells_of_some_and_looks_at_one_in_a_slice(
+def test_a_pass_reports_a_limited_number_of_damaged_bodies_and_reads_one_per_slice(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(reclaiming, "DAMAGED_MAX", 3)
@@ -236,7 +238,7 @@ def test_of_many_damaged_bodies_a_pass_tells_of_some_and_looks_at_one_in_a_slice
     assert {1, 2, 3} <= set(slices)
 
 
-def test_a_damaged_body_is_read_once_and_told_of_in_each_pass_until_a_repair_has_it_elsewhere(
+def test_a_damaged_body_is_read_once_and_reported_in_each_pass_until_repaired(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A disk that goes bad may hold the loop for half a minute each time."""

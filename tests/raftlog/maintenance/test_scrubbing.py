@@ -1,4 +1,4 @@
-"""The scrub finds what the disk has lost of what is still needed, before anybody asks for it; and only that."""
+"""The scrub finds damage to live data before a reader does, and reports nothing else."""
 
 import errno
 import os
@@ -56,7 +56,7 @@ def damage(shard: OneShard, index: int, at: int) -> None:
 
 
 @pytest.mark.parametrize("at", [0, 5, 20, HEADER_BYTES, HEADER_BYTES + 1_000, HEADER_BYTES + BODY_BYTES - 1])
-def test_whatever_part_of_an_entry_that_raft_has_is_damaged_is_found(at: int) -> None:
+def test_damage_anywhere_in_an_entry_above_the_base_is_found(at: int) -> None:
     shard = OneShard(*NEEDED)
     assert found(shard) == []
     for index in (2, 33, COUNT):
@@ -64,7 +64,7 @@ def test_whatever_part_of_an_entry_that_raft_has_is_damaged_is_found(at: int) ->
     assert found(shard) == [2, 33, COUNT]
 
 
-def test_behind_the_base_what_is_needed_is_looked_at_and_nothing_else() -> None:
+def test_below_the_base_only_needed_bodies_are_scrubbed() -> None:
     shard = OneShard(*NEEDED, live_share_max=0.0)
     shard.drop_prefix(0, 60)
     shard.flush()
@@ -74,7 +74,7 @@ def test_behind_the_base_what_is_needed_is_looked_at_and_nothing_else() -> None:
     assert found(shard) == [1, 7, 50], "what has no place is to be got, too"
 
 
-def test_what_was_carried_away_meanwhile_is_not_damaged() -> None:
+def test_a_body_moved_by_compaction_is_not_reported_as_damaged() -> None:
     shard = OneShard(*NEEDED)
     scrub = scrubbed(shard)
     taken = list(works(scrub))
@@ -91,7 +91,7 @@ def test_what_was_carried_away_meanwhile_is_not_damaged() -> None:
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.ENODATA, errno.EILSEQ])
 @pytest.mark.parametrize("window_bytes", [2 * BLOCK_BYTES, 2 * BLOCK_BYTES - 80, 128 << 10])
-def test_a_block_that_cannot_be_read_is_found_and_its_neighbours_are_not(
+def test_an_unreadable_block_is_reported_without_its_neighbours(
     number: int, window_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Past the cache Linux says in three ways that a sector is lost: each was to be tried again for ever."""
@@ -117,7 +117,7 @@ def test_a_block_that_cannot_be_read_is_found_and_its_neighbours_are_not(
     assert len(failed) <= 3, "each may cost a disk half a minute, and the node the thread that looks after its room"
 
 
-def test_another_fault_of_the_disk_is_no_word_on_what_is_on_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_disk_errors_are_not_reported_as_damage(monkeypatch: pytest.MonkeyPatch) -> None:
     shard = OneShard(*NEEDED)
 
     def refused(self: MemoryDisk, wanted: str) -> MemoryFile:
@@ -129,7 +129,7 @@ def test_another_fault_of_the_disk_is_no_word_on_what_is_on_it(monkeypatch: pyte
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_killed_again_and_again_a_pass_comes_to_its_end_and_overlooks_nothing(seed: int) -> None:
+def test_a_scrub_pass_completes_across_repeated_kills_and_misses_nothing(seed: int) -> None:
     shard, random = OneShard(*NEEDED), Random(seed)
     wanted = sorted(random.sample(range(1, COUNT + 1), 8))
     for index in wanted:
@@ -154,20 +154,20 @@ def test_killed_again_and_again_a_pass_comes_to_its_end_and_overlooks_nothing(se
     assert found(shard, scrubbed(shard)) == wanted, "the next pass begins at the beginning"
 
 
-def test_a_piece_of_work_is_bounded() -> None:
+def test_a_unit_of_scrub_work_is_bounded() -> None:
     shard = OneShard(*range(1, COUNT + 1))
     for work in works(scrubbed(shard)):
         assert sum(item.location.length for item in work.items if item.location) <= 3 * BODY_BYTES
 
 
-def test_where_it_is_lies_apart_from_all_other_keys_and_none_means_the_beginning() -> None:
+def test_the_scrub_position_has_its_own_key_and_defaults_to_the_start() -> None:
     shard = OneShard()
     assert scrub_key() == b"\x08"
     assert first_location_key(0xFFFF) < scrub_key()
     assert scrubbed(shard).finished_ms == 0
 
 
-def test_a_position_that_is_none_costs_a_pass_and_not_the_start() -> None:
+def test_an_invalid_scrub_position_restarts_the_pass_without_failing_startup() -> None:
     shard = OneShard(*NEEDED)
     shard.store.write([(scrub_key(), b"\0\1")])
     damage(shard, NEEDED[0], 5)

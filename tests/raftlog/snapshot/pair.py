@@ -1,4 +1,4 @@
-"""Two nodes of one shard in memory: a leader that has a state, a follower that gets it; every step can be the last."""
+"""An in-memory leader and follower of one shard for snapshot tests. Either can crash at any step."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""New copies begin where they fit; what has begun goes on, and what the node has already never waits."""
+"""New replicas start only if they fit. Started transfers continue, and existing replicas never wait."""
 
 import pytest
 
@@ -33,7 +33,7 @@ def offered_bytes(pair: Pair2) -> int:
     return next(message.size_bytes for _, message in pair.sent if isinstance(message, Offer))
 
 
-def test_a_copy_that_does_not_fit_is_refused_and_begins_once_it_does() -> None:
+def test_a_replica_that_does_not_fit_is_rejected_until_it_does() -> None:
     pair = Pair2()
     fill(pair.a, 80)
     pair.b.free_bytes = 10_000
@@ -49,14 +49,14 @@ def test_a_copy_that_does_not_fit_is_refused_and_begins_once_it_does() -> None:
 
 
 @pytest.mark.parametrize("entries", [10, 300])
-def test_the_offer_says_about_how_much_comes(entries: int) -> None:
+def test_the_offer_includes_a_size_estimate(entries: int) -> None:
     pair = started(entries)
     pair.run(lambda: is_done(pair))
     bodies = sum(len(body.data) for _, said in pair.sent if isinstance(said, Pieces) for body in said.bodies)
     assert bodies <= offered_bytes(pair) <= 1.3 * bodies
 
 
-def test_what_has_begun_goes_on_where_new_messages_are_refused() -> None:
+def test_a_started_transfer_continues_while_new_messages_are_rejected() -> None:
     """Several that waited would together hold the room that each of them needs."""
     pair = half_there()
     pair.b.taken, pair.b.free_bytes = Taken.KNOWN, 0
@@ -65,7 +65,7 @@ def test_what_has_begun_goes_on_where_new_messages_are_refused() -> None:
 
 
 @pytest.mark.parametrize("taken", [Taken.FREEING, Taken.NOTHING])
-def test_what_came_of_a_new_copy_goes_where_there_is_no_room_for_longer_than_a_moment(taken: Taken) -> None:
+def test_a_partial_replica_is_discarded_when_the_disk_stays_full(taken: Taken) -> None:
     """It keeps files of the log, and nothing else would give room back."""
     pair = half_there()
     pair.b.taken, pair.b.free_bytes = taken, 0
@@ -84,7 +84,7 @@ def test_what_came_of_a_new_copy_goes_where_there_is_no_room_for_longer_than_a_m
     check_equal(pair)
 
 
-def test_a_dip_below_the_limit_costs_nothing() -> None:
+def test_a_brief_dip_below_the_limit_keeps_the_transfer() -> None:
     pair = half_there()
     stage = pair.b.snapshots.receiver.stage
     assert stage is not None
@@ -98,7 +98,7 @@ def test_a_dip_below_the_limit_costs_nothing() -> None:
 
 
 @pytest.mark.parametrize("has_state", [True, False])
-def test_a_node_that_counts_gets_its_snapshot_on_a_full_disk_too(has_state: bool) -> None:
+def test_a_voter_or_replica_with_state_gets_its_snapshot_on_a_full_disk(has_state: bool) -> None:
     """It may be the only way to hear what can be deleted."""
     pair = Pair2()
     if has_state:
@@ -111,7 +111,7 @@ def test_a_node_that_counts_gets_its_snapshot_on_a_full_disk_too(has_state: bool
     check_equal(pair)
 
 
-def test_what_is_still_to_come_of_others_is_not_free() -> None:
+def test_outstanding_bytes_of_other_transfers_are_reserved() -> None:
     intake = Intake(lambda: None, lambda: 100 * GIB, 400 * GIB, lambda: 0)
     margin = 400 // MARGIN_SHARE
     assert intake.admit(1, 50 * GIB, has_begun=False)
@@ -127,7 +127,7 @@ def test_what_is_still_to_come_of_others_is_not_free() -> None:
     assert intake.admit(5, 80 * GIB, has_begun=False)
 
 
-def test_what_is_small_fits_on_a_disk_that_is_nearly_full() -> None:
+def test_a_small_replica_fits_on_a_nearly_full_disk() -> None:
     intake = Intake(lambda: None, lambda: GIB, 1000 * GIB, lambda: 0)
     assert intake.admit(1, 1 << 20, has_begun=False)
     assert not intake.admit(2, GIB // 2, has_begun=False)

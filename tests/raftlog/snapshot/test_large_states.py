@@ -1,4 +1,4 @@
-"""A shard that has run for long: much of its log is needed by nobody, much was deleted, and all of it takes long."""
+"""Snapshots of a long-running shard, with many dead entries, many tombstones and a slow transfer."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -33,7 +33,7 @@ def pass_time(node: Node, count: int) -> None:
         node.do(EnsureQueue(TOPIC, 1, SHARD, 4, 0, 0))
 
 
-def test_a_snapshot_gets_past_a_long_stretch_that_nobody_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_snapshot_gets_past_a_long_run_of_dead_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is sent for as long as that takes, and the follower owes no answer."""
     monkeypatch.setattr(source, "SPAN", 1)
     pair = Pair2(replace(SETTINGS, patience_ms=100, progress_ms_max=100))
@@ -49,7 +49,7 @@ def test_a_snapshot_gets_past_a_long_stretch_that_nobody_needs(monkeypatch: pyte
     check_equal(pair)
 
 
-def test_one_turn_looks_at_a_bounded_part_of_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_slice_scans_a_bounded_part_of_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """However few of the entries there are needed: a message has room for many bodies."""
     looks: list[int] = []
     needed_bodies = source.needed_bodies
@@ -79,7 +79,7 @@ def test_one_turn_looks_at_a_bounded_part_of_the_log(monkeypatch: pytest.MonkeyP
     assert (worst, max(looks)) == (1, 4)
 
 
-def test_while_bodies_are_sent_for_long_nothing_is_held_back() -> None:
+def test_a_long_body_transfer_does_not_block_compaction() -> None:
     """Days, at a low rate. The follower is given the state of a later time, and no body twice."""
     pair = Pair2(replace(SETTINGS, bytes_per_s=20_000, message_bytes=1_000, window_bytes=8_000, view_ms_max=500))
     fill(pair.a, 80)
@@ -97,7 +97,7 @@ def test_while_bodies_are_sent_for_long_nothing_is_held_back() -> None:
     assert len(parts) == len(set(parts))
 
 
-def test_views_last_longer_each_time_until_one_lasts_to_the_end() -> None:
+def test_the_view_time_limit_doubles_until_a_view_lasts_to_the_end() -> None:
     """More is written than can be sent: else it would begin anew for ever."""
     pair = Pair2(replace(SETTINGS, bytes_per_s=20_000, message_bytes=1_000, window_bytes=8_000, view_ms_max=400))
     fill(pair.a, 40)
@@ -112,7 +112,7 @@ def test_views_last_longer_each_time_until_one_lasts_to_the_end() -> None:
     assert pair.b.applied == pair.a.place.done[0][1]
 
 
-def test_a_new_leader_offers_nothing_before_it_has_applied_what_an_earlier_one_may_have_offered() -> None:
+def test_a_new_leader_applies_earlier_terms_before_offering_a_snapshot() -> None:
     """A follower that has bodies for a later state would drop them: days of sending, perhaps."""
     pair = started()
     pair.a.place.is_ready = False
@@ -125,7 +125,7 @@ def test_a_new_leader_offers_nothing_before_it_has_applied_what_an_earlier_one_m
     check_equal(pair)
 
 
-def test_a_link_that_comes_up_has_nothing_offered_whose_size_is_not_known(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reconnect_does_not_offer_a_snapshot_of_unknown_size(monkeypatch: pytest.MonkeyPatch) -> None:
     """A follower that is short of room would begin with what does not fit."""
     monkeypatch.setattr(source, "RUNS_READ", 1)
     pair = started()
@@ -137,7 +137,7 @@ def test_a_link_that_comes_up_has_nothing_offered_whose_size_is_not_known(monkey
     assert offers(pair) == 1
 
 
-def test_a_follower_may_check_for_as_long_as_there_are_pairs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_verification_timeout_grows_with_the_number_of_pairs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiver, "PAIRS_MAX", 32)
     pair = started(400, replace(SETTINGS, retry_ms=20, patience_ms=40, progress_ms_max=40))
     pair.b.place.heard_leader_ms = 1 << 40
@@ -148,7 +148,7 @@ def test_a_follower_may_check_for_as_long_as_there_are_pairs(monkeypatch: pytest
     assert pair.a.place.done == [("b", pair.a.applied)]
 
 
-def test_a_leader_keeps_what_a_follower_that_answers_has_not_got_yet() -> None:
+def test_a_leader_retains_its_log_for_a_responsive_lagging_follower() -> None:
     """After its snapshot it lacks what was logged meanwhile, and would need another one, and so on for ever."""
     node = Pair2().a
     floor = node.snapshots.sender.floor
@@ -222,7 +222,7 @@ def test_tombstones_are_swept_before_the_next_view(tmp_path: Path) -> None:
     store.close()
 
 
-def test_what_was_deleted_of_the_next_shard_is_not_passed_over(tmp_path: Path) -> None:
+def test_a_view_does_not_scan_the_tombstones_of_the_next_shard(tmp_path: Path) -> None:
     """Nothing would be swept there: all would be sent again, over and over, and then the loop held after all."""
     pair = started()
     store = read_from_disk(pair, tmp_path)
@@ -233,7 +233,7 @@ def test_what_was_deleted_of_the_next_shard_is_not_passed_over(tmp_path: Path) -
     store.close()
 
 
-def test_what_is_written_after_a_view_was_made_is_not_passed_over(tmp_path: Path) -> None:
+def test_a_view_does_not_scan_later_writes(tmp_path: Path) -> None:
     """RocksDB counts what a view does not see like what was deleted, as long as both lie in one table in memory."""
     pair = started()
     store = read_from_disk(pair, tmp_path)
@@ -247,7 +247,7 @@ def test_what_is_written_after_a_view_was_made_is_not_passed_over(tmp_path: Path
     store.close()
 
 
-def test_a_sweep_waits_for_a_store_that_takes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_sweep_waits_for_a_stalled_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = RocksStore(tmp_path / "state", create=True)
     store.write([(b"k%06d" % number, b"x") for number in range(20_000)])
     store.write([(b"k%06d" % number, None) for number in range(1, 19_999)])
@@ -264,7 +264,7 @@ def test_a_sweep_waits_for_a_store_that_takes_nothing(tmp_path: Path, monkeypatc
     store.close()
 
 
-def test_one_look_of_a_sweep_passes_over_little_however_often_something_is_left(tmp_path: Path) -> None:
+def test_each_sweep_step_skips_a_bounded_number_of_tombstones(tmp_path: Path) -> None:
     """RocksDB counts anew behind each key that is there: a hundred of them held the loop for 90 ms."""
     store, apart, looked = RocksStore(tmp_path / "state", create=True), TOMBSTONES_MAX // 4, []
     numbers = range(40 * apart)
@@ -291,5 +291,5 @@ def test_one_look_of_a_sweep_passes_over_little_however_often_something_is_left(
     ("start", "end"),
     [(b"a", b"b"), (b"", b"\1"), (b"k" * 20, b"k" * 20 + b"z"), (b"a" + b"\xff" * 9, b"b")],
 )
-def test_between_two_keys_a_part_is_divided(start: bytes, end: bytes) -> None:
+def test_a_range_is_split_between_two_keys(start: bytes, end: bytes) -> None:
     assert start < middle(start, end) < end

@@ -1,4 +1,4 @@
-"""A copy that was taken away is given up as a whole, whichever step is the last; a snapshot brings the shard back."""
+"""A removed replica is discarded atomically despite crashes, and a snapshot can restore it."""
 
 import pytest
 
@@ -34,7 +34,7 @@ def whole(node: Node) -> tuple[object, ...]:
     return state.storage_id, state.last_index, node.applied, node.state()
 
 
-def test_a_copy_that_was_taken_away_goes_and_comes_back_by_a_snapshot() -> None:
+def test_a_removed_replica_is_discarded_and_restored_by_a_snapshot() -> None:
     pair = with_a_copy()
     assert not is_gone(pair.b)
     pair.b.place.is_left_over = True
@@ -49,7 +49,7 @@ def test_a_copy_that_was_taken_away_goes_and_comes_back_by_a_snapshot() -> None:
     check_equal(pair)
 
 
-def test_half_a_snapshot_that_nobody_goes_on_with_goes_and_files_of_the_log_with_it() -> None:
+def test_an_abandoned_partial_snapshot_is_discarded_and_frees_its_segments() -> None:
     """Who was taken out while it was away knows nothing of it, and is told nothing."""
     pair = Pair2()
     fill(pair.a, 60)
@@ -83,7 +83,7 @@ def test_half_a_snapshot_that_nobody_goes_on_with_goes_and_files_of_the_log_with
     assert first_file() > first
 
 
-def test_half_a_snapshot_stays_as_long_as_a_leader_speaks_to_the_node() -> None:
+def test_a_partial_snapshot_is_kept_while_a_leader_is_in_contact() -> None:
     """Its turn may come late, where a leader has much to send to others."""
     pair = Pair2()
     fill(pair.a, 60)
@@ -97,7 +97,7 @@ def test_half_a_snapshot_stays_as_long_as_a_leader_speaks_to_the_node() -> None:
     assert pair.b.snapshots.receiver.stage is not None
 
 
-def test_what_is_left_goes_in_the_turn_of_the_switch_and_is_not_looked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_old_state_is_deleted_at_the_switch_without_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
     """The store would pass over all places that were ever deleted, and the node do nothing else meanwhile."""
     pair = with_a_copy()
     pair.b.place.is_left_over = True
@@ -120,7 +120,7 @@ def test_what_is_left_goes_in_the_turn_of_the_switch_and_is_not_looked_for(monke
     assert not [start for start in looked_at if start[:1] in (location_key(SHARD, 1)[:1], state_key(SHARD, 0, b"")[:1])]
 
 
-def test_what_had_come_of_a_snapshot_goes_with_it() -> None:
+def test_removal_discards_a_partial_snapshot_too() -> None:
     """Else it would be there in the state that the copy begins with when it comes back."""
     pair = with_a_copy()
     pair.a.snapshots.behind("b")
@@ -131,7 +131,7 @@ def test_what_had_come_of_a_snapshot_goes_with_it() -> None:
     assert pair.b.replica.view.range(b"", b"\xff" * 9, 1) == []
 
 
-def test_a_snapshot_that_is_being_switched_to_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_snapshot_switch_finishes_before_removal(monkeypatch: pytest.MonkeyPatch) -> None:
     """Both begin the log anew, in another generation of the state: one of them at a time."""
     pair = with_a_copy()
     pair.a.snapshots.behind("b")
@@ -152,7 +152,7 @@ def test_a_snapshot_that_is_being_switched_to_comes_first(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("moment", ["before", "after"])
-def test_killed_at_any_step_the_copy_is_there_as_a_whole_or_gone_as_a_whole(power: bool, moment: str) -> None:
+def test_removal_is_atomic_when_killed_at_any_step(power: bool, moment: str) -> None:
     seen: set[bool] = set()
     for last in range(1, 1_000):
         pair = with_a_copy()

@@ -96,7 +96,7 @@ def test_different_damaged_bodies_on_all_nodes_stop_nothing() -> None:
         assert {reference: node.read(reference) for reference in wanted} == whole
 
 
-def test_a_body_that_nobody_has_is_not_served_and_asked_for_again_when_it_is_read_again() -> None:
+def test_a_body_that_no_peer_has_is_not_served_and_is_requested_again_on_the_next_read() -> None:
     pair = equal_pair(by_snapshot=True)
     reference = references(pair.b)[2]
     damage(pair.a, reference)
@@ -109,7 +109,7 @@ def test_a_body_that_nobody_has_is_not_served_and_asked_for_again_when_it_is_rea
     assert read(pair.b, reference) is None
 
 
-def test_a_node_that_does_not_answer_is_given_up_and_asked_again_later() -> None:
+def test_a_silent_peer_times_out_and_is_asked_again_later() -> None:
     pair = equal_pair(by_snapshot=True)
     reference = references(pair.b)[2]
     damage(pair.b, reference)
@@ -123,7 +123,7 @@ def test_a_node_that_does_not_answer_is_given_up_and_asked_again_later() -> None
 
 
 @pytest.mark.parametrize("power", [False, True])
-def test_killed_before_the_copy_is_synced_nothing_points_at_it(power: bool) -> None:
+def test_a_kill_before_the_copy_is_synced_leaves_no_location_pointing_to_it(power: bool) -> None:
     pair = equal_pair(by_snapshot=True)
     pair.b.flush()
     reference = references(pair.b)[4]
@@ -145,7 +145,7 @@ def test_killed_before_the_copy_is_synced_nothing_points_at_it(power: bool) -> N
 
 
 @pytest.mark.parametrize("spoilt", ["another body", "too little", "another term", "unasked", "another node"])
-def test_an_answer_that_is_not_the_body_is_not_taken(spoilt: str) -> None:
+def test_a_reply_with_the_wrong_bytes_is_rejected(spoilt: str) -> None:
     pair = equal_pair(by_snapshot=True)
     reference = references(pair.b)[4]
     payload = pair.a.log.read_entry(SHARD, reference.index)
@@ -169,7 +169,7 @@ def test_an_answer_that_is_not_the_body_is_not_taken(spoilt: str) -> None:
     assert read(pair.b, reference) is None
 
 
-def test_what_is_not_applied_here_is_not_repaired_by_asking() -> None:
+def test_an_unapplied_entry_is_not_repaired_from_peers() -> None:
     pair = Pair2()
     fill(pair.a, 10)
     reference = references(pair.a)[-1]
@@ -199,7 +199,7 @@ def test_an_entry_that_cannot_be_read_is_repaired_whole_and_who_waits_for_it_is_
     assert {index: pair.b.log.read_entry(SHARD, index) for index in indexes} == wanted
 
 
-def test_who_waits_for_an_entry_that_nobody_has_is_told_so() -> None:
+def test_raft_is_notified_when_no_peer_has_the_entry() -> None:
     pair = equal_pair(by_snapshot=False)
     reference = references(pair.b)[2]
     damage(pair.a, reference)
@@ -208,7 +208,7 @@ def test_who_waits_for_an_entry_that_nobody_has_is_told_so() -> None:
     assert pair.b.place.sought == [(reference.index, False)]
 
 
-def test_an_entry_that_is_not_applied_where_it_is_asked_for_is_not_told() -> None:
+def test_a_peer_does_not_serve_an_entry_that_it_has_not_applied() -> None:
     """It may be another than the one that was agreed on."""
     pair = Pair2()
     fill(pair.a, 3)
@@ -234,7 +234,7 @@ def forget_place(node: Node, reference: Reference) -> None:
 
 @pytest.mark.parametrize("silent", ["", "ba"])
 @pytest.mark.parametrize("spoil", [damage, forget_place])
-def test_what_the_sender_of_a_snapshot_cannot_read_it_gets_from_who_has_it(
+def test_a_snapshot_sender_repairs_unreadable_bodies_from_peers(
     spoil: Callable[[Node, Reference], None], silent: str
 ) -> None:
     """That one may give its copy up as soon as the receiver counts, and nobody would have the body any more."""
@@ -255,7 +255,7 @@ def test_what_the_sender_of_a_snapshot_cannot_read_it_gets_from_who_has_it(
         assert {reference: node.read(reference) for reference in wanted} == whole
 
 
-def test_a_snapshot_waits_for_seconds_however_many_bodies_are_damaged_and_the_rest_is_asked_for_after_it() -> None:
+def test_a_snapshot_waits_a_bounded_time_for_repairs_and_the_rest_is_requested_afterwards() -> None:
     # The time is over in the midst of the wait for the second body.
     pair = pair_of_three(WANTED_MAX + 60, replace(SETTINGS, retry_ms=4_000, patience_ms=30_000))
     pair.silent = {"ba"}
@@ -281,7 +281,7 @@ def test_a_snapshot_waits_for_seconds_however_many_bodies_are_damaged_and_the_re
         assert pair.b.read(reference) == whole[reference]
 
 
-def test_nobody_waits_for_a_member_without_a_link_while_another_has_the_body() -> None:
+def test_repair_does_not_wait_for_a_disconnected_member_if_another_has_the_body() -> None:
     pair = pair_of_three(20, SETTINGS)
     pair.away = {"b", "ba"}
     reference = references(pair.a)[3]
@@ -294,7 +294,7 @@ def test_nobody_waits_for_a_member_without_a_link_while_another_has_the_body() -
     assert pair.a.read(reference) == whole
 
 
-def test_a_snapshot_leaves_out_at_once_what_only_a_member_without_a_link_may_have() -> None:
+def test_a_snapshot_omits_at_once_a_body_that_only_a_disconnected_member_may_have() -> None:
     pair = Pair2(replace(SETTINGS, retry_ms=1_000))
     pair.away = {"ba", "c"}
     fill(pair.a, 40)
@@ -318,7 +318,7 @@ def left_out(count: int) -> tuple[Pair2, dict[Reference, bytes]]:
     return pair, whole
 
 
-def test_no_more_of_what_a_snapshot_left_out_is_asked_for_than_a_link_holds() -> None:
+def test_requests_for_omitted_bodies_fit_in_the_link_buffer() -> None:
     pair, whole = left_out(60)
     pair.answers_bytes_max = OMITTED_IN_FLIGHT_MAX * (max(map(len, whole.values())) + 200)
     pair.run(lambda: pair.b.snapshots.next_deadline_ms == NEVER_MS)
@@ -326,7 +326,7 @@ def test_no_more_of_what_a_snapshot_left_out_is_asked_for_than_a_link_holds() ->
     assert len([message for _, message in pair.sent if isinstance(message, BodyWanted)]) == len(whole)
 
 
-def test_what_a_snapshot_left_out_is_asked_for_once_more_where_an_answer_was_lost() -> None:
+def test_an_omitted_body_is_requested_again_if_a_reply_was_lost() -> None:
     pair, whole = left_out(2)
     pair.b.snapshots.tick()
     assert pair.queue
@@ -335,7 +335,7 @@ def test_what_a_snapshot_left_out_is_asked_for_once_more_where_an_answer_was_los
     assert {reference: pair.b.read(reference) for reference in whole} == whole
 
 
-def test_what_a_snapshot_left_out_is_not_asked_for_before_it_is_applied_and_not_forgotten() -> None:
+def test_an_omitted_body_is_requested_only_once_its_index_is_applied() -> None:
     pair, _ = left_out(2)
     fill(pair.a, 1, first=4)
     index = pair.a.applied
@@ -348,7 +348,7 @@ def test_what_a_snapshot_left_out_is_not_asked_for_before_it_is_applied_and_not_
     assert ("b", BodyWanted(index)) in pair.sent
 
 
-def test_who_was_silent_is_asked_last_and_holds_only_one_repair_up() -> None:
+def test_a_silent_peer_is_asked_last_and_delays_only_one_repair() -> None:
     pair = pair_of_three(20, SETTINGS)
     pair.silent = {"ba"}
     wanted = references(pair.a)[:5]

@@ -27,7 +27,7 @@ def test_a_wiped_follower_gets_the_state_and_every_body_byte_for_byte() -> None:
     assert (pair.b.place.restored_to, pair.b.installed) == ([pair.a.applied], 1)
 
 
-def test_what_was_installed_is_there_after_a_power_cut_and_goes_on() -> None:
+def test_an_installed_snapshot_survives_a_power_cut_and_the_log_continues() -> None:
     pair = started()
     pair.run(lambda: is_done(pair))
     pair.crash("b", power=True)
@@ -45,7 +45,7 @@ def test_what_was_installed_is_there_after_a_power_cut_and_goes_on() -> None:
     assert pair.b.bodies() == pair.a.bodies()
 
 
-def test_messages_and_what_is_on_its_way_are_bounded() -> None:
+def test_message_size_and_bytes_in_flight_are_bounded() -> None:
     pair = started(80)
     worst = 0
 
@@ -72,7 +72,7 @@ def test_a_snapshot_keeps_to_the_rate_it_is_given() -> None:
     assert pair.a.snapshots.sender.sent_bytes / took_s <= 20_000 * 1.1
 
 
-def test_the_leader_goes_on_while_it_sends_and_the_snapshot_stays_what_it_was() -> None:
+def test_the_leader_keeps_applying_while_it_sends_a_consistent_snapshot() -> None:
     pair = started(40)
     pair.run(lambda: any(isinstance(message, Pieces) for _, message in pair.sent))
     assert pair.a.log.flushes.pins == 1, "what is read must not go"
@@ -104,7 +104,7 @@ def test_after_a_lost_link_only_what_is_missing_is_sent(after: int) -> None:
     assert all(index > stage.bodies_after for index in resent)
 
 
-def test_a_link_that_comes_back_is_that_of_a_member_which_was_added_later_too() -> None:
+def test_a_reconnect_repeats_the_offer_to_a_member_that_was_added_later() -> None:
     """Links know nodes by name; who was added later has a number behind it."""
     pair = started(60)
     pair.run(lambda: any(isinstance(message, Pieces) for _, message in pair.sent))
@@ -116,7 +116,7 @@ def test_a_link_that_comes_back_is_that_of_a_member_which_was_added_later_too() 
     assert [type(message) for _, message in pair.sent[marked:]] == [Offer]
 
 
-def test_who_leads_no_more_offers_nothing_when_a_link_comes_back() -> None:
+def test_a_former_leader_does_not_repeat_its_offer_after_a_reconnect() -> None:
     """It would speak for a term that another node leads, and its follower would hear of two leaders."""
     pair = started(60)
     pair.run(lambda: any(isinstance(message, Pieces) for _, message in pair.sent))
@@ -130,7 +130,7 @@ def test_who_leads_no_more_offers_nothing_when_a_link_comes_back() -> None:
 
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("after", [2, 8, 16])
-def test_a_follower_that_restarts_goes_on_with_what_it_had_flushed(after: int, power: bool) -> None:
+def test_a_restarted_follower_resumes_from_its_flushed_progress(after: int, power: bool) -> None:
     pair = started(60)
     pair.run(lambda: sum(isinstance(message, Ack) for _, message in pair.sent) >= after)
     pair.b.flush()
@@ -149,7 +149,7 @@ def test_a_follower_that_restarts_goes_on_with_what_it_had_flushed(after: int, p
 
 
 @pytest.mark.parametrize("after", [2, 8, 16])
-def test_another_reader_of_the_same_state_goes_on_where_the_first_one_was(after: int) -> None:
+def test_a_new_source_resumes_a_transfer_of_the_same_state(after: int) -> None:
     pair = started(60)
     pair.a.flush()
     pair.run(lambda: sum(isinstance(message, Ack) for _, message in pair.sent) >= after)
@@ -199,7 +199,7 @@ def test_entries_after_the_base_stay_if_the_entry_at_the_base_has_its_term() -> 
             pair.crash("b", power=True)
 
 
-def test_a_snapshot_not_above_what_is_applied_is_not_taken() -> None:
+def test_a_snapshot_at_or_below_the_applied_index_is_not_installed() -> None:
     pair = started(10)
     pair.run(lambda: is_done(pair))
     pair.a.place.done.clear()
@@ -224,7 +224,7 @@ def test_a_later_generation_replaces_the_one_before() -> None:
     check_equal(pair)
 
 
-def test_who_leads_again_begins_anew_for_whom_it_sent_to_before() -> None:
+def test_a_reelected_leader_restarts_its_earlier_transfer() -> None:
     """Nobody asks a second time in this leadership: a sending of the earlier one must not stand for it."""
     pair = started(60)
     pair.run(lambda: any(isinstance(message, Pieces) for _, message in pair.sent))
@@ -251,13 +251,13 @@ def test_a_state_of_another_format_is_refused() -> None:
     assert pair.b.snapshots.receiver.stage is None
 
 
-def test_a_state_that_the_version_before_wrote_is_taken_as_it_is() -> None:
+def test_a_state_in_the_previous_format_is_installed_unchanged() -> None:
     pair = Pair2()
     pair.b.snapshots.received("a", Envelope(SHARD, "a", "b", TERM, Offer(1, 50, 2, state_format=STATE_FORMAT_MIN)))
     assert [message for _, message in pair.sent] == [Want(1)]
 
 
-def test_whoever_stops_leading_sends_nothing_more_and_holds_nothing() -> None:
+def test_a_deposed_leader_stops_sending_and_releases_its_resources() -> None:
     pair = started(40)
     pair.run(lambda: any(isinstance(message, Pieces) for _, message in pair.sent))
     pair.a.place.is_leader = False
@@ -271,7 +271,7 @@ def test_whoever_stops_leading_sends_nothing_more_and_holds_nothing() -> None:
     assert pair.a.place.done == []
 
 
-def test_a_silent_follower_is_given_up_in_the_end() -> None:
+def test_a_silent_follower_times_out() -> None:
     pair = started(10)
     pair.cut()
     pair.run(lambda: bool(pair.a.place.done))
@@ -279,7 +279,7 @@ def test_a_silent_follower_is_given_up_in_the_end() -> None:
     assert pair.a.snapshots.sender.floor() == 0
 
 
-def test_a_stalled_store_of_the_follower_makes_it_wait_and_nothing_more() -> None:
+def test_a_stalled_follower_store_only_delays_the_transfer() -> None:
     pair = started(40)
     pair.run(lambda: any(isinstance(message, Pieces) for _, message in pair.sent))
     pair.b.store.stalled = True
@@ -323,7 +323,7 @@ def body(index: int, term: int, crc32c: int = 0, offset: int = 0, total: int = 1
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_what_cannot_be_part_of_a_snapshot_voids_it_and_changes_nothing(name: str) -> None:
+def test_invalid_data_discards_the_snapshot_and_changes_nothing(name: str) -> None:
     pair = Pair2()
     fill(pair.a, 8)
     old = pair.b.state()
@@ -343,7 +343,7 @@ def test_what_cannot_be_part_of_a_snapshot_voids_it_and_changes_nothing(name: st
     assert pair.b.store.get(location_key(SHARD, 1)) is None
 
 
-def test_words_to_or_by_another_member_or_about_another_shard_are_dropped() -> None:
+def test_messages_for_another_member_or_shard_are_dropped() -> None:
     pair = Pair2()
     for shard, source, target in ((SHARD, "a", "b+7"), (SHARD, "a+3", "b"), (SHARD + 1, "a", "b")):
         pair.b.snapshots.received("a", Envelope(shard, source, target, TERM, Offer(1, 50, 2)))
@@ -351,7 +351,7 @@ def test_words_to_or_by_another_member_or_about_another_shard_are_dropped() -> N
     assert pair.b.snapshots.receiver.stage is None
 
 
-def test_a_base_already_there_is_what_the_sender_starts_from() -> None:
+def test_the_sender_starts_from_an_existing_base() -> None:
     """A leader whose own log begins with a snapshot serves its bodies from its copies."""
     pair = started(20)
     pair.run(lambda: is_done(pair))
@@ -366,7 +366,7 @@ def test_a_base_already_there_is_what_the_sender_starts_from() -> None:
 
 
 @pytest.mark.parametrize("phase", [Phase.COLLECTING, Phase.CHECKING, Phase.FLUSHING])
-def test_a_follower_whose_shard_stopped_says_so_and_nothing_is_kept_for_it(
+def test_a_follower_with_a_stopped_shard_rejects_the_snapshot_and_nothing_is_retained(
     phase: Phase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(receiver, "PAIRS_MAX", 32)
@@ -383,7 +383,7 @@ def test_a_follower_whose_shard_stopped_says_so_and_nothing_is_kept_for_it(
     assert (pair.a.place.done[-1], pair.a.log.flushes.pins) == (("b", 0), 0)
 
 
-def test_a_follower_that_answers_and_comes_no_further_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_follower_that_replies_without_progress_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiver, "PAIRS_MAX", 32)
     pair = started(80, replace(SETTINGS, progress_ms_max=5_000))
     pair.run(lambda: pair.b.snapshots.receiver.phase is Phase.CHECKING)

@@ -1,4 +1,4 @@
-"""What nodes say about snapshots survives its bytes, and nothing else is ever taken for it."""
+"""Snapshot messages round-trip, and invalid frames are rejected."""
 
 import random
 from collections.abc import Callable
@@ -60,13 +60,13 @@ def with_header(change: Callable[[snapshot_pb2.SnapshotFrame], object], message:
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_a_message_survives_its_bytes(message: SnapshotMessage) -> None:
+def test_snapshot_messages_round_trip(message: SnapshotMessage) -> None:
     assert decode_snapshot(framed(message)) == Envelope(3, "n1", "n2+5", 7, message)
     assert decode_snapshot(memoryview(framed(message))).message == message
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_every_flipped_bit_and_every_cut_is_found(message: SnapshotMessage) -> None:
+def test_every_bit_flip_and_truncation_is_detected(message: SnapshotMessage) -> None:
     frame = framed(message)
     for at in range(len(frame)):
         with pytest.raises(DecodeError):
@@ -134,7 +134,7 @@ HOSTILE: dict[str, tuple[SnapshotMessage, bytes, Callable[[snapshot_pb2.Snapshot
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_what_a_hostile_peer_says_is_refused(name: str) -> None:
+def test_invalid_messages_from_a_hostile_peer_are_rejected(name: str) -> None:
     message, raw, change = HOSTILE[name]
     with pytest.raises(DecodeError):
         decode_snapshot(with_header(change, message, raw))

@@ -53,7 +53,7 @@ def revive(pair: Pair2, victim: str, *, power: bool) -> Node:
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("moment", ["before", "after"])
 @pytest.mark.sample(2, rest="long")
-def test_killed_at_any_step_there_is_one_whole_state_and_in_the_end_the_right_one(
+def test_a_kill_at_any_step_leaves_one_whole_state_and_the_transfer_completes(
     victim: str, power: bool, moment: str
 ) -> None:
     crashes = 0
@@ -79,7 +79,7 @@ def test_killed_at_any_step_there_is_one_whole_state_and_in_the_end_the_right_on
 
 
 @pytest.mark.parametrize("seed", range(24))
-def test_however_often_either_end_or_the_link_fails_the_follower_gets_there(seed: int) -> None:
+def test_the_transfer_completes_despite_repeated_node_and_link_failures(seed: int) -> None:
     chance = random.Random(seed)
     pair = started(30, SMALL)
     pair.a.flush()

@@ -1,4 +1,4 @@
-"""Snapshots are said to and by member ids: a node that came back as a new member gets the state as any other does."""
+"""Snapshots are addressed by member ID, so a node that rejoined as a new member gets one like any other."""
 
 import asyncio
 from pathlib import Path
@@ -94,7 +94,7 @@ async def test_an_offer_to_the_present_member_is_taken_and_answered_in_its_name(
     assert set(owner.woken) == {pairs.SHARD}
 
 
-async def test_a_new_copy_begins_where_messages_leave_room_for_it(follower: Any) -> None:
+async def test_a_new_replica_is_admitted_if_messages_leave_space_for_it(follower: Any) -> None:
     snapshots, links, owner, _ = follower
     owner.refusal = DiskFull("nearly full", Taken.KNOWN)
     snapshots.received("a", offered(FOLLOWER))
@@ -116,16 +116,14 @@ async def test_an_offer_to_an_earlier_incarnation_is_dropped(follower: Any) -> N
     assert links.sent == []
 
 
-async def test_a_damaged_body_is_asked_of_the_present_members(follower: Any) -> None:
+async def test_a_damaged_body_is_requested_from_the_current_members(follower: Any) -> None:
     _, links, _, shard = follower
     shard.replica.applied_index = 5
     shard.handle.on_damaged(Reference(3, 0, 0, 10, 0, 1))
     assert [(peer, said.to_member, said.message) for peer, said in links.sent] == [("a", LEADER, BodyWanted(3))]
 
 
-async def test_a_link_that_comes_up_costs_one_look_at_each_shard(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_reconnect_checks_each_shard_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One at all of them for each of them took half a minute where there are thousands."""
     looks: list[int] = []
     waits = Snapshots.waits_for_sync.fget  # type: ignore[attr-defined]
@@ -137,9 +135,7 @@ async def test_a_link_that_comes_up_costs_one_look_at_each_shard(
     await host.stop()
 
 
-async def test_a_turn_ends_though_more_shards_have_something_to_do(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_time_slice_ends_even_if_more_shards_have_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each slice is short; those of all shards together are not."""
     host = await Host.start(settings_for(tmp_path, shard_count=5), Ear())
     clock = SimpleNamespace(now_s=0.0)

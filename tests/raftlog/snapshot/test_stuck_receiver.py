@@ -1,4 +1,4 @@
-"""A follower whose disk or store takes nothing for a while, in the middle of a snapshot."""
+"""A follower whose disk or store stalls in the middle of a snapshot."""
 
 import contextlib
 import errno
@@ -11,7 +11,7 @@ from tests.raftlog.snapshot.pair import SETTINGS, check_equal, fill, is_done, st
 
 
 @pytest.mark.parametrize("stuck", ["log", "store", "log, and what came is given up"])
-def test_what_disk_or_store_do_not_take_is_sent_once(stuck: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_data_is_sent_only_once_while_the_disk_or_store_is_stalled(stuck: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It would be written once more with each offer: a mebibyte a second, in memory or on a disk with little left."""
     pair = started(80)
     pair.run(lambda: any(isinstance(message, Ack) for _, message in pair.sent))
@@ -36,7 +36,9 @@ def test_what_disk_or_store_do_not_take_is_sent_once(stuck: str, monkeypatch: py
     check_equal(pair)
 
 
-def test_who_has_a_full_disk_says_so_and_nothing_is_kept_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_follower_with_a_full_disk_rejects_the_snapshot_and_nothing_is_retained(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """It may be full for days, and others want the sender's slot."""
     pair = started(80)
     pair.run(lambda: any(isinstance(message, Ack) for _, message in pair.sent))

@@ -1,4 +1,4 @@
-"""Three real hosts on loopback: one comes with an empty disk, the others have forgotten the beginning of their logs."""
+"""Three real hosts on loopback: one starts with an empty disk after the others compacted their logs."""
 
 import asyncio
 import itertools
@@ -124,7 +124,7 @@ async def test_damaged_bodies_on_every_node_are_repaired_and_stop_nothing(tmp_pa
         await cluster.agree()
 
 
-async def test_nothing_is_forgotten_that_comes_after_a_snapshot_on_its_way(tmp_path: Path) -> None:
+async def test_messages_that_arrive_during_a_snapshot_are_not_lost(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await filled(cluster, 30)
         for number in range(500_000, 500_010):

@@ -1,4 +1,4 @@
-"""What a follower does in one turn is short, whatever has come and whatever there was."""
+"""Each time slice of a snapshot's receiver is short, whatever its backlog or old state."""
 
 from collections.abc import Callable
 
@@ -10,7 +10,7 @@ from tallymq.raftlog.storage.keys import state_range
 from tests.raftlog.snapshot.pair import SHARD, check_equal, fill, is_done, started
 
 
-def test_what_came_during_a_slow_sync_is_the_work_of_many_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_backlog_from_a_slow_sync_is_processed_in_many_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = started(80)
     pair.run(lambda: pair.a.snapshots.sender._sending is not None)
     sending, node = pair.a.snapshots.sender._sending, pair.b
@@ -41,7 +41,7 @@ def test_what_came_during_a_slow_sync_is_the_work_of_many_turns(monkeypatch: pyt
     check_equal(pair)
 
 
-def test_all_bodies_that_came_during_a_sync_are_there_after_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bodies_received_during_a_sync_are_stored_after_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """With one message a sync a disk that takes 10 ms for it would get 13 MB a second."""
     pair = started(80)
     receiver = pair.b.snapshots.receiver
@@ -58,7 +58,7 @@ def test_all_bodies_that_came_during_a_sync_are_there_after_the_next(monkeypatch
     assert [said.number for _, said in pair.sent if isinstance(said, Ack)] == came
 
 
-def test_a_state_that_a_snapshot_took_the_place_of_goes_without_a_look(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replaced_state_is_deleted_without_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
     """Millions may have been deleted before its first key: to look for that took seconds."""
     pair = started(20)
     looks: list[tuple[bytes, bytes]] = []

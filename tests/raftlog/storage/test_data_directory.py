@@ -80,7 +80,7 @@ def test_another_number_of_shards_is_refused_and_changes_nothing(tmp_path: Path)
     DataDirectory(tmp_path, node="a", cluster="c", shard_count=4, founders=["a"]).close()
 
 
-def test_a_directory_keeps_its_number_of_copies_and_one_of_an_earlier_version_has_all(tmp_path: Path) -> None:
+def test_the_replication_factor_is_fixed_and_format_1_means_full_replication(tmp_path: Path) -> None:
     """An earlier version must not open one whose shards are not on all nodes: it would found others."""
     identity = {"node": "a", "cluster": "c", "shard_count": 4, "founders": ["a", "b", "d", "e"]}
     for folder, copies, written in (("some", 3, 2), ("all", 5, 1)):
@@ -101,7 +101,7 @@ def test_a_directory_keeps_its_number_of_copies_and_one_of_an_earlier_version_ha
 
 
 @pytest.mark.parametrize("founders", [["a"], [], ["a", "b"], ["a", "b", "d"]])
-def test_other_founders_are_refused_and_nothing_is_changed(tmp_path: Path, founders: list[str]) -> None:
+def test_changed_bootstrap_members_are_refused_and_nothing_is_changed(tmp_path: Path, founders: list[str]) -> None:
     said = ["c", "a", "b"]
     first = DataDirectory(tmp_path, node="a", cluster="c", shard_count=4, founders=said)
     first.mark_set_up()
@@ -113,7 +113,7 @@ def test_other_founders_are_refused_and_nothing_is_changed(tmp_path: Path, found
     DataDirectory(tmp_path, node="a", cluster="c", shard_count=4, founders=sorted(said)).close()
 
 
-def test_a_node_that_joined_is_never_taken_for_a_founder(tmp_path: Path) -> None:
+def test_a_joined_node_is_never_treated_as_a_bootstrap_member(tmp_path: Path) -> None:
     joined = DataDirectory(tmp_path, node="a", cluster="c", shard_count=4, founders=[])
     joined.mark_set_up()
     joined.close()
@@ -126,9 +126,7 @@ def test_a_node_that_joined_is_never_taken_for_a_founder(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("change", [{}, {"founders": None}, {"founders": "a"}, {"founders": [1]}])
-def test_a_directory_that_does_not_say_who_founded_the_cluster_is_refused(
-    tmp_path: Path, change: dict[str, object]
-) -> None:
+def test_a_directory_without_bootstrap_members_is_refused(tmp_path: Path, change: dict[str, object]) -> None:
     set_up(tmp_path)
     identity = json.loads((tmp_path / "node.json").read_text(encoding="utf-8"))
     del identity["founders"]
@@ -178,7 +176,7 @@ def test_a_folder_with_other_things_in_it_is_refused_and_left_as_it_was(tmp_path
     assert contents(tmp_path) == before
 
 
-def test_a_disk_of_its_own_is_a_folder_of_its_own(tmp_path: Path) -> None:
+def test_the_root_of_a_dedicated_disk_is_accepted(tmp_path: Path) -> None:
     """ext4 begins with such a folder, and whoever mounts a disk for a node mounts it there."""
     (tmp_path / "lost+found").mkdir()
     directory = DataDirectory(tmp_path, node="a", cluster="c", shard_count=4, founders=["a"])

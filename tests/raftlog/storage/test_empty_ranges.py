@@ -1,4 +1,4 @@
-"""Whoever looks for the next key finds it, and does not pass over again what was deleted before it."""
+"""Scans through the empty-range cache are correct and do not rescan tombstones."""
 
 from __future__ import annotations
 
@@ -79,9 +79,7 @@ def looked(chooser: random.Random) -> tuple[bytes, bytes]:
 
 @pytest.mark.parametrize("seed", range(20))
 @pytest.mark.sample(6)
-def test_a_look_finds_what_is_there_whatever_was_written_and_deleted(
-    seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_scans_are_correct_after_any_writes_and_deletes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chooser = random.Random(seed)
     monkeypatch.setattr(empty_ranges, "RANGES_MAX", chooser.choice((1, 5, 100)))
     monkeypatch.setattr(replica, "LOOKS_MAX", chooser.choice((1, 2, 100)))
@@ -103,7 +101,7 @@ def test_a_look_finds_what_is_there_whatever_was_written_and_deleted(
             assert view.range(start, end, limit) == plain.range(start, end, limit)
 
 
-def test_what_was_used_up_from_the_front_is_passed_over_once() -> None:
+def test_a_deleted_prefix_is_scanned_once() -> None:
     store = Marking()
     known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
@@ -120,7 +118,7 @@ def test_what_was_used_up_from_the_front_is_passed_over_once() -> None:
 
 
 @pytest.mark.parametrize("step", [1, -1], ids=["from below", "from above"])
-def test_what_is_gone_behind_one_that_stays_is_passed_over_once_wherever_looks_begin(step: int) -> None:
+def test_tombstones_after_a_live_key_are_scanned_once_from_any_start(step: int) -> None:
     store = Marking()
     known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
@@ -133,7 +131,7 @@ def test_what_is_gone_behind_one_that_stays_is_passed_over_once_wherever_looks_b
     assert store.passed <= len(pieces)
 
 
-def test_who_looks_for_the_first_of_each_line_passes_over_what_is_gone_of_them_once() -> None:
+def test_finding_the_head_of_each_section_scans_its_tombstones_once() -> None:
     store = Marking()
     known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
@@ -148,7 +146,7 @@ def test_who_looks_for_the_first_of_each_line_passes_over_what_is_gone_of_them_o
     assert store.passed == 5 * 99
 
 
-def test_who_looks_over_thousands_of_gaps_asks_the_store_a_few_times() -> None:
+def test_a_scan_over_thousands_of_empty_ranges_makes_few_store_reads() -> None:
     store = Marking()
     known = empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
@@ -167,7 +165,7 @@ def test_who_looks_over_thousands_of_gaps_asks_the_store_a_few_times() -> None:
     assert store.looks == 0, "it is one gap now"
 
 
-def test_what_is_of_use_is_remembered_while_much_else_is_looked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cache_keeps_recently_used_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(empty_ranges, "RANGES_MAX", 10)
     store = Marking()
     known = empty_ranges.Gaps()
@@ -182,7 +180,7 @@ def test_what_is_of_use_is_remembered_while_much_else_is_looked_for(monkeypatch:
     assert store.passed == len(timers)
 
 
-def test_a_store_looks_no_further_than_the_last_key_that_is_wanted(tmp_path: Path) -> None:
+def test_a_store_scan_stops_at_the_last_requested_key(tmp_path: Path) -> None:
     """Behind a message that is stuck may be millions of deleted keys. RocksDB can be told to give up over them."""
     store = rocks.RocksStore(tmp_path / "state", create=True)
     store.write([(b"k%04d" % number, b"x") for number in range(1_000)])
@@ -202,7 +200,7 @@ def test_a_store_looks_no_further_than_the_last_key_that_is_wanted(tmp_path: Pat
     ],
     ids=["checks", "questions", "decisions"],
 )
-def test_what_comes_to_one_line_makes_nobody_pass_over_what_is_gone_of_the_others_again(
+def test_a_write_to_one_section_keeps_the_other_sections_cached(
     made: Callable[[int, int], bytes],
 ) -> None:
     store = Marking()
@@ -225,7 +223,7 @@ def test_what_comes_to_one_line_makes_nobody_pass_over_what_is_gone_of_the_other
     assert store.passed <= len(gone) + 2 * 100
 
 
-def test_what_came_to_many_lines_since_the_last_look_makes_nobody_pass_over_what_is_gone_of_them() -> None:
+def test_writes_to_many_sections_do_not_cause_their_tombstones_to_be_rescanned() -> None:
     """A thousand producer groups whose checks are all decided."""
     store, known = Marking(), empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
@@ -243,7 +241,7 @@ def test_what_came_to_many_lines_since_the_last_look_makes_nobody_pass_over_what
     assert store.passed == len(gone) + 5 * len(lines)
 
 
-def test_who_looks_for_the_next_key_behind_thousands_of_gaps_asks_the_store_so_often_at_most(
+def test_a_seek_past_thousands_of_empty_ranges_makes_bounded_store_reads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each message behind one that is stuck may leave a gap."""
@@ -261,7 +259,7 @@ def test_who_looks_for_the_next_key_behind_thousands_of_gaps_asks_the_store_so_o
     assert store.looks <= 10
 
 
-async def test_what_a_node_remembers_does_not_grow_with_its_shards(
+async def test_the_cache_size_does_not_grow_with_the_shard_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(empty_ranges, "RANGES_MAX", 10)

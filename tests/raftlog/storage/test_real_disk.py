@@ -100,7 +100,7 @@ def test_a_short_write_is_continued_and_a_full_disk_is_raised(tmp_path: Path, mo
     file.close()
 
 
-def test_what_is_read_past_the_cache_is_what_is_in_the_file(tmp_path: Path) -> None:
+def test_direct_reads_return_the_file_contents(tmp_path: Path) -> None:
     disk, random = RealDisk(tmp_path), Random(5)
     data = random.randbytes(50_123)
     file = disk.create("log")
@@ -159,7 +159,7 @@ def test_small_writes_go_where_zeros_were_written_before(tmp_path: Path, monkeyp
     file.close()
 
 
-def test_what_large_writes_take_is_written_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_writes_are_not_zero_filled_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     zeros, file, offset = zeros_of(monkeypatch), RealDisk(tmp_path).create("f"), 0
     file.allocate(8 << 20)
     # As of transactions: frames of halves, and their decisions.
@@ -194,7 +194,7 @@ def test_zeros_that_are_written_ahead_change_nothing_that_can_be_read(tmp_path: 
     assert (tmp_path / "f").read_bytes() == expected
 
 
-def test_a_write_does_not_fail_for_zeros_that_find_no_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_write_succeeds_when_zero_filling_runs_out_of_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """So it may be where the file system writes each block to a new place."""
     tries: list[int] = []
 
@@ -211,7 +211,7 @@ def test_a_write_does_not_fail_for_zeros_that_find_no_room(tmp_path: Path, monke
     file.close()
 
 
-def test_zeros_take_none_of_the_room_that_a_file_was_cut_to_give_back(tmp_path: Path) -> None:
+def test_zero_filling_does_not_reuse_space_freed_by_truncation(tmp_path: Path) -> None:
     file, blocks = RealDisk(tmp_path).create("f"), SMALL_WRITES_MIN + 1
     file.allocate(1 << 20)
     file.truncate(0)

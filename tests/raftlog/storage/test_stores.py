@@ -1,4 +1,4 @@
-"""The two stores keep the same promises; RocksDB's own are tried on RocksDB itself."""
+"""The store contract, on both implementations, and behaviour specific to RocksDB."""
 
 import gc
 import re
@@ -80,7 +80,7 @@ def test_a_reader_sees_the_store_as_it_was(store: Store) -> None:
     reader.close()
 
 
-def test_a_file_in_which_much_was_deleted_is_merged_soon(tmp_path: Path) -> None:
+def test_a_file_with_many_tombstones_is_compacted_soon(tmp_path: Path) -> None:
     """Else who looks for the first key of what is used up from the front passes over all that was there, for hours."""
     store = RocksStore(tmp_path / "state", create=True)
     store.write([(b"k%06d" % number, b"x") for number in range(50_000)])
@@ -94,7 +94,7 @@ def test_a_file_in_which_much_was_deleted_is_merged_soon(tmp_path: Path) -> None
     store.close()
 
 
-def test_a_reader_ends_where_it_was_told_to_whoever_else_forgets_that(store: Store) -> None:
+def test_a_reader_keeps_its_upper_bound_alive(store: Store) -> None:
     inside, outside = state_key(1, 0, b"k"), state_key(2, 0, b"k")
     store.write([(inside, b"x"), (outside, b"x")])
     reader = store.snapshot(state_range_end(1, 0))
@@ -104,7 +104,7 @@ def test_a_reader_ends_where_it_was_told_to_whoever_else_forgets_that(store: Sto
     reader.close()
 
 
-def test_all_flushed_files_and_the_first_level_are_no_more_than_a_merge_may_take(tmp_path: Path) -> None:
+def test_the_first_level_compaction_stays_within_its_space_limit(tmp_path: Path) -> None:
     """RocksDB takes all of them at once, whatever bound it is given: what it says of its options counts."""
     RocksStore(tmp_path, create=True).close()
     (path,) = tmp_path.glob("OPTIONS-*")
@@ -237,7 +237,7 @@ def test_reading_a_key_of_a_large_file_does_not_read_the_whole_index(tmp_path: P
     store.close()
 
 
-def test_a_reader_passes_over_no_more_deleted_keys_than_it_may(tmp_path: Path) -> None:
+def test_a_reader_enforces_its_tombstone_limit(tmp_path: Path) -> None:
     """An iterator without an end would pass over all there are. One that was flushed counts for one, else for two."""
     store = RocksStore(tmp_path / "state", create=True)
     store.write([(b"k%06d" % number, b"x") for number in range(20_000)])

@@ -1,4 +1,4 @@
-"""A body copy has an entry's bytes once more: read where the entry is damaged or gone from Raft, never replayed."""
+"""A body copy is read in place of a damaged or compacted entry, and is never replayed."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def test_locations_of_entries_and_of_copies_survive_their_encoding() -> None:
         assert decode_location(encode_location(location)) == location
 
 
-def test_a_copy_is_read_in_place_of_an_entry_that_raft_has_no_more() -> None:
+def test_a_copy_is_read_in_place_of_a_compacted_entry() -> None:
     disk, store = MemoryDisk(), PowerCutStore()
     log = open_log(disk, store)
     log.append_base(SHARD, Base(9, 1, 1))
@@ -88,7 +88,7 @@ def test_a_header_that_is_not_the_bodys_is_damage() -> None:
             log.open_body(SHARD, 1, place)
 
 
-def test_copies_and_entries_of_one_round_find_their_own_places() -> None:
+def test_copies_and_entries_in_one_group_commit_get_their_own_locations() -> None:
     disk, store = MemoryDisk(), PowerCutStore()
     log = open_log(disk, store)
     append(log, SHARD, b"first")

@@ -178,7 +178,7 @@ def test_the_newest_file_is_no_end_either_where_the_store_knows_of_its_first_blo
         open_log(disk, store, seed=9)
 
 
-def test_a_file_that_cannot_be_opened_keeps_its_place_and_the_node_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_segment_that_cannot_be_opened_is_kept_and_the_node_continues(monkeypatch: pytest.MonkeyPatch) -> None:
     shard = OneShard(35)
     asked: set[int] = set()
     number = location_of(shard, 35).segment
@@ -191,7 +191,7 @@ def test_a_file_that_cannot_be_opened_keeps_its_place_and_the_node_goes_on(monke
     assert shard.log.segments.size_bytes > 0
 
 
-def test_a_later_round_is_witness_that_an_earlier_one_was_synced() -> None:
+def test_a_later_group_commit_proves_that_an_earlier_one_was_synced() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore())
     append(log, 0, b"first")
@@ -258,7 +258,7 @@ def test_a_mark_of_a_round_that_cannot_be_is_damage(start_group_commit: int) -> 
         open_log(disk, store)
 
 
-def test_old_rounds_in_a_file_used_again_are_never_read() -> None:
+def test_stale_group_commits_in_a_reused_file_are_never_read() -> None:
     old_disk = MemoryDisk()
     old = open_log(old_disk, MemoryStore(), seed=1)
     for number in range(8):
@@ -274,7 +274,7 @@ def test_old_rounds_in_a_file_used_again_are_never_read() -> None:
     assert entries(open_log(disk, MemoryStore(), seed=3), 0) == [b"new"]
 
 
-def test_a_body_that_imitates_rounds_is_never_taken_for_them() -> None:
+def test_a_body_that_imitates_group_commits_is_never_parsed_as_them() -> None:
     """The attacker knows everything but the salt: the body claims that far more was synced, at every block."""
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), seed=1)
@@ -297,7 +297,7 @@ def test_a_body_that_imitates_rounds_is_never_taken_for_them() -> None:
     assert entries(open_log(disk, MemoryStore(), seed=2), 0) == [b"first"]
 
 
-def test_rounds_past_a_recorded_end_are_neither_read_nor_damage() -> None:
+def test_group_commits_past_a_recorded_end_are_neither_read_nor_damage() -> None:
     """A torn round is cut although a later one is whole; the later one must never come back."""
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), seed=1)
@@ -318,7 +318,7 @@ def test_rounds_past_a_recorded_end_are_neither_read_nor_damage() -> None:
     assert entries(third, 0) == [b"kept", *(b"later %d" % number for number in range(6))]
 
 
-def test_what_is_kept_of_a_tail_is_written_and_synced_again() -> None:
+def test_the_surviving_tail_is_rewritten_and_synced() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), seed=1)
     append(log, 0, b"in memory only")
@@ -353,7 +353,7 @@ def replaced_entry(*, salt_bits: int = 0, moved: int = 0, previous_bits: int = 0
     [{"salt_bits": 1}, {"salt_bits": 1 << 32}, {"moved": 4096}, {"previous_bits": 1}],
     ids=["low half of the salt", "high half of the salt", "place", "predecessor"],
 )
-def test_a_record_verifies_only_in_its_file_its_place_and_after_its_predecessor(change: dict[str, int]) -> None:
+def test_a_record_verifies_only_in_its_file_at_its_offset_and_after_its_predecessor(change: dict[str, int]) -> None:
     assert entries(open_log(replaced_entry(), MemoryStore(), seed=2), 0) == [b"entry"]
     assert entries(open_log(replaced_entry(**change), MemoryStore(), seed=2), 0) == []
 

@@ -1,4 +1,4 @@
-"""Every byte of a log of one MiB, flipped: found, or of no meaning; what it said is never believed."""
+"""Each flipped byte of a 1 MiB log is either detected or harmless."""
 
 from collections.abc import Iterator
 from random import Random

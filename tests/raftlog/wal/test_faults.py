@@ -1,4 +1,4 @@
-"""What a disk refuses has a name, leaves nothing half accepted, and a failed sync is final."""
+"""Disk errors raise specific exceptions and leave nothing half accepted. A failed sync is fatal."""
 
 import errno
 
@@ -24,7 +24,7 @@ def heal(disk: MemoryDisk) -> None:
     disk.before = lambda name: None
 
 
-def test_a_full_disk_refuses_the_round_and_the_same_round_is_taken_once_there_is_room() -> None:
+def test_a_full_disk_rejects_the_group_commit_and_a_retry_succeeds_once_there_is_space() -> None:
     disk = MemoryDisk()
     store = MemoryStore()
     log = open_log(disk, store, segment_bytes=16 * 1024)
@@ -43,7 +43,7 @@ def test_a_full_disk_refuses_the_round_and_the_same_round_is_taken_once_there_is
     assert entries(open_log(disk.killed(), store, seed=3), 0) == [b"before", bytes(14 * 1024)]
 
 
-def test_a_round_larger_than_the_segment_that_meets_a_full_disk_half_way_leaves_no_trace() -> None:
+def test_an_oversized_group_commit_that_fills_the_disk_leaves_no_trace() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), segment_bytes=16 * 1024)
     disk.capacity = 24 * 1024
@@ -56,7 +56,7 @@ def test_a_round_larger_than_the_segment_that_meets_a_full_disk_half_way_leaves_
     assert entries(open_log(disk.killed(), MemoryStore(), seed=2), 0) == [bytes(64 * 1024)]
 
 
-def test_a_disk_that_is_full_at_start_is_said_so_and_nothing_is_lost() -> None:
+def test_a_full_disk_at_startup_is_reported_and_nothing_is_lost() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore())
     append(log, 0, b"kept")
@@ -70,7 +70,7 @@ def test_a_disk_that_is_full_at_start_is_said_so_and_nothing_is_lost() -> None:
     assert entries(open_log(full, MemoryStore(), seed=3), 0) == [b"kept"]
 
 
-def test_what_the_newest_file_reserved_is_room_enough_to_start_on_a_full_disk() -> None:
+def test_the_preallocated_tail_is_enough_space_to_start_on_a_full_disk() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), segment_bytes=1 << 20)
     append(log, 0, b"kept")
@@ -132,7 +132,7 @@ def test_a_failed_write_stops_the_log() -> None:
         log.write_round()
 
 
-def test_every_file_a_round_touched_is_synced() -> None:
+def test_every_file_written_by_a_group_commit_is_synced() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), segment_bytes=8192)
     for number in range(5):
@@ -151,7 +151,7 @@ def test_every_file_a_round_touched_is_synced() -> None:
     assert synced.count("synchronize") == 1
 
 
-def test_what_a_caller_may_not_do_is_refused_and_changes_nothing() -> None:
+def test_invalid_calls_are_rejected_and_change_nothing() -> None:
     log = open_log(MemoryDisk(), MemoryStore())
     append(log, 0, b"one")
     before = log.shard_state(0)

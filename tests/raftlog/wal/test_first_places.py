@@ -1,4 +1,4 @@
-"""A pass over the places of a shard is bounded work at each step, and begins where there still are places."""
+"""A pass over a shard's locations does bounded work per step and skips the deleted prefix."""
 
 from collections.abc import Callable
 from random import Random
@@ -85,7 +85,7 @@ def test_pages_stay_bounded_while_the_log_grows(monkeypatch: pytest.MonkeyPatch)
     assert all(first > COUNT + 3 * SPAN for first, end in asked if end == INDEX_MAX), "only behind the log's end"
 
 
-def test_a_pass_begins_where_the_last_one_found_the_first_place_also_after_a_start(
+def test_a_pass_starts_at_the_recorded_first_location_even_after_a_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     shard = OneShard(95)
@@ -99,9 +99,7 @@ def test_a_pass_begins_where_the_last_one_found_the_first_place_also_after_a_sta
 
 
 @pytest.mark.parametrize("refused", ["what a pass deletes", "what was applied"])
-def test_a_pass_goes_on_where_it_was_after_the_store_took_nothing_for_a_moment(
-    refused: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_pass_resumes_after_a_brief_store_stall(refused: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It may have read for hours."""
     shard = OneShard()
     shard.log.drop_prefix(0, 90, 3, b"")
@@ -116,7 +114,7 @@ def test_a_pass_goes_on_where_it_was_after_the_store_took_nothing_for_a_moment(
     assert shard.log.flushes.released > 5
 
 
-def test_a_first_place_that_cannot_be_read_costs_one_pass_from_the_beginning() -> None:
+def test_an_unreadable_first_location_costs_one_full_pass() -> None:
     shard = OneShard(95)
     shard.store.write([(first_location_key(0), b"\1")])
     assert first_location(shard.store, 0, 0) == 1
@@ -124,7 +122,7 @@ def test_a_first_place_that_cannot_be_read_costs_one_pass_from_the_beginning() -
     assert SPAN < first_location(shard.store, 0, 0) <= 95
 
 
-def test_a_needed_body_without_a_place_holds_the_beginning(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_needed_body_without_a_location_holds_back_the_first_location(monkeypatch: pytest.MonkeyPatch) -> None:
     """Once another node had it, it has a place again, which no pass may overlook."""
     shard = OneShard(3, 60)
     place = shard.store.get(location_key(0, 3))
@@ -135,7 +133,7 @@ def test_a_needed_body_without_a_place_holds_the_beginning(monkeypatch: pytest.M
     assert lookup.needed_bodies(shard.reclaiming._states[0].view, 0, 10) == [3, 60]
 
 
-def test_the_first_place_lies_apart_from_all_other_keys_and_none_means_the_beginning() -> None:
+def test_the_first_location_has_its_own_key_and_defaults_to_the_start() -> None:
     """An earlier version does not know it, and what it wrote has none."""
     shard = OneShard()
     assert first_location(shard.store, 0, 0) == 1
@@ -146,7 +144,7 @@ def test_the_first_place_lies_apart_from_all_other_keys_and_none_means_the_begin
     assert all(not start <= first_location_key(0xFFFF) < end for start, end in others)
 
 
-def test_what_was_noted_of_a_copy_that_was_given_up_says_nothing_of_the_next_one() -> None:
+def test_the_first_location_of_a_discarded_replica_does_not_apply_to_the_next() -> None:
     """That begins at the first entry again: whatever lies there would be taken for gone, and its files given back."""
     shard = OneShard()
     note_first_location(shard.store, 0, 0, 1, 50)
@@ -158,7 +156,7 @@ def test_what_was_noted_of_a_copy_that_was_given_up_says_nothing_of_the_next_one
 
 
 @pytest.mark.parametrize(("count", "error_percent"), [(1, 0), (2_000, 25), (50_000, 25)])
-def test_how_much_is_needed_is_told_from_a_part_of_it(count: int, error_percent: int) -> None:
+def test_the_needed_bytes_are_estimated_from_samples(count: int, error_percent: int) -> None:
     """Of lengths that vary threefold; a third is not needed any more, some of it in long runs."""
     chance, pairs, needed_bytes = Random(5), {}, 0
     for index in range(1, count + 1):
@@ -173,7 +171,7 @@ def test_how_much_is_needed_is_told_from_a_part_of_it(count: int, error_percent:
 
 
 @pytest.mark.parametrize("oldest_bytes", [100, 1 << 20])
-def test_one_old_message_does_not_tell_how_long_a_backlog_is(oldest_bytes: int) -> None:
+def test_one_old_message_does_not_distort_the_backlog_estimate(oldest_bytes: int) -> None:
     """Nearly all is done with: a dead letter stays, and what came last."""
     count, backlog, length = 50_000, 500, 10_000
     pairs = {}

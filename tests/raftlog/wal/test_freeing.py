@@ -1,4 +1,4 @@
-"""Which files of the log may go, what keeps them, and what a start says where one is missing that should be there."""
+"""Which segments may be deleted, what retains them, and how startup reports a missing one."""
 
 import pytest
 
@@ -82,7 +82,7 @@ class OneShard:
         return open_log(self.disk.killed(), self.store.at_batch(0), seed=9, segment_bytes=SEGMENT_BYTES)
 
 
-def test_what_nobody_needs_goes_oldest_first_and_the_start_after_is_a_good_one() -> None:
+def test_dead_segments_are_deleted_oldest_first_and_the_next_start_succeeds() -> None:
     shard = OneShard()
     before = shard.log.segments.numbers()
     gone = shard.reclaim()
@@ -96,7 +96,7 @@ def test_what_nobody_needs_goes_oldest_first_and_the_start_after_is_a_good_one()
     assert again.shard_state(0).base_index > COUNT - 12
 
 
-def test_a_few_needed_bodies_are_carried_forward_and_read_after_the_next_start() -> None:
+def test_a_few_live_bodies_are_copied_forward_and_readable_after_a_restart() -> None:
     needed = (1, 7, 50)
     shard = OneShard(*needed)
     gone = shard.reclaim()
@@ -107,7 +107,7 @@ def test_a_few_needed_bodies_are_carried_forward_and_read_after_the_next_start()
             assert log.read_slice(0, index, 0, BODY_BYTES) == shard.body(index)
 
 
-def test_files_go_also_while_the_record_that_gives_a_copy_up_finds_no_room() -> None:
+def test_segments_are_deleted_while_the_discard_record_waits_for_space() -> None:
     """On a full disk that record may be waiting for them."""
     needed = range(1, 80)
     shard = OneShard(*needed)
@@ -121,7 +121,7 @@ def test_files_go_also_while_the_record_that_gives_a_copy_up_finds_no_room() -> 
 
 
 @pytest.mark.parametrize(("spared", "pressure"), [(4, "is_pressed"), (2, "is_short")])
-def test_files_of_which_more_is_needed_stay_unless_room_is_short(spared: int, pressure: str) -> None:
+def test_mostly_live_segments_stay_unless_space_is_short(spared: int, pressure: str) -> None:
     """Long before new messages are refused half of them may be copied, and nearly all once somebody waits for room."""
     needed = [index for index in range(1, COUNT + 1) if index % spared]
     shard = OneShard(*needed, live_share_max=0.3)
@@ -133,7 +133,7 @@ def test_files_of_which_more_is_needed_stay_unless_room_is_short(spared: int, pr
         assert shard.log.read_slice(0, index, 0, BODY_BYTES) == shard.body(index)
 
 
-def test_where_room_is_short_files_that_are_mostly_needed_go_one_after_the_other_and_never_fill_the_disk() -> None:
+def test_mostly_live_segments_are_compacted_one_by_one_without_filling_the_disk() -> None:
     needed = [index for index in range(1, COUNT + 1) if index % 10]
     shard = OneShard(*needed)
     shard.disk.capacity = shard.disk.used_bytes() + 2 * SEGMENT_BYTES
@@ -149,7 +149,7 @@ def test_where_room_is_short_files_that_are_mostly_needed_go_one_after_the_other
         assert shard.log.read_slice(0, index, 0, BODY_BYTES) == shard.body(index)
 
 
-def test_what_is_copied_may_fill_the_newest_file_whose_room_the_disk_counts_as_taken() -> None:
+def test_copies_may_use_the_preallocated_space_of_the_newest_segment() -> None:
     needed = range(1, 7)
     shard = OneShard(*needed)
     reserved_bytes = shard.log.flushes.reserved_bytes
@@ -178,7 +178,7 @@ def test_a_pin_keeps_every_file_there_was_until_it_is_released() -> None:
     assert shard.reclaim() != []
 
 
-def test_pins_that_overlap_again_and_again_do_not_keep_what_only_the_first_one_needed() -> None:
+def test_overlapping_pins_do_not_retain_segments_that_only_the_first_needed() -> None:
     """A node may send one snapshot after the other for days, two at a time."""
     shard = OneShard()
     flushes = shard.log.flushes
@@ -208,7 +208,7 @@ def test_a_damaged_body_that_is_needed_keeps_its_file_and_those_after_it() -> No
     assert len(asked) == before + 1, "whoever was told may have forgotten it, or nobody who has it was there"
 
 
-def test_nothing_goes_before_a_flush_has_completed() -> None:
+def test_no_segment_is_deleted_before_a_flush_has_completed() -> None:
     shard = OneShard()
     shard.reclaim()
     log = shard.log
@@ -255,7 +255,7 @@ def test_a_prefix_is_dropped_only_as_far_as_a_completed_flush_has_it() -> None:
 
 
 @pytest.mark.parametrize("which", [0, 1, -3])
-def test_a_file_that_should_be_there_is_missed_at_start(which: int) -> None:
+def test_a_missing_required_segment_is_detected_at_startup(which: int) -> None:
     shard = OneShard(*range(60, COUNT), live_share_max=0.1)
     shard.reclaim()
     numbers = shard.log.segments.numbers()
@@ -268,7 +268,7 @@ def test_a_file_that_should_be_there_is_missed_at_start(which: int) -> None:
     assert disk.files == before, "nothing was changed"
 
 
-def test_a_file_that_was_given_up_and_is_still_there_goes_at_start() -> None:
+def test_a_leftover_released_segment_is_deleted_at_startup() -> None:
     shard = OneShard()
     kept = dict(shard.disk.files)
     shard.reclaim()
@@ -280,7 +280,7 @@ def test_a_file_that_was_given_up_and_is_still_there_goes_at_start() -> None:
     assert len(disk.names()) == len(log.segments.numbers())
 
 
-def test_a_mark_of_a_log_that_was_never_freed_is_read() -> None:
+def test_a_version_1_checkpoint_is_read() -> None:
     shard = OneShard()
     value = shard.store.get(log_mark_key())
     assert value is not None
@@ -291,7 +291,7 @@ def test_a_mark_of_a_log_that_was_never_freed_is_read() -> None:
     assert mark.first_segment == 1
 
 
-def test_a_snapshots_base_still_takes_the_place_of_what_was_there() -> None:
+def test_a_snapshot_base_still_replaces_the_earlier_log() -> None:
     shard = OneShard()
     shard.log.append_base(0, Base(COUNT + 50, 4, 1, b"members"))
     finish_round(shard.log)

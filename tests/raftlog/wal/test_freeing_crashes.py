@@ -1,4 +1,4 @@
-"""Giving room back, cut short before and after every single thing it does to disk or store: nothing needed is lost."""
+"""A crash before or after any disk or store operation of compaction loses no live body."""
 
 from random import Random
 
@@ -135,7 +135,7 @@ def operations(*, after: bool) -> int:
 
 @pytest.mark.parametrize("after", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("power", [False, True], ids=["killed", "power cut"])
-def test_cut_short_at_every_single_step_nothing_that_is_needed_is_lost(after: bool, power: bool) -> None:
+def test_a_crash_at_every_step_of_compaction_loses_no_live_body(after: bool, power: bool) -> None:
     disk, store = filled()
     total = operations(after=after)
     assert total > 20

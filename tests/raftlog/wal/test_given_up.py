@@ -1,4 +1,4 @@
-"""A copy that was given up is gone as a whole or not at all; what comes after it begins at the first entry again."""
+"""A replica is discarded atomically, and its successor starts from the first entry."""
 
 import pytest
 
@@ -13,7 +13,7 @@ from tests.support.removal_machine import RemovalMachine
 
 @pytest.mark.parametrize("seed", range(60))
 @pytest.mark.sample(12)
-def test_copies_that_go_and_come_back_keep_what_is_needed_through_power_cuts(
+def test_discarded_and_restored_replicas_keep_live_bodies_through_power_cuts(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(entry_locations, "SPAN", 3)
@@ -25,7 +25,7 @@ def test_copies_that_go_and_come_back_keep_what_is_needed_through_power_cuts(
     assert machine.given_up
 
 
-def test_a_start_that_meets_the_former_copy_goes_by_none_of_it() -> None:
+def test_recovery_ignores_the_records_of_a_discarded_replica() -> None:
     """Another shard holds the scan's start there; the mark knows the new copy already, and nothing of the old one."""
     disk, store = MemoryDisk(), PowerCutStore()
     log = open_log(disk, store)
@@ -51,7 +51,7 @@ def test_a_start_that_meets_the_former_copy_goes_by_none_of_it() -> None:
 
 
 @pytest.mark.parametrize(("memory", "version"), [(0, 2), (5, 3), (DISCARDED | 5, 4)])
-def test_an_earlier_build_refuses_the_directory_by_its_marks_version(memory: int, version: int) -> None:
+def test_an_earlier_build_refuses_the_directory_by_its_checkpoint_version(memory: int, version: int) -> None:
     """It would go by what was before the copy was given up, of which the store has nothing any more."""
     known = {0: ShardCheckpoint(7, 2, "b", Base()), 1: ShardCheckpoint(0, 3, "", Base(generation=2), memory)}
     mark = Checkpoint(Position(2, 4096), 9, 77, Position(2, 0), known)

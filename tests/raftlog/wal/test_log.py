@@ -1,4 +1,4 @@
-"""The node's log in ordinary times: what it holds in memory, where it finds the rest, and what a flush lets it skip."""
+"""The log without faults: what it caches, how it locates the rest, and what a checkpoint lets recovery skip."""
 
 from random import Random
 
@@ -14,7 +14,7 @@ from tests.support.memory_store import MemoryStore
 from tests.support.power_cut_store import PowerCutStore
 
 
-def test_a_round_is_one_write_and_one_sync_for_all_shards() -> None:
+def test_a_group_commit_is_one_write_and_one_sync_for_all_shards() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore())
     operations: list[str] = []
@@ -26,7 +26,7 @@ def test_a_round_is_one_write_and_one_sync_for_all_shards() -> None:
     assert operations == ["write", "synchronize"]
 
 
-def test_an_empty_round_is_not_written() -> None:
+def test_an_empty_group_commit_is_not_written() -> None:
     log = open_log(MemoryDisk(), MemoryStore())
     assert log.write_round() is None
     assert (log.round_open, log.round_synced) == (1, 0)
@@ -64,7 +64,7 @@ def test_memory_for_applied_entries_is_bounded_and_old_ones_are_found_through_th
     assert log.group_commit_of(3, 1) == 0
 
 
-def test_durability_is_told_by_round_also_for_an_index_used_again() -> None:
+def test_durability_is_tracked_by_group_commit_even_for_a_reused_index() -> None:
     log = open_log(MemoryDisk(), MemoryStore())
     append(log, 0, b"of term 1", term=1)
     first = finish_round(log)
@@ -75,7 +75,7 @@ def test_durability_is_told_by_round_also_for_an_index_used_again() -> None:
     assert (log.read_entry(0, 1), log.term_at(0, 1)) == (b"of term 2", 2)
 
 
-def test_the_scan_begins_at_the_flush_mark() -> None:
+def test_recovery_starts_at_the_checkpoint() -> None:
     disk, store = MemoryDisk(), MemoryStore()
     log = open_log(disk, store, segment_bytes=32 * 1024)
     for _ in range(100):
@@ -95,7 +95,7 @@ def test_the_scan_begins_at_the_flush_mark() -> None:
     assert (log.flushes.bytes_since, log.flushes.entries_since) == (4096, 1)
 
 
-def test_a_start_does_not_go_through_all_that_was_applied_since_the_base(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recovery_does_not_iterate_over_all_entries_applied_since_the_base(monkeypatch: pytest.MonkeyPatch) -> None:
     """The newest gigabyte is kept for followers: of small entries that is millions."""
     disk, store = MemoryDisk(), MemoryStore()
     log = open_log(disk, store)
@@ -110,7 +110,7 @@ def test_a_start_does_not_go_through_all_that_was_applied_since_the_base(monkeyp
     assert touched == []
 
 
-def test_a_crash_between_mark_and_flush_is_harmless_at_every_write_of_the_store() -> None:
+def test_a_crash_between_checkpoint_and_flush_is_harmless_at_every_store_write() -> None:
     """The store may come back at any prefix of its writes; from each of them the log must meet it."""
     disk, store = MemoryDisk(), PowerCutStore()
     log = open_log(disk, store, segment_bytes=16 * 1024)
@@ -137,7 +137,7 @@ def test_a_crash_between_mark_and_flush_is_harmless_at_every_write_of_the_store(
         assert (found.shard_state(0).term, found.shard_state(0).voted_for) == (40, "a")
 
 
-def test_a_withdrawal_that_is_lost_brings_back_what_it_withdrew() -> None:
+def test_losing_a_truncation_restores_the_truncated_entries() -> None:
     """A flush after an unsynced truncation must not let the next start skip the entries that truncation withdrew."""
     disk, store = MemoryDisk(), MemoryStore()
     log = open_log(disk, store)
@@ -153,7 +153,7 @@ def test_a_withdrawal_that_is_lost_brings_back_what_it_withdrew() -> None:
     assert entries(open_log(before, store, seed=2), 0) == [b"a", b"b", b"c"]
 
 
-def test_a_seal_states_that_the_last_round_was_synced() -> None:
+def test_a_seal_records_that_the_last_group_commit_was_synced() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore())
     append(log, 0, b"body")
@@ -199,7 +199,7 @@ def test_entries_after_a_base_stay_only_if_they_follow_it(base_term: int, kept: 
         assert [found.read_entry(0, 3 + number) for number in range(kept)] == [b"2", b"3", b"4"][:kept]
 
 
-def test_restarts_do_not_keep_the_room_of_segments_they_left() -> None:
+def test_restarts_free_the_preallocated_space_of_old_segments() -> None:
     disk, store = MemoryDisk(), MemoryStore()
     for seed in range(10):
         log = open_log(disk, store, seed=seed, segment_bytes=1 << 20)
@@ -210,7 +210,7 @@ def test_restarts_do_not_keep_the_room_of_segments_they_left() -> None:
     assert entries(open_log(disk, store, seed=99), 0) == [b"%d" % seed for seed in range(10)]
 
 
-def test_what_closes_is_synced_and_sealed() -> None:
+def test_close_syncs_and_seals_the_log() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore())
     append(log, 0, b"last words")

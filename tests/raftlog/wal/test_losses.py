@@ -1,4 +1,4 @@
-"""Damage above the flushed applied index costs the shards it took something from, and no others."""
+"""Damage above the flushed applied index resets only the shards that lost records."""
 
 from random import Random
 
@@ -84,7 +84,7 @@ def expected_loss(disk: MemoryDisk, store: MemoryStore, place: int) -> set[int]:
     return lost
 
 
-def test_damage_costs_the_shards_it_took_something_from_and_no_others() -> None:
+def test_damage_resets_only_the_shards_that_lost_records() -> None:
     store = MemoryStore()
     disk = busy_log(store)
     whole = {shard: observed(opened(disk.killed(), MemoryStore(store.pairs()), 2), shard) for shard in SHARDS}
@@ -112,7 +112,7 @@ def test_damage_costs_the_shards_it_took_something_from_and_no_others() -> None:
     assert seen >= {Kind.ENTRY, Kind.TRUNCATE, Kind.HARD_STATE, Kind.GROUP_COMMIT}
 
 
-def test_on_a_node_that_nobody_can_give_it_back_to_it_is_still_damage_and_nothing_is_changed() -> None:
+def test_damage_that_no_peer_can_restore_stops_the_node_and_changes_nothing() -> None:
     store = MemoryStore()
     disk = busy_log(store)
     found = places(disk, store)
@@ -124,7 +124,7 @@ def test_on_a_node_that_nobody_can_give_it_back_to_it_is_still_damage_and_nothin
     assert {each: bytes(content.data) for each, content in disk.files.items()} == before
 
 
-def test_two_rounds_lost_in_a_row_cannot_be_told_and_stop_the_node() -> None:
+def test_two_consecutive_lost_group_commits_cannot_be_attributed_and_stop_the_node() -> None:
     store = MemoryStore()
     disk = busy_log(store)
     rounds = [item for item in places(disk, store) if item[1].kind == Kind.GROUP_COMMIT]
@@ -134,7 +134,7 @@ def test_two_rounds_lost_in_a_row_cannot_be_told_and_stop_the_node() -> None:
         opened(disk, store, 5)
 
 
-def test_a_loss_is_remembered_and_what_came_before_it_never_comes_back() -> None:
+def test_a_loss_is_durable_and_earlier_records_never_return() -> None:
     """Over restarts, flushes and a second damage; whatever the next scan meets of the time before."""
     store = MemoryStore()
     disk = busy_log(store)
@@ -205,7 +205,7 @@ def test_killed_before_the_loss_is_durable_it_is_found_again() -> None:
 
 
 @pytest.mark.parametrize("is_last", [True, False])
-def test_a_shard_of_which_nothing_else_is_there_is_lost_all_the_same(is_last: bool) -> None:
+def test_a_shard_with_no_surviving_records_is_still_reported_lost(is_last: bool) -> None:
     disk, store = MemoryDisk(), MemoryStore()
     log = opened(disk, store, 1)
     for number in range(3):
@@ -222,7 +222,7 @@ def test_a_shard_of_which_nothing_else_is_there_is_lost_all_the_same(is_last: bo
     assert [shard for shard in SHARDS if log.shard_state(shard).storage_id] == [3]
 
 
-def test_what_the_store_has_applied_beyond_the_damage_is_kept() -> None:
+def test_state_applied_beyond_the_damage_is_kept() -> None:
     disk, store = MemoryDisk(), MemoryStore()
     log = opened(disk, store, 1)
     for number in range(6):
@@ -244,7 +244,7 @@ def test_what_the_store_has_applied_beyond_the_damage_is_kept() -> None:
     assert append(log, 0, b"next") == 5
 
 
-def test_a_shard_whose_snapshot_may_have_been_switched_to_cannot_be_told() -> None:
+def test_damage_that_may_hide_a_snapshot_switch_stops_the_node() -> None:
     store = MemoryStore()
     disk = busy_log(store)
     name, record = next(item for item in places(disk, store) if item[1].kind == Kind.ENTRY)
@@ -255,7 +255,7 @@ def test_a_shard_whose_snapshot_may_have_been_switched_to_cannot_be_told() -> No
 
 
 @pytest.mark.parametrize(("shards", "is_attributed"), [(COUNTED_MAX, True), (COUNTED_MAX + 1, False)])
-def test_where_a_round_does_not_say_what_it_holds_the_node_stops(shards: int, is_attributed: bool) -> None:
+def test_damage_in_a_group_commit_without_counts_stops_the_node(shards: int, is_attributed: bool) -> None:
     disk, store = MemoryDisk(), MemoryStore()
     log = opened(disk, store, 1, segment_bytes=1 << 20)
     for number in range(3):

@@ -1,4 +1,4 @@
-"""A second damage, two members that forget at once, errors of the disk: nothing that is missing is taken for whole."""
+"""Repeated damage and read errors: a log with missing records is never treated as intact."""
 
 from itertools import pairwise
 
@@ -23,7 +23,7 @@ def rounds_of(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:
     return [item for item in places(disk, store) if item[1].kind == Kind.GROUP_COMMIT]
 
 
-def test_two_rounds_lost_on_the_two_sides_of_a_files_end_cannot_be_told_either() -> None:
+def test_two_lost_group_commits_across_a_segment_boundary_cannot_be_attributed() -> None:
     """The next one speaks for the second alone: of the first nobody would say whose records it held."""
     store = MemoryStore()
     disk = busy_log(store)
@@ -58,7 +58,7 @@ def lost_once(store: MemoryStore, *, shards: tuple[int, ...] = (3,)) -> MemoryDi
     return disk
 
 
-def test_what_is_said_under_a_memory_rests_on_nothing_that_lies_before() -> None:
+def test_state_under_a_new_storage_id_depends_on_no_earlier_record() -> None:
     """A second damage, to the term and vote that were found at the loss, must not take them back under that memory."""
     store = MemoryStore()
     disk = lost_once(store)
@@ -91,7 +91,7 @@ def test_what_began_anew_is_in_the_term_of_what_it_had_applied() -> None:
         log.close()
 
 
-def test_what_is_missing_behind_a_loss_in_its_own_round_is_another_loss() -> None:
+def test_damage_after_a_loss_record_in_the_same_group_commit_is_a_new_loss() -> None:
     """With damage before the loss as well: the first gap of a round must not stand for the second."""
     store = MemoryStore()
     disk = lost_once(store, shards=SHARDS)
@@ -112,7 +112,7 @@ def test_what_is_missing_behind_a_loss_in_its_own_round_is_another_loss() -> Non
         assert log.shard_state(shard).storage_id not in (0, memories[shard])
 
 
-def test_a_loss_is_stated_to_be_synced_before_anybody_hears_of_it() -> None:
+def test_a_loss_is_sealed_before_any_peer_learns_of_it() -> None:
     """Damage to it is then damage, and no tail that a start cuts off: with it would go what was asked for under it."""
     store = MemoryStore()
     disk = lost_once(store)
@@ -125,7 +125,7 @@ def test_a_loss_is_stated_to_be_synced_before_anybody_hears_of_it() -> None:
     assert opened(disk, store, 9).shard_state(3).storage_id not in (0, before)
 
 
-def test_the_files_of_what_was_lost_stay_until_others_do_without() -> None:
+def test_segments_from_before_a_loss_stay_until_unpinned() -> None:
     """Over starts and flushes: two members that forget at once may be the only ones that had what is sound in them."""
     store = MemoryStore()
     disk = lost_once(store)
@@ -155,7 +155,7 @@ def test_the_files_of_what_was_lost_stay_until_others_do_without() -> None:
     assert kept not in disk.names()
 
 
-def test_a_block_of_the_last_round_that_cannot_be_read_is_damage_and_no_tail() -> None:
+def test_an_unreadable_block_in_the_last_group_commit_is_damage_and_not_a_torn_tail() -> None:
     """No later record states that round to be synced; but a write that was cut short leaves no error on reading."""
     for block in range(4):
         disk, store = MemoryDisk(), MemoryStore()
@@ -189,7 +189,7 @@ def test_a_block_of_the_last_round_that_cannot_be_read_is_damage_and_no_tail() -
         assert again.read_entry(3, 2) == b"small"
 
 
-def test_a_start_on_a_full_disk_leaves_the_block_that_tells_of_a_lost_round() -> None:
+def test_a_start_on_a_full_disk_keeps_the_block_that_reveals_a_lost_group_commit() -> None:
     """Room behind the last round is given back before the log is read; what cannot be read may have been a round."""
     disk, store = MemoryDisk(), MemoryStore()
     log = opened(disk, store, 1, segment_bytes=1 << 20)

@@ -1,4 +1,4 @@
-"""What the log forgets: a body without a place costs no other its place; a tail that a snapshot ended stays ended."""
+"""A body without a location does not affect others, and entries removed by a snapshot never return."""
 
 import pytest
 
@@ -13,7 +13,7 @@ from tests.support.power_cut_store import PowerCutStore
 
 @pytest.mark.parametrize("page", [1, 8, COUNT])
 @pytest.mark.parametrize("lost", [(1,), (3, 4, 60), tuple(range(2, 40)), (COUNT,)])
-def test_needed_bodies_keep_their_places_beside_needed_ones_that_have_none(
+def test_needed_bodies_keep_their_locations_beside_ones_that_have_none(
     monkeypatch: pytest.MonkeyPatch, page: int, lost: tuple[int, ...]
 ) -> None:
     monkeypatch.setattr(entry_locations, "PAGE", page)
@@ -28,7 +28,7 @@ def test_needed_bodies_keep_their_places_beside_needed_ones_that_have_none(
 
 @pytest.mark.parametrize("followed", [False, True])
 @pytest.mark.parametrize("flushed_after", [False, True])
-def test_entries_that_a_snapshots_base_ended_do_not_come_back_however_old_the_scans_start(
+def test_entries_removed_by_a_snapshot_base_never_return_however_early_recovery_starts(
     followed: bool, flushed_after: bool
 ) -> None:
     disk, store = MemoryDisk(), PowerCutStore()

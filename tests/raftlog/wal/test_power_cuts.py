@@ -1,4 +1,4 @@
-"""Whatever was synced survives any number of power cuts and kills, in order; what was not is never half there."""
+"""Synced records survive power cuts and kills in order. Unsynced records are never partly visible."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.support.log_machine import LogMachine
 
 @pytest.mark.parametrize("seed", range(60))
 @pytest.mark.sample(20)
-def test_what_was_synced_survives_power_cuts_and_nothing_is_invented(seed: int) -> None:
+def test_synced_data_survives_power_cuts_and_nothing_is_invented(seed: int) -> None:
     machine = LogMachine(seed)
     for _ in range(5):
         for _ in range(machine.random.randint(1, 120)):

@@ -1,4 +1,4 @@
-"""What a node only follows leaves the system's cache once it is synced; nothing that can be read changes by that."""
+"""Records of followed shards leave the page cache once synced, without changing what is read."""
 
 import errno
 import os
@@ -34,7 +34,7 @@ def dropped(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_is_written_apart_reads_as_if_it_were_not(tmp_path: Path, dropped: list[bytes], seed: int) -> None:
+def test_separately_written_ranges_read_back_unchanged(tmp_path: Path, dropped: list[bytes], seed: int) -> None:
     random, file = Random(seed), RealDisk(tmp_path).create("f")
     sizes = (0, 1, 40, PAGESIZE - 1, PAGESIZE, 5 * PAGESIZE, 70_000)
     pieces = [random.randbytes(random.choice(sizes)) for _ in range(30)]
@@ -47,7 +47,7 @@ def test_what_is_written_apart_reads_as_if_it_were_not(tmp_path: Path, dropped: 
     assert (tmp_path / "f").read_bytes() == bytes(start) + whole
 
 
-def test_whole_pages_are_written_apart_and_dropped_once_after_their_sync(
+def test_whole_pages_are_written_separately_and_evicted_once_after_their_sync(
     tmp_path: Path, dropped: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file, write, starts = RealDisk(tmp_path).create("f"), os.pwritev, list[int]()
@@ -66,7 +66,7 @@ def test_whole_pages_are_written_apart_and_dropped_once_after_their_sync(
     assert dropped == [pages[1] + pages[2]]
 
 
-def test_what_is_written_during_a_sync_is_dropped_after_the_next(
+def test_pages_written_during_a_sync_are_evicted_after_the_next(
     tmp_path: Path, dropped: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = RealDisk(tmp_path).create("f")
@@ -79,7 +79,7 @@ def test_what_is_written_during_a_sync_is_dropped_after_the_next(
     assert dropped
 
 
-def test_a_sync_does_not_fail_for_advice_that_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_rejected_cache_hint_does_not_fail_the_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     refusals: list[int] = []
 
     def refuse(*_arguments: int) -> None:
@@ -94,7 +94,7 @@ def test_a_sync_does_not_fail_for_advice_that_is_refused(tmp_path: Path, monkeyp
     assert refusals
 
 
-def test_of_a_round_the_long_stretches_of_followed_shards_are_dropped(tmp_path: Path, dropped: list[bytes]) -> None:
+def test_long_ranges_of_followed_shards_are_evicted(tmp_path: Path, dropped: list[bytes]) -> None:
     store, long = MemoryStore(), UNCACHED_BYTES_MIN
     log = open_log(RealDisk(tmp_path), store, segment_bytes=1 << 20)
     entries = [

@@ -1,4 +1,4 @@
-"""Entries that cannot be applied, for their shard has no majority, keep no more of the log than their own bytes."""
+"""Entries that cannot be applied for lack of a quorum retain no more of the log than their own bytes."""
 
 from random import Random
 
@@ -55,7 +55,7 @@ class TwoShards:
         return open_log(self.disk.killed(), self.store.at_batch(0), seed=2, segment_bytes=SEGMENT_BYTES)
 
 
-def test_a_start_reads_little_however_long_a_shard_waits() -> None:
+def test_recovery_reads_little_however_long_a_shard_is_stalled() -> None:
     node = TwoShards(WAITING)
     for _ in range(5):
         node.go_on()
@@ -71,7 +71,7 @@ def test_a_start_reads_little_however_long_a_shard_waits() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_what_was_written_again_counts_only_once_it_is_synced(seed: int) -> None:
+def test_rewritten_entries_count_only_once_synced(seed: int) -> None:
     node = TwoShards(WAITING)
     node.go_on()
     node.log.repeat_waiting(SEGMENT_BYTES, 1 << 20)
@@ -86,7 +86,7 @@ def test_what_was_written_again_counts_only_once_it_is_synced(seed: int) -> None
 
 @pytest.mark.parametrize("applied", range(1, len(WAITING) + 1))
 @pytest.mark.parametrize("whole", range(len(WAITING) + 1))
-def test_a_torn_round_of_them_takes_nothing_away(applied: int, whole: int) -> None:
+def test_a_torn_group_commit_of_rewritten_entries_loses_nothing(applied: int, whole: int) -> None:
     """They are applied while that round is on its way, and a flush of the store says so."""
     node = TwoShards(WAITING)
     node.go_on()
@@ -104,7 +104,7 @@ def test_a_torn_round_of_them_takes_nothing_away(applied: int, whole: int) -> No
     assert entries(open_log(disk, node.store.at_batch(0), seed=2, segment_bytes=SEGMENT_BYTES), 1) == WAITING
 
 
-def test_entries_that_are_damaged_or_too_many_are_left_where_they_are() -> None:
+def test_damaged_or_too_many_unapplied_entries_are_not_rewritten() -> None:
     node = TwoShards(WAITING)
     node.go_on()
     node.damage(b"third")
@@ -118,7 +118,7 @@ def test_entries_that_are_damaged_or_too_many_are_left_where_they_are() -> None:
     assert many.flush() == many.flush() == 1
 
 
-def test_shards_that_wait_are_not_written_behind_each_other_for_ever() -> None:
+def test_stalled_shards_do_not_trigger_rewrites_of_each_other_forever() -> None:
     node = TwoShards(WAITING)
     for shard in (2, 3, 4):
         for _ in range(4):
@@ -131,7 +131,7 @@ def test_shards_that_wait_are_not_written_behind_each_other_for_ever() -> None:
     assert node.log.flushes.bytes_since == 0
 
 
-def test_a_shard_whose_entries_cannot_be_read_is_named_at_once_and_takes_no_room_from_the_next() -> None:
+def test_a_shard_with_unreadable_entries_is_reported_at_once_and_uses_no_rewrite_budget() -> None:
     node = TwoShards(WAITING)
     for payload in WAITING:
         append(node.log, 2, payload)
