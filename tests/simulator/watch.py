@@ -31,11 +31,11 @@ class Violation(BaseException):
 class ShardShadow:
     """A shard's log as lists: the terms of its entries (the first has index 1), term and vote.
 
-    `memory`: for which one the shard says what it says.
+    `storage_id` is the storage ID that this state belongs to.
     """
 
-    def __init__(self, term: int = 0, voted_for: str = "", terms: Sequence[int] = (), memory: int = 0) -> None:
-        self.memory = memory
+    def __init__(self, term: int = 0, voted_for: str = "", terms: Sequence[int] = (), storage_id: int = 0) -> None:
+        self.storage_id = storage_id
         self.term = term
         self.voted_for = voted_for
         self.terms = list(terms)
@@ -58,7 +58,7 @@ class ShardShadow:
         return [0] * (index - 1) + [term]
 
     def same(self, other: "ShardShadow") -> bool:
-        if (self.memory, self.term, self.voted_for) != (other.memory, other.term, other.voted_for):
+        if (self.storage_id, self.term, self.voted_for) != (other.storage_id, other.term, other.voted_for):
             return False
         if len(self.terms) != len(other.terms):
             return False
@@ -88,29 +88,29 @@ class Shadow:
             count += 1
         del self.since[:count]
 
-    def of(self, shard: int, memory: int) -> ShardShadow:
-        """Return what a shard has, or had when it lost it, under a memory."""
-        if memory == self.durable[shard].memory:
+    def of(self, shard: int, storage_id: int) -> ShardShadow:
+        """Return what a shard has, or had when it lost it, under a storage ID."""
+        if storage_id == self.durable[shard].storage_id:
             return self.durable[shard]
-        return self._former.get((shard, memory), ShardShadow())
+        return self._former.get((shard, storage_id), ShardShadow())
 
     def _do(self, shard: int, operation: tuple[str, int, str]) -> None:
         if operation[0] == "loss":
-            self._begin_anew(shard, ShardShadow(memory=operation[1]))
+            self._begin_anew(shard, ShardShadow(storage_id=operation[1]))
         else:
             self.durable[shard].do(operation)
 
     def _begin_anew(self, shard: int, found: ShardShadow) -> None:
         before = self.durable[shard]
-        self._former[shard, before.memory], self.durable[shard] = before, found
+        self._former[shard, before.storage_id], self.durable[shard] = before, found
 
-    def may_have(self, shard: int, memory: int) -> bool:
-        """Return whether a shard may be found with a memory: its own, or one that it took up by itself since."""
+    def may_have(self, shard: int, storage_id: int) -> bool:
+        """Return whether a shard may be found with a storage ID: its own, or one that it took up by itself since."""
         since = [number for _, at, (kind, number, _) in self.since if (at, kind) == (shard, "loss")]
-        return memory in (self.durable[shard].memory, *since)
+        return storage_id in (self.durable[shard].storage_id, *since)
 
     def forgot(self, shard: int, found: ShardShadow) -> None:
-        """A start found a shard damaged: it begins anew as it was found, under another memory."""
+        """A start found a shard damaged: it begins anew as it was found, under another storage ID."""
         self._begin_anew(shard, found)
         self.since = [item for item in self.since if item[1] != shard]
 
@@ -150,12 +150,12 @@ class WatchedLog(NodeLog):
         assert self.shadow is not None
         self.shadow.since.append((self.round_open, shard, ("base", base.index, str(base.term))))
 
-    def append_loss(self, shard: int, base: Base, memory: int) -> None:
+    def append_loss(self, shard: int, base: Base, storage_id: int) -> None:
         if self.shadow is not None:
             # Not at a start that finds damage: the shadow takes over what is found then.
             self.node.world.watch.given_up(self.node, shard)
-            self.shadow.since.append((self.round_open, shard, ("loss", memory, "")))
-        super().append_loss(shard, base, memory)
+            self.shadow.since.append((self.round_open, shard, ("loss", storage_id, "")))
+        super().append_loss(shard, base, storage_id)
 
     def append_hard_state(self, shard: int, term: int, voted_for: str) -> None:
         super().append_hard_state(shard, term, voted_for)
@@ -193,7 +193,7 @@ def observed(log: NodeLog, shards: int) -> list[ShardShadow]:
 
 def _promising(node: "Node", shard: int) -> tuple[int, str, int, int]:
     """Return who it is that promises: a shard of a node, as long as its disk remembers what it said."""
-    return shard, node.name, node.disk_life, node.shadow.durable[shard].memory
+    return shard, node.name, node.disk_life, node.shadow.durable[shard].storage_id
 
 
 class Watch:
