@@ -1,15 +1,16 @@
-"""The hand: what runs in the process of the user. `import tallymq`.
+"""The TallyMQ client: transactional producers and consumers, blocking (`Tally`) or for asyncio (`AsyncTally`).
 
-Rules of this room:
- 1. Whatever breaks, the answer says whether it certainly did not happen (`exceptions.py`).
- 2. Halves stored, then marker rows, then the database's COMMIT, then the decision (`_flows.py`).
- 3. Whoever joins callers wins: frames, not messages, cross the wire (`_batcher.py`).
- 4. Nothing here is heavy until it is used: this file imports names when they are asked for.
+Design rules:
+    - Every error says whether the operation certainly did not happen (`exceptions`).
+    - A transaction stores its half messages, writes marker rows, commits the database, and then sends the decision
+        (`_transactions.flows`).
+    - Concurrent callers are batched into frames (`_produce.batcher`).
+    - Importing this package is cheap: each name is imported on first use.
 """
 
 from __future__ import annotations
 
-# As `typing` has it: that module alone would take longer than the rest of this file.
+# Defined here because importing `typing` would take longer than the rest of this file.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
         Unavailable,
         UnknownTopic,
     )
-    from tallymq.types import Decision, HalfMessage, Message, Receipt, Reject, Retry, RetryLater, Tls, Way
+    from tallymq.types import Decision, DeliveryPath, HalfMessage, Message, Receipt, Reject, Retry, RetryLater, Tls, Way
 
 _HOMES = {
     "aio": ("AsyncHalf", "AsyncTally", "AsyncTransaction"),
@@ -53,7 +54,18 @@ _HOMES = {
         "Unavailable",
         "UnknownTopic",
     ),
-    "types": ("Decision", "HalfMessage", "Message", "Receipt", "Reject", "Retry", "RetryLater", "Tls", "Way"),
+    "types": (
+        "Decision",
+        "DeliveryPath",
+        "HalfMessage",
+        "Message",
+        "Receipt",
+        "Reject",
+        "Retry",
+        "RetryLater",
+        "Tls",
+        "Way",
+    ),
 }
 _HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
 
@@ -68,6 +80,7 @@ __all__ = [
     "ConfigurationError",
     "Decision",
     "DecodeError",
+    "DeliveryPath",
     "ForkedHandleError",
     "Half",
     "HalfMessage",
@@ -90,7 +103,7 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:  # noqa: ANN401 - a class of whichever module is its home
+def __getattr__(name: str) -> Any:  # noqa: ANN401 - any of the exported classes
     if name not in _HOME_OF:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     import importlib

@@ -1,4 +1,4 @@
-"""AsyncTally: the asyncio client. It belongs to the loop it is first used on, and works on it without a thread."""
+"""AsyncTally, the asyncio client. It runs on the event loop that first uses it and has no I/O thread."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ Result = TypeVar("Result")
 
 
 class _Noted:
-    """What publishing with a session returns: done already, with or without await."""
+    """The result of publishing with a session. The work is already done, so awaiting it is optional."""
 
     def __await__(self) -> Generator[Any, Any, None]:
         return
@@ -41,7 +41,18 @@ class _Noted:
 
 
 class AsyncTally(Registry):
-    """A client of a TallyMQ cluster for asyncio. Arguments as for Tally; `checker` and `inbox` may be async as well."""
+    """A TallyMQ client for asyncio.
+
+    It takes the same arguments as `Tally`; `checker` and `inbox` may also be async. It belongs to the event loop and
+    the process that first use it.
+
+    Raises:
+        ConfigurationError: An argument is invalid.
+
+    Example:
+        async with AsyncTally("tally://localhost:7070") as tally:
+            await tally.publish("greetings", {"text": "hello"})
+    """
 
     _takes_async = True
 
@@ -106,12 +117,26 @@ class AsyncTally(Registry):
     def publish(
         self, *arguments: Any, timeout_s: float | None = None, **options: Unpack[MessageOptions]
     ) -> Coroutine[Any, Any, Receipt] | Awaitable[None]:
-        """Store a message, or, given a bound SQLAlchemy session first, let it go out with the session's commit.
+        """Publish a message: `publish(topic, body)` at once, or `publish(session, topic, body)` with a commit.
 
-        Without a session, await it: the message is on stable storage of a majority when that returns. With one the
-        message is noted at once, and awaiting is allowed but not needed; the commit raises what storing its messages
-        raises, within the shortest `timeout_s` of them. Raises TallyError, and TypeError for an argument of a wrong
-        type.
+        With a bound SQLAlchemy session the message is only queued, and awaiting is optional. The session's commit
+        stores its messages, within the shortest of their timeouts, and raises any error in doing so.
+
+        Args:
+            *arguments: The session (optional), the topic and the body, by position. The body is bytes, a string, or a
+                value to encode as JSON.
+            timeout_s: Overrides the client's timeout.
+            **options: See `MessageOptions`.
+
+        Returns:
+            An awaitable. Without a session it gives a `Receipt` once a majority has the message on stable storage.
+
+        Raises:
+            TallyError: See `Tally.publish`.
+            TypeError: An argument has the wrong type.
+
+        Example:
+            receipt = await tally.publish("transfers", {"amount": 100}, key="account-1")
         """
         session, topic, body = published(arguments, options)
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
@@ -125,17 +150,48 @@ class AsyncTally(Registry):
     async def prepare(
         self, topic: str, body: Body, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]
     ) -> AsyncHalf:
-        """Store a half message that you decide yourself; see Tally.prepare."""
+        """Store a half message, which stays invisible until you commit it. See `Tally.prepare`.
+
+        Args:
+            topic: The topic.
+            body: Bytes, a string, or a value to encode as JSON.
+            timeout_s: Overrides the client's timeout.
+            **options: See `MessageOptions`.
+
+        Returns:
+            The half message, to commit or roll back.
+
+        Raises:
+            ConfigurationError: The client has no `group`.
+            TallyError: The half message could not be stored.
+
+        Example:
+            half = await tally.prepare("transfers", {"amount": 100})
+            await half.commit()
+        """
         self._need_group("prepare()")
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         claim = Claim()
         return AsyncHalf(self, await self._drive(flows.prepare(sent, self._timeout(timeout_s), claim)), claim)
 
     def transaction(self, connection: object, *, timeout_s: float | None = None) -> AsyncTransaction:
-        """Open a database transaction whose messages become visible if, and only if, it commits.
+        """Open a database transaction whose messages become visible if and only if it commits.
 
-        `connection` is of asyncpg, psycopg, aiosqlite, aiomysql or SQLAlchemy, of their async kind, and without a
-        transaction open.
+        Args:
+            connection: An async connection or session of asyncpg, psycopg, aiosqlite, aiomysql or SQLAlchemy, with no
+                transaction open.
+            timeout_s: The time allowed for storing the messages. Overrides the client's timeout.
+
+        Returns:
+            An async context manager. Leaving it commits; an exception rolls back.
+
+        Raises:
+            ConfigurationError: The client has no `checker`, or the connection is blocking or unsupported.
+
+        Example:
+            async with tally.transaction(connection) as tx:
+                await connection.execute("UPDATE account SET balance = balance - 100 WHERE id = 1")
+                tx.publish("transfers", {"amount": 100})
         """
         self._need_checker("transaction()")
         stack = stack_of(connection)
@@ -144,26 +200,46 @@ class AsyncTally(Registry):
         return AsyncTransaction(self, Work(stack, connection, self._timeout(timeout_s), self.by_status))
 
     def bind(self, target: object) -> None:
-        """Let sessions of this AsyncSession class or async_sessionmaker send messages with their commit."""
+        """Make SQLAlchemy's async sessions send messages with their commit.
+
+        Args:
+            target: An `AsyncSession` class, `async_sessionmaker` or `async_scoped_session`.
+
+        Raises:
+            ConfigurationError: The client has no `checker`, or `target` is of another type.
+
+        Example:
+            tally.bind(sessions)
+            async with sessions.begin() as session:
+                tally.publish(session, "transfers", {"amount": 100})
+        """
         self._need_checker("bind()")
         from tallymq.databases.binding import bind_async
 
         self._bound.append(bind_async(self, target, lambda: self._opened(begun=True)))
 
     async def start(self, *, timeout_s: float | None = None) -> None:
-        """Connect, answer checks from now on, start the consumers: by then, as far as the service is concerned.
+        """Connect, begin answering transaction checks and start the consumers.
 
-        Raises TallyError, and ConfigurationError where a client with a group has neither checker= nor an @check.
+        Args:
+            timeout_s: Bounds the wait for the service. Overrides the client's timeout.
+
+        Raises:
+            ConfigurationError: The client has a `group` but neither `checker` nor an `@check`, or a table is missing.
+            TallyError: The service was unavailable or rejected a consumer.
         """
         self._asked_to_start = len(self.consumers)
         self._need_answers()
         await (await self._opened()).start(self._timeout(timeout_s))
 
     async def run(self) -> None:
-        """Start, and wait until cancellation, SIGTERM, Ctrl-C or close(); then let handlers finish and close.
+        """Start, wait for cancellation, SIGTERM, Ctrl-C or close(), and then close.
 
-        A SIGTERM handler of the program is still called, and is back in place when this returns. In a web server,
+        The program's own SIGTERM handler is still called, and is back in place when this returns. In a web server,
         prefer start() and close(): requests can then still publish while the server drains.
+
+        Raises:
+            TallyError: See `start`.
         """
         end = self._end = asyncio.Event()
         loop = asyncio.get_running_loop()
@@ -175,7 +251,7 @@ class AsyncTally(Registry):
             await self.close()
 
     async def close(self) -> None:
-        """Let handlers finish within `shutdown_timeout_s`, send what is under way, close. Idempotent."""
+        """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent."""
         self._closed = True
         self._warn_of_idle_consumers()
         if self._end is not None:
@@ -194,9 +270,10 @@ class AsyncTally(Registry):
         await self.close()
 
     async def _opened(self, begun: bool = False) -> Runtime:
-        """Return the runtime; for what has `begun` also one that has ended, for a database transaction must end, too.
+        """Return the runtime, opening it on first use.
 
-        While it closes, handlers finish what they do, and may publish.
+        With `begun`, a closed runtime is returned too, because a database transaction that has begun must still end. A
+        runtime that is closing is always returned: handlers that are finishing may publish.
         """
         if self._runtime is not None and (begun or not self._runtime.engine.closed):
             self._check_place(self._runtime)
@@ -214,7 +291,7 @@ class AsyncTally(Registry):
         runtime = Runtime(self)
         try:
             await runtime.open()
-            # close() may have come meanwhile, and found nothing to close.
+            # A concurrent close() may have found no runtime to close.
             self._need_not_closed()
         except BaseException:
             await runtime.close()
@@ -232,10 +309,10 @@ class AsyncTally(Registry):
     def _check_place(self, runtime: Runtime) -> None:
         self._check_process()
         if asyncio.get_running_loop() is not runtime.engine.loop:
-            raise ConfigurationError("An AsyncTally belongs to one loop.", hint="Make one for each loop.")
+            raise ConfigurationError("An AsyncTally belongs to one loop.", hint="Create a client for each event loop.")
 
     def forked(self) -> None:
-        """In a forked child: let go of the parent's connections; one that was not used yet is a client here too."""
+        """In a forked child, drop the parent's connections. A client that was never used stays usable."""
         if self._runtime is not None:
             self._runtime.engine.channels.abandon()
         elif self._opening is None:
@@ -251,7 +328,7 @@ class AsyncTally(Registry):
                     value = call.on(runtime) if isinstance(call, Ask) else call.run()
                     if inspect.isawaitable(value):
                         value = await value
-                except BaseException as error:  # noqa: BLE001 - the flow says what becomes of it
+                except BaseException as error:  # noqa: BLE001 - the flow handles it
                     call = flow.throw(error)
                 else:
                     call = flow.send(value)
@@ -261,7 +338,7 @@ class AsyncTally(Registry):
 
 
 class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransaction", None]):
-    """A database transaction and its messages; see AsyncTally.transaction."""
+    """A database transaction and its messages. `AsyncTally.transaction` creates it."""
 
     def __init__(self, tally: AsyncTally, work: Work) -> None:
         super().__init__(work, tally.settings)
@@ -286,16 +363,32 @@ class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransa
 
 
 class AsyncHalf(BaseHalf):
-    """A half message; see AsyncTally.prepare. Decide it once; the first decision is final."""
+    """A half message from `AsyncTally.prepare`. The first decision is final."""
 
     def __init__(self, tally: AsyncTally, handle: HalfHandle, claim: Claim) -> None:
         super().__init__(handle, claim)
         self._tally = tally
 
     async def commit(self, *, timeout_s: float | None = None) -> None:
-        """Make the message visible. Raises AlreadyRolledBack, and OutcomeUnknown after which it may be called again."""
+        """Make the message visible to consumers.
+
+        Args:
+            timeout_s: Overrides the client's timeout.
+
+        Raises:
+            AlreadyRolledBack: It was rolled back earlier.
+            OutcomeUnknown: No reply came in time. Calling again is safe.
+        """
         await self._tally._drive(self._decide(True, self._tally._timeout(timeout_s)))
 
     async def rollback(self, *, timeout_s: float | None = None) -> None:
-        """Make sure that the message is never visible. Raises AlreadyCommitted, and OutcomeUnknown as for commit."""
+        """Discard the message, so that consumers never see it.
+
+        Args:
+            timeout_s: Overrides the client's timeout.
+
+        Raises:
+            AlreadyCommitted: It was committed earlier.
+            OutcomeUnknown: No reply came in time. Calling again is safe.
+        """
         await self._tally._drive(self._decide(False, self._tally._timeout(timeout_s)))

@@ -1,4 +1,4 @@
-"""Tally: the blocking client. Thread-safe; its engine has a thread of its own, so it works under any loop or none."""
+"""Tally, the blocking client. Its I/O runs on a background thread, so it works with or without an event loop."""
 
 from __future__ import annotations
 
@@ -29,20 +29,38 @@ Result = TypeVar("Result")
 
 
 class Tally(Registry):
-    """A client of a TallyMQ cluster.
+    """A blocking, thread-safe TallyMQ client. It connects on first use or in start().
 
-    `url` names one node or more: tally://host:port,host2:port. `group` is the producer group, by which this process and
-    its like answer for one another's transactions: all of a group must have the same database. `checker` is where the
-    marker rows are: a URL, an SQLAlchemy engine, a pool or a function that connects. `inbox` is the same for consumers
-    whose handlers take (message, db). `timeout_s` holds for each call that is not given one; a call ends sooner, after
-    a sixth of it and at least 5 s, where no node leads the shard that it needs. `check_by="pg_xact_status"` writes no
-    marker rows, on PostgreSQL, at a price: see docs/guides/psycopg.md. With `fallback="outbox"` a database transaction
-    does not fail where the service cannot be reached: after `fallback_after_s` its messages go into a table of the same
-    database, and out of it, once and in the order of each key, when the service is back. `compression` ("zstd", "lz4";
-    it needs the extra of that name) makes bodies of 1 KiB to 16 MiB smaller, where it does; consumers see them as they
-    were. `cluster` is the name of the cluster that is meant: nodes of another take nothing. Without it that is the
-    cluster of the first node that answers. `encoder` converts values in a body that JSON has no type for: see
-    docs/guides/bodies.md. Nothing is connected before the first use or start().
+    Args:
+        url: One or more nodes, as `tally://host:port,host2:port`, or `memory://` for an in-process broker.
+        group: The producer group, needed for transactions. Its members answer checks for one another, so they must
+            share one database.
+        checker: The database that holds the marker rows: a URL, an SQLAlchemy engine, a pool, or a function that
+            connects.
+        inbox: The database for handlers of `(message, db)`. It takes the same forms, or a session maker.
+        timeout_s: The default timeout of each call, at most 600. If the shard that a call needs has no leader, the call
+            fails earlier: after a sixth of its timeout, but at least 5 s.
+        shutdown_timeout_s: How long close() waits for handlers and unsent messages.
+        check_after_s: When an undecided transaction is first checked, 1 to 86,400. 0 uses the service's setting.
+        check_by: How checks find the outcome. "pg_xact_status" asks PostgreSQL instead of writing marker rows, but can
+            leave a transaction in doubt after a database crash: see docs/guides/psycopg.md.
+        tls: The certificate files, for a cluster that uses TLS.
+        client: The name under which operators see this client.
+        fallback: With "outbox", database transactions succeed while the service is unavailable. Their messages wait in
+            a table of the same database, and are sent later, once each and in order per key.
+        fallback_after_s: How long a transaction waits for the service before it uses the outbox.
+        compression: "zstd" or "lz4", which needs the extra of that name. Bodies of 1 KiB to 16 MiB are compressed if
+            that makes them smaller. Consumers get the original.
+        cluster: The expected cluster name; nodes of other clusters reject the client. By default it is the cluster of
+            the first node that answers.
+        encoder: Converts values in a body that JSON has no type for: see docs/guides/bodies.md.
+
+    Raises:
+        ConfigurationError: An argument is invalid.
+
+    Example:
+        with Tally("tally://localhost:7070") as tally:
+            tally.publish("greetings", {"text": "hello"})
     """
 
     def __init__(
@@ -102,12 +120,29 @@ class Tally(Registry):
     def publish(
         self, *arguments: Any, timeout_s: float | None = None, **options: Unpack[MessageOptions]
     ) -> Receipt | None:
-        """Store a message, or, given a bound SQLAlchemy session first, let it go out with the session's commit.
+        """Publish a message: `publish(topic, body)` at once, or `publish(session, topic, body)` with a commit.
 
-        `body` is bytes, a string, or a value to encode as JSON, such as a dict, a dataclass or a pydantic model.
-        Without a session the message is on stable storage of a majority when this returns. With one, the commit raises
-        what storing its messages raises, within the shortest `timeout_s` of them.
-        Raises TallyError, and TypeError for an argument of a wrong type.
+        With a bound SQLAlchemy session the message is only queued. The session's commit stores its messages, within the
+        shortest of their timeouts, and raises any error in doing so.
+
+        Args:
+            *arguments: The session (optional), the topic and the body, by position. The body is bytes, a string, or a
+                value to encode as JSON, such as a dict, a dataclass or a pydantic model.
+            timeout_s: Overrides the client's timeout.
+            **options: See `MessageOptions`.
+
+        Returns:
+            A `Receipt`, once a majority has the message on stable storage. None with a session.
+
+        Raises:
+            Refused: The message was rejected, for example with `UnknownTopic`.
+            Unavailable: No leader was reached in time. The message was not stored.
+            OutcomeUnknown: No reply came in time. The message may have been stored.
+            ConfigurationError: The session is not bound to this client.
+            TypeError: An argument has the wrong type.
+
+        Example:
+            receipt = tally.publish("transfers", {"amount": 100}, key="account-1")
         """
         session, topic, body = published(arguments, options)
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
@@ -121,11 +156,31 @@ class Tally(Registry):
     def prepare(
         self, topic: str, body: Body, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]
     ) -> Half:
-        """Store a half message that you decide yourself; @check says what became of it where you cannot.
+        """Store a half message, which stays invisible until you commit it.
 
-        No check decides it while this process lives and you hold the Half undecided, however long that takes. Once the
-        process is gone, or the Half was dropped undecided, @check decides; without one for the topic a client of the
-        group with a checker rolls it back. A client with neither leaves that to the others, after its own end.
+        No check decides it while this process holds the undecided `Half`, however long that takes. Once the process
+        ends or drops the `Half`, the topic's `@check` decides. Without one, a client of the group that has a `checker`
+        rolls it back. A client with neither leaves the check to the other clients after it has ended.
+
+        Args:
+            topic: The topic.
+            body: Bytes, a string, or a value to encode as JSON.
+            timeout_s: Overrides the client's timeout.
+            **options: See `MessageOptions`.
+
+        Returns:
+            The half message, to commit or roll back.
+
+        Raises:
+            ConfigurationError: The client has no `group`.
+            TallyError: The half message could not be stored; see `publish`.
+
+        Example:
+            half = tally.prepare("transfers", {"amount": 100})
+            if debit(100):
+                half.commit()
+            else:
+                half.rollback()
         """
         self._need_group("prepare()")
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
@@ -133,10 +188,23 @@ class Tally(Registry):
         return Half(self, self._drive(flows.prepare(sent, self._timeout(timeout_s), claim)), claim)
 
     def transaction(self, connection: object, *, timeout_s: float | None = None) -> Transaction:
-        """Open a database transaction whose messages become visible if, and only if, it commits.
+        """Open a database transaction whose messages become visible if and only if it commits.
 
-        `connection` is of sqlite3, psycopg, PyMySQL or SQLAlchemy, without a transaction open. Leaving the block
-        commits, an exception rolls back. Raises ConfigurationError without checker=.
+        Args:
+            connection: A connection or session of sqlite3, psycopg, psycopg2, PyMySQL, mysqlclient or SQLAlchemy, with
+                no transaction open.
+            timeout_s: The time allowed for storing the messages. Overrides the client's timeout.
+
+        Returns:
+            A context manager. Leaving it commits; an exception rolls back.
+
+        Raises:
+            ConfigurationError: The client has no `checker`, or the connection is async or unsupported.
+
+        Example:
+            with tally.transaction(connection) as tx:
+                connection.execute("UPDATE account SET balance = balance - 100 WHERE id = 1")
+                tx.publish("transfers", {"amount": 100})
         """
         self._need_checker("transaction()")
         stack = stack_of(connection)
@@ -145,10 +213,18 @@ class Tally(Registry):
         return Transaction(self, Work(stack, connection, self._timeout(timeout_s), self.by_status))
 
     def bind(self, target: object) -> None:
-        """Let sessions of this Session class, sessionmaker or scoped_session send messages with their commit.
+        """Make SQLAlchemy sessions send messages with their commit. Binding the same target again has no effect.
 
-        Then `tally.publish(session, topic, body)`. To bind again changes nothing. Raises ConfigurationError without
-        checker=.
+        Args:
+            target: A `Session` class, `sessionmaker` or `scoped_session`.
+
+        Raises:
+            ConfigurationError: The client has no `checker`, or `target` is of another type.
+
+        Example:
+            tally.bind(sessions)
+            with sessions.begin() as session:
+                tally.publish(session, "transfers", {"amount": 100})
         """
         self._need_checker("bind()")
         from tallymq.databases.binding import bind_blocking
@@ -156,18 +232,26 @@ class Tally(Registry):
         self._bound.append(bind_blocking(self, target, self._drive))
 
     def start(self, *, timeout_s: float | None = None) -> None:
-        """Connect, answer checks from now on, start the consumers: by then, as far as the service is concerned.
+        """Connect, begin answering transaction checks and start the consumers.
 
-        Raises TallyError, and ConfigurationError where a client with a group has neither checker= nor an @check.
+        Args:
+            timeout_s: Bounds the wait for the service. Overrides the client's timeout.
+
+        Raises:
+            ConfigurationError: The client has a `group` but neither `checker` nor an `@check`, or a table is missing.
+            TallyError: The service was unavailable or rejected a consumer.
         """
         self._asked_to_start = len(self.consumers)
         self._need_answers()
         self._host.run(lambda runtime: runtime.start(self._timeout(timeout_s)))
 
     def run(self) -> None:
-        """Start, and block until Ctrl-C, SIGTERM or close(); then let handlers finish and close.
+        """Start, block until Ctrl-C, SIGTERM or close(), and then close.
 
-        A SIGTERM handler of the program is still called, and is back in place when this returns.
+        The program's own SIGTERM handler is still called, and is back in place when this returns.
+
+        Raises:
+            TallyError: See `start`.
         """
         with on_sigterm(self._end.set):
             try:
@@ -180,7 +264,7 @@ class Tally(Registry):
                 self.close()
 
     def close(self) -> None:
-        """Let handlers finish within `shutdown_timeout_s`, send what is under way, close. Idempotent."""
+        """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent."""
         self._end.set()
         self._warn_of_idle_consumers()
         self._host.close()
@@ -194,13 +278,13 @@ class Tally(Registry):
         self.close()
 
     def _drive(self, flow: Flow[Result]) -> Result:
-        """Run a flow: what it asks goes to the engine's thread, what it does happens here."""
+        """Run a flow: engine calls on the engine's thread, database calls on this one."""
         try:
             call = next(flow)
             while True:
                 try:
                     value = self._host.run(call.on) if isinstance(call, Ask) else call.run()
-                except BaseException as error:  # noqa: BLE001 - the flow says what becomes of it
+                except BaseException as error:  # noqa: BLE001 - the flow handles it
                     call = flow.throw(error)
                 else:
                     call = flow.send(value)
@@ -210,7 +294,7 @@ class Tally(Registry):
 
 
 class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
-    """A database transaction and its messages; see Tally.transaction."""
+    """A database transaction and its messages. `Tally.transaction` creates it."""
 
     def __init__(self, tally: Tally, work: Work) -> None:
         super().__init__(work, tally.settings)
@@ -234,16 +318,32 @@ class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
 
 
 class Half(BaseHalf):
-    """A half message; see Tally.prepare. Decide it once; the first decision is final."""
+    """A half message from `Tally.prepare`. The first decision is final."""
 
     def __init__(self, tally: Tally, handle: HalfHandle, claim: Claim) -> None:
         super().__init__(handle, claim)
         self._tally = tally
 
     def commit(self, *, timeout_s: float | None = None) -> None:
-        """Make the message visible. Raises AlreadyRolledBack, and OutcomeUnknown after which it may be called again."""
+        """Make the message visible to consumers.
+
+        Args:
+            timeout_s: Overrides the client's timeout.
+
+        Raises:
+            AlreadyRolledBack: It was rolled back earlier.
+            OutcomeUnknown: No reply came in time. Calling again is safe.
+        """
         self._tally._drive(self._decide(True, self._tally._timeout(timeout_s)))
 
     def rollback(self, *, timeout_s: float | None = None) -> None:
-        """Make sure that the message is never visible. Raises AlreadyCommitted, and OutcomeUnknown as for commit."""
+        """Discard the message, so that consumers never see it.
+
+        Args:
+            timeout_s: Overrides the client's timeout.
+
+        Raises:
+            AlreadyCommitted: It was committed earlier.
+            OutcomeUnknown: No reply came in time. Calling again is safe.
+        """
         self._tally._drive(self._decide(False, self._tally._timeout(timeout_s)))

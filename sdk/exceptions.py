@@ -1,14 +1,15 @@
-"""What can go wrong, drawn first: every error says whether the thing certainly did not happen and what to do next.
+"""The client's errors. Each says whether the operation certainly did not happen, and what to do next.
 
 TallyError
- +- ConfigurationError      the program asks for something that cannot work; raised before anything is sent
- +- ForkedHandleError       a handle made before a fork was used after it
- +- ClosedError             the client was closed
- +- Refused                 the service said no; one subclass for each row of its table (UnknownTopic, ...)
- |   +- AlreadyDecided      AlreadyCommitted, AlreadyRolledBack: the first decision is final
- +- Unavailable             nobody could be reached in time; certainly did not happen
- +- OutcomeUnknown          it was sent and no answer came in time; it may have happened, a retry is safe
- +- StaleAttempt            a message came to its handler too late: another of its key was handled meanwhile
+ +- ConfigurationError   invalid use or setup; nothing was sent
+ +- ForkedHandleError    a handle from before a fork was used after it
+ +- ClosedError          the client is closed
+ +- Refused              the service rejected the request; one subclass per error code (UnknownTopic, ...)
+ |   +- AlreadyDecided   AlreadyCommitted, AlreadyRolledBack: the first decision is final
+ +- Unavailable          no node or leader was reached in time; it certainly did not happen
+ +- OutcomeUnknown       sent, but not answered in time; it may have happened
+ +- StaleAttempt         a later delivery of the same key has been handled already
+ +- DecodeError          a body cannot be decoded as requested
 """
 
 from __future__ import annotations
@@ -22,14 +23,25 @@ from tallymq.proto.refusals import BY_NAME, CLIENT_BY_NAME, REFUSALS, Refusal
 Error = TypeVar("Error", bound="TallyError")
 
 OVERSIZE = "SERVER: Received message larger than max"
-"""How gRPC's own words begin where a node took no request of this size: it says so without a name, and ran nothing."""
+"""The start of gRPC's error for an oversized request. It carries no error code of ours; the request did not run."""
 
 
 class TallyError(Exception):
-    """Base of everything this package raises.
+    """The base class of the client's errors.
 
-    `code` is stable (`tallymq explain CODE`), `definite` says that what was asked certainly did not happen, `retryable`
-    that the same call may be made again and may succeed, `hint` what to do next.
+    Attributes:
+        code: A stable code, which `tallymq explain CODE` describes.
+        name: A stable name, such as "UNKNOWN_TOPIC".
+        message: What happened.
+        hint: What to do next.
+        definite: True if the operation certainly did not happen.
+        retryable: True if the same call may be repeated and may then succeed.
+
+    Example:
+        try:
+            tally.publish("transfers", body)
+        except TallyError as error:
+            log.warning("%s (may have been stored: %s)", error, not error.definite)
     """
 
     code = "TMQ-SDK-000"
@@ -50,7 +62,7 @@ class TallyError(Exception):
 
 
 def _row(refusal: Refusal) -> Callable[[type[Error]], type[Error]]:
-    """Let a class say what its row of the table says."""
+    """Return a class decorator that copies the attributes from a row of the error table."""
 
     def fill(error_class: type[Error]) -> type[Error]:
         error_class.code, error_class.name, error_class.hint = refusal.code, refusal.name, refusal.hint
@@ -62,12 +74,12 @@ def _row(refusal: Refusal) -> Callable[[type[Error]], type[Error]]:
 
 @_row(CLIENT_BY_NAME["CONFIGURATION_ERROR"])
 class ConfigurationError(TallyError):
-    """The program asks for something that cannot work; nothing was sent."""
+    """The client is used or set up in a way that cannot work. Nothing was sent."""
 
 
 @_row(CLIENT_BY_NAME["FORKED_HANDLE"])
 class ForkedHandleError(TallyError):
-    """A transaction or half message made before a fork, or an AsyncTally used before it, was used after it."""
+    """A transaction, half message or used AsyncTally from before a fork was used after it."""
 
 
 @_row(CLIENT_BY_NAME["CLOSED"])
@@ -77,34 +89,38 @@ class ClosedError(TallyError):
 
 @_row(CLIENT_BY_NAME["UNAVAILABLE"])
 class Unavailable(TallyError):
-    """Nobody could be reached, or nobody leads the shard, until the time was over. It certainly did not happen."""
+    """No node, or no leader of the shard, was reached before the timeout. The operation certainly did not happen."""
 
 
 @_row(CLIENT_BY_NAME["OUTCOME_UNKNOWN"])
 class OutcomeUnknown(TallyError):
-    """It was sent, and no answer came in time: it may have happened.
+    """The request was sent but not answered in time, so it may have taken effect.
 
-    A half message of which this is said is rolled back by its check, and a decision may be repeated. A publish may be
-    made again, as a new message.
+    A half message in this state is rolled back by its check. A decision can safely be repeated. A repeated publish
+    stores a new message, which may be a duplicate.
     """
 
 
 @_row(CLIENT_BY_NAME["STALE_ATTEMPT"])
 class StaleAttempt(TallyError):
-    """A delivery came to its handler when one with a higher attempt token had been handled, of the same key.
+    """A delivery reached its handler after one of the same key with a higher attempt token was handled.
 
-    Its consumer was paused, or waited, until its lease had ended. Nothing of it was changed in the database. No handler
-    sees this: it is why the message goes back, where its lease has not ended after all.
+    The consumer was paused or delayed past its lease. The database was not changed. Handlers never see this error: it
+    is the reason recorded when the message is returned, if its lease turns out to be still valid.
     """
 
 
 @_row(CLIENT_BY_NAME["DECODE_ERROR"])
 class DecodeError(TallyError):
-    """A message's body is not what was asked for."""
+    """A message body cannot be decoded as requested."""
 
 
 class Refused(TallyError):
-    """The service refused. Subclasses carry the row of its table; `leader_address` is set with NOT_LEADER only."""
+    """The service rejected the request. Each error code has a subclass.
+
+    Attributes:
+        leader_address: The leader's address, set only with NOT_LEADER.
+    """
 
     def __init__(self, message: str, *, hint: str | None = None, leader_address: str = "") -> None:
         self.leader_address = leader_address
@@ -112,18 +128,18 @@ class Refused(TallyError):
 
 
 class AlreadyDecided(Refused):
-    """The transaction was decided the other way before. The first decision is final."""
+    """The transaction already has the opposite decision. The first decision is final."""
 
 
 @_row(CLIENT_BY_NAME["MEMORY_FULL"])
 class MemoryFull(Refused):
-    """A broker in memory (`memory://`) has no room for this message; nothing was stored."""
+    """The in-memory broker (`memory://`) is full. Nothing was stored."""
 
 
 class SimulatedCrash(BaseException):
-    """Raised where a test asked a broker in memory for a crash: from here on the program would be gone.
+    """Raised at the point where a test told the in-memory broker to simulate a crash.
 
-    No Exception, so that no handler of the program runs that would not run after a kill.
+    It is not an `Exception`, so `except Exception` blocks do not run, just as after a real kill.
     """
 
 
@@ -140,7 +156,7 @@ def _refusal_class(refusal: Refusal) -> type[Refused]:
 REFUSAL_CLASSES: dict[str, type[Refused]] = {
     refusal.name: _refusal_class(refusal) for refusal in REFUSALS if refusal.name != "OUTCOME_UNKNOWN"
 }
-"""The class of each row. OUTCOME_UNKNOWN has its own above."""
+"""The exception class for each error name. OUTCOME_UNKNOWN is defined above."""
 REFUSAL_CLASSES[MemoryFull.name] = MemoryFull
 
 HandleExpired = REFUSAL_CLASSES["HANDLE_EXPIRED"]
@@ -152,7 +168,7 @@ UnknownTopic = REFUSAL_CLASSES["UNKNOWN_TOPIC"]
 
 
 def refusal_error(name: str, message: str = "", hint: str = "", leader_address: str = "") -> TallyError:
-    """Return the exception for a refusal by its stable name; one this version does not know is a plain Refused."""
+    """Return the exception for an error name. A name that this version does not know gives a plain `Refused`."""
     known = BY_NAME.get(name)
     if name == "OUTCOME_UNKNOWN":
         return OutcomeUnknown(message or (known.message if known else name), hint=hint or None)

@@ -1,4 +1,4 @@
-"""Shapes a user of the client sees: messages, receipts, decisions, settings."""
+"""The client's public value types: messages, receipts, decisions and options."""
 
 from __future__ import annotations
 
@@ -28,11 +28,21 @@ Headers = dict[str, str | bytes]
 
 
 class MessageOptions(TypedDict, total=False):
-    """What may be said of a message besides topic and body.
+    """The keyword arguments of publish() and prepare().
 
-    `key` (at most 1,024 bytes): messages of one key go to one queue. `tag` (255 bytes), `keys` (16 of 255 bytes),
-    `headers` (128, 32 KiB) and `priority` (0 to 9) are carried to the consumer; the service neither filters nor looks
-    up by them. `deliver_at` (aware, at most 40 days ahead): not before. `delay`: the same, counted from the call.
+    The service passes `tag`, `keys`, `headers` and `priority` on to the consumer. It does not filter or search by them.
+
+    Attributes:
+        key: Messages with the same key go to the same queue. At most 1,024 bytes.
+        tag: A label of at most 255 bytes.
+        keys: Up to 16 strings of at most 255 bytes each.
+        headers: Up to 128 headers, 32 KiB in total.
+        priority: 0 to 9.
+        deliver_at: The earliest delivery time. It must have a time zone and be at most 40 days ahead.
+        delay: The same, relative to the call. Give only one of the two.
+
+    Example:
+        tally.publish("reminders", "Call back", key="customer-7", delay=timedelta(hours=1))
     """
 
     key: str | bytes
@@ -50,28 +60,36 @@ CONTENT_TYPE = "content-type"
 
 
 class Decision(Enum):
-    """What became of the work a half message stands for."""
+    """The answer of an `@check` function: the outcome of the work behind a half message."""
 
     COMMIT = "commit"
     ROLLBACK = "rollback"
     UNKNOWN = "unknown"
-    """Not known now; asked again later."""
+    """Not known yet. The check will be repeated."""
 
 
-class Way(Enum):
-    """Which way the messages of a database transaction went, of a client with `fallback="outbox"`."""
+class DeliveryPath(Enum):
+    """How the messages of a database transaction were sent. OUTBOX occurs only with `fallback="outbox"`."""
 
     SERVICE = "service"
     """Stored in the service before the database committed."""
     OUTBOX = "outbox"
-    """Into the outbox of the database, with the transaction; they are sent once the service can be reached."""
+    """Written to the outbox table in the transaction, and sent once the service is available."""
+
+
+Way = DeliveryPath
+"""The earlier name of DeliveryPath."""
 
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """A message is on stable storage of a majority.
+    """Confirms that a majority has a message on stable storage.
 
-    `id` is 32 hexadecimal digits. `offset` is its place in the queue, or None while it waits for its delivery time.
+    Attributes:
+        id: The message id, 32 hexadecimal digits.
+        topic: The topic.
+        queue: The queue within the topic.
+        offset: The position in the queue. None while a delayed message waits for its delivery time.
     """
 
     id: str
@@ -82,9 +100,15 @@ class Receipt:
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """Paths of PEM files: the CA to trust; `certificate` and `key` together where the service asks for them.
+    """Paths of PEM files. They are read for each new connection, so they can be renewed while the client runs.
 
-    They may be renewed in their place while the client lives: each new connection is made with what they say then.
+    Args:
+        ca: The certificate authority to trust.
+        certificate: The client's certificate, if the service requires one.
+        key: The private key of that certificate.
+
+    Example:
+        Tally(url, tls=Tls("ca.pem", "client.pem", "client.key"))
     """
 
     ca: str | Path
@@ -105,9 +129,18 @@ def _duration_ms(text: str) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """How often a message is delivered before it goes to the dead letters, and the wait before each further attempt.
+    """A consumer group's retry policy.
 
-    `attempts_max` is 1 to 1,000. `backoff` is "SHORTEST..LONGEST", for example "1s..5m"; it doubles with each attempt.
+    Args:
+        attempts_max: Deliveries of a message before it becomes a dead letter, 1 to 1,000.
+        backoff: The delay between attempts, as "SHORTEST..LONGEST" within 1ms to 24h. It doubles with each attempt.
+
+    Raises:
+        ConfigurationError: An argument is malformed or out of range.
+
+    Example:
+        @tally.consumer("transfers", group="bank-b", retry=Retry(5, "1s..5m"))
+        def credit(message): ...
     """
 
     attempts_max: int = 16
@@ -119,7 +152,7 @@ class Retry:
         given: tuple[object, object] = (self.attempts_max, self.backoff)
         if not (isinstance(given[0], int) and isinstance(given[1], str)):
             raise ConfigurationError(
-                f"A Retry has a whole number of attempts and a text of waits, not {given}.",
+                f"Retry takes a whole number of attempts and a backoff string, not {given}.",
                 hint='Write for example Retry(16, "1s..5m").',
             )
         shortest, separator, longest = self.backoff.partition("..")
@@ -133,7 +166,11 @@ class Retry:
 
 
 class Reject(Exception):
-    """Raised by a handler: this message can never be handled; to the dead letters at once, with this reason."""
+    """Raised by a handler to make the message a dead letter at once. The argument is recorded as the reason.
+
+    Example:
+        raise Reject("no such account")
+    """
 
 
 class RetryLater(Exception):
@@ -146,6 +183,9 @@ class RetryLater(Exception):
 
     Raises:
         TypeError: There is not exactly one delay, or it is neither a finite number nor a timedelta.
+
+    Example:
+        raise RetryLater(30, "rate limited")
     """
 
     def __init__(
@@ -169,7 +209,7 @@ class RetryLater(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Readable:
-    """What can be read of any message. Times are aware and UTC.
+    """The fields that Message and HalfMessage share. Times are in UTC.
 
     `key_bytes` is the key exactly as published. `key` is its text, with U+FFFD in place of bytes that are not UTF-8.
     """
@@ -196,15 +236,23 @@ class _Readable:
         """The content-type header, or an empty string."""
         return self.headers.get(CONTENT_TYPE, b"").decode("utf-8", "replace")
 
-    def json(self) -> Any:  # noqa: ANN401 - JSON is anything
-        """Return the body read as JSON. Raises DecodeError."""
+    def json(self) -> Any:  # noqa: ANN401 - any JSON value
+        """Return the body parsed as JSON.
+
+        Raises:
+            DecodeError: The body is not JSON.
+        """
         try:
             return json.loads(self.body)
         except ValueError as error:
             raise DecodeError(f"The body of message {self.id} is not JSON: {error}.") from error
 
     def text(self) -> str:
-        """Return the body as text. Raises DecodeError if it is not UTF-8."""
+        """Return the body as text.
+
+        Raises:
+            DecodeError: The body is not UTF-8.
+        """
         try:
             return self.body.decode("utf-8")
         except UnicodeDecodeError as error:
@@ -247,14 +295,23 @@ class _Readable:
 
 @dataclass(frozen=True, slots=True)
 class Message(_Readable):
-    """A delivered message. `attempt` counts deliveries to the group from 1, `offset` is its place in the queue.
+    """A message delivered to a consumer. Read its body with `json()`, `text()` or `as_()`.
 
-    `attempt_token`: on a topic that is ordered by key, a number that grows with every delivery of the key to the group,
-    whichever message of the key it is; 0 on others. What keeps the highest it has seen of a key, and changes nothing
-    for a lower one, is safe from a consumer that was paused and comes late: a handler's `db` is (StaleAttempt).
-    `key_hash`: XXH64 of the key's bytes.
-    `outbox_id`: of a message that waited in an outbox, 32 digits that it keeps where it goes out twice, with two ids;
-    else empty. A handler's `db` knows it by them: remember them, and not `id`, where you do that yourself.
+    It also has the `topic`, `key`, `tag`, `keys`, `headers`, `priority` and `body` that it was published with.
+
+    Attributes:
+        id: The message id, 32 hexadecimal digits.
+        queue: The queue within the topic.
+        offset: The position in the queue.
+        attempt: The number of this delivery to the group, from 1.
+        born_time: When it was published, by the producer's clock.
+        visible_time: When it became visible to consumers.
+        attempt_token: On a key-ordered topic, a fencing token that grows with every delivery of any message of the key
+            to the group; otherwise 0. To be safe from a paused consumer, store the highest token per key and ignore
+            lower ones. A handler's `db` does this for you (see `StaleAttempt`).
+        key_hash: XXH64 of the key's bytes.
+        outbox_id: For a message that went through an outbox, 32 digits that stay the same if it is sent twice under two
+            ids; otherwise empty. Deduplicate by this rather than `id` when it is set, as a handler's `db` does.
     """
 
     offset: int
@@ -266,7 +323,12 @@ class Message(_Readable):
 
 @dataclass(frozen=True, slots=True)
 class HalfMessage(_Readable):
-    """A half message in question, for check code written by hand. `attempt` counts the checks from 1."""
+    """An undecided half message, as passed to an `@check` function. It is read like a `Message`.
+
+    Attributes:
+        attempt: The number of this check, from 1.
+        prepared_time: When the half message was stored.
+    """
 
     prepared_time: datetime
 
@@ -275,9 +337,9 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def utc_time(unix_ms: int) -> datetime:
-    """Return an aware UTC time from Unix milliseconds; the nearest there is where that is before year 1 or after 9999.
+    """Convert Unix milliseconds to a UTC time, clamped to the years 1 to 9999.
 
-    Born times come from whoever sent the message: none of them may stop a consumer.
+    Producers choose born times, and an absurd one must not stop a consumer.
     """
     try:
         return _EPOCH + timedelta(milliseconds=unix_ms)
@@ -286,5 +348,5 @@ def utc_time(unix_ms: int) -> datetime:
 
 
 def jitter(delay_s: float) -> float:
-    """Return the delay made shorter by up to half, so that many who wait do not return together."""
-    return delay_s * (0.5 + random.random() / 2)  # noqa: S311 - spreads load, keeps no secret
+    """Shorten a delay by a random amount of up to half, so that clients do not retry in step."""
+    return delay_s * (0.5 + random.random() / 2)  # noqa: S311 - not used for security

@@ -1,4 +1,4 @@
-"""Bodies that their producer made smaller. The libraries are loaded when they are first needed."""
+"""Compression of message bodies. The libraries are imported on first use."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from tallymq.proto import messaging_pb2
 Compression = Literal["zstd", "lz4"]
 
 COMPRESS_BYTES_MIN = 1_024
-"""A smaller body gains less than it costs."""
+"""Compressing a smaller body costs more than it saves."""
 PLAIN_BYTES_MAX = 16 * 1024 * 1024
-"""The largest body that is made smaller, and that is read: a few bytes may claim to be any size."""
+"""The largest body that is compressed or decompressed. It guards against decompression bombs."""
 
 _NUMBERS = {"zstd": messaging_pb2.COMPRESSION_ZSTD, "lz4": messaging_pb2.COMPRESSION_LZ4}
 NAMES = {number: name for name, number in _NUMBERS.items()}
@@ -21,7 +21,7 @@ _LIBRARIES = {"zstd": ("zstandard", "ZstdDecompressor"), "lz4": ("lz4.frame", "L
 
 
 def check_compression(name: str | None) -> None:
-    """Raise ConfigurationError unless bodies can be compressed so here."""
+    """Raise ConfigurationError unless the algorithm is known and its library is installed."""
     if name is None:
         return
     if name not in _NUMBERS:
@@ -41,18 +41,19 @@ def compress(record: messaging_pb2.Record, name: str) -> None:
 
 
 def plain_body(record: messaging_pb2.Record) -> bytes:
-    """Return the body as it was before compression.
-
-    Raises DecodeError where it is damaged or too large, or where the library is missing.
-    """
+    """Return the decompressed body. Raises DecodeError if it is corrupt or too large, or the library is missing."""
     if not record.compression:
         return record.body
     name = NAMES.get(record.compression)
     if name is None:
-        raise DecodeError(f"The body is compressed in a way that this version does not know: {record.compression}.")
+        raise DecodeError(
+            f"The body uses a compression algorithm that this version does not know: {record.compression}."
+        )
     size = record.plain_bytes
     if not 1 <= size <= PLAIN_BYTES_MAX:
-        raise DecodeError(f"The body is compressed and {size} bytes without that; 1 to {PLAIN_BYTES_MAX} can be read.")
+        raise DecodeError(
+            f"The compressed body states an original size of {size} bytes; 1 to {PLAIN_BYTES_MAX} can be read."
+        )
     try:
         library = _library(name)
     except ConfigurationError as error:
@@ -67,7 +68,7 @@ def plain_body(record: messaging_pb2.Record) -> bytes:
 
 
 def _from_zstd(library: Any, body: bytes, size: int) -> bytes | None:  # noqa: ANN401 - a module
-    # A size that the frame itself states would be believed, whatever the limit given.
+    # zstandard trusts a size in the frame header over `max_output_size`.
     if library.frame_content_size(body) not in {-1, size}:
         return None
     plain: bytes = library.ZstdDecompressor().decompress(body, max_output_size=size)

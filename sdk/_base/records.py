@@ -1,7 +1,7 @@
-"""What a user sends, checked and encoded: once for each message, before it is joined with others.
+"""Validates and encodes each message before it is batched.
 
-Everything the service would refuse about one record is refused here, by the same name, so that nobody's frame is
-refused because of another caller's record.
+Any record that the service would reject is rejected here, with the same error, so that one caller's bad record cannot
+fail a frame that it shares with others.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ NAME_BYTES_MAX = 255
 HEADER_BYTES_MAX = 32 * 1024
 PRIORITY_MAX = 9
 PG_XACT_HEADER = "tallymq-pg-xact"
-"""What a half carries for checks by pg_xact_status; consumers of this client do not see it."""
+"""The header that identifies the PostgreSQL transaction for checks by pg_xact_status. Hidden from consumers."""
 RELAYED_HEADER = "tallymq-outbox"
-"""What a half carries whose message comes from the outbox, or may go there too: its marker alone says if it commits.
+"""The header of a half message that comes from the outbox or may fall back to it. Only its marker row decides it.
 
-Of one that waited in an outbox the value is a number of 32 digits, by which an inbox knows it where it comes twice. The
-last 16 are made of what it says: services that copy headers, as for tracing, copy this one into other messages.
+For a message that waited in an outbox, the value is a 32-digit id by which an inbox detects a duplicate. The last 16
+digits are a hash of the content, because services that propagate headers, as for tracing, copy it to other messages.
 """
 OUR_HEADERS = frozenset((PG_XACT_HEADER, RELAYED_HEADER))
 RECORD_BYTES_MAX = 4_128_768 - 8
@@ -47,7 +47,7 @@ _NUMBER = re.compile(r"[0-9a-f]{32}")
 
 @dataclass(frozen=True, slots=True)
 class Outgoing:
-    """One message, ready to be joined. `record` is an encoded tallymq.v1.Record."""
+    """A validated message, ready for batching. `record` is an encoded tallymq.v1.Record."""
 
     topic: str
     key: bytes
@@ -63,14 +63,14 @@ def check_name(name: str, what: str) -> str:
 
 
 def published(arguments: tuple[Any, ...], options: Mapping[str, object]) -> tuple[Any, str, Any]:
-    """Return the session, or None, the topic and the body that publish() was given. Raises TypeError."""
+    """Split the positional arguments of publish() into session (or None), topic and body. Raises TypeError."""
     *session, topic, body = arguments if len(arguments) in {2, 3} else (None, None)
-    # A session that is None is a mistake: its message must not go out at once.
+    # Reject a session of None: the message would be sent at once instead of with a commit.
     is_well = isinstance(topic, str) and not any(each is None or isinstance(each, str) for each in session)
     if not is_well or not options.keys().isdisjoint({"session", "topic", "body"}):
         raise TypeError(
-            "publish() takes (topic, body) or (session, topic, body), all without their names, and the rest by name: "
-            'publish("transfers", {"amount": 100}, key="it").'
+            "publish() takes (topic, body) or (session, topic, body) by position, and everything else by "
+            'keyword: publish("transfers", body, key="it").'
         )
     return session[0] if session else None, topic, body
 
@@ -82,7 +82,7 @@ def _text(value: object, what: str) -> str:
 
 
 def _as_bytes(value: object, what: str) -> bytes:
-    """Return a string as UTF-8 and bytes as they are. Raises TypeError: of a number bytes() makes so many zeros."""
+    """Convert a string or bytes to bytes. Raises TypeError for anything else: bytes(3) would give three zeros."""
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if not isinstance(value, str):
@@ -104,7 +104,7 @@ def outgoing(
     compression: str | None = None,
     encoder: Encoder | None = None,
 ) -> Outgoing:
-    """Check and encode one message. Raises the refusal the service would give."""
+    """Validate and encode one message. Raises the error that the service would return."""
     check_name(topic, "Topic")
     payload, content_type = encode_body(body, encoder)
     key_bytes = _as_bytes(key, "A key")
@@ -189,7 +189,7 @@ def message_id_bytes(identity: str) -> bytes:
 
 
 def bit_positions(bits: bytes) -> list[int]:
-    """Return the numbers of the bits that are set, ascending."""
+    """Return the positions of the set bits, in ascending order."""
     number = int.from_bytes(bits, "little")
     positions = []
     while number:
@@ -200,30 +200,30 @@ def bit_positions(bits: bytes) -> list[int]:
 
 
 def bits_of(number: int) -> bytes:
-    """Return a bit set as the wire has it."""
+    """Encode a bit set in its wire format."""
     return number.to_bytes((number.bit_length() + 7) // 8, "little")
 
 
 def with_header(message: Outgoing, name: str, value: str) -> Outgoing:
-    """Return the message with one header more."""
+    """Return a copy of the message with a header added."""
     record = messaging_pb2.Record.FromString(message.record)
     record.headers.add(name=name, value=value.encode("utf-8"))
     return replace(message, record=record.SerializeToString())
 
 
 def relayed(message: Outgoing) -> Outgoing:
-    """Return the message as it goes where there is an outbox, with our header; one without room for it as it is."""
+    """Add the outbox header, which makes the marker row decide. A message with no space for it is unchanged."""
     return _with_our_header(message, b"1")
 
 
 def numbered(message: Outgoing) -> Outgoing:
-    """Return the message as it waits in an outbox: our header has a number that it keeps however often it goes out."""
+    """Add the outbox header with a new outbox id, which stays the same however often the row is sent."""
     record = messaging_pb2.Record.FromString(message.record)
     return _with_our_header(message, (secrets.token_hex(8) + _content_hash(message.topic, record)).encode())
 
 
 def is_relayed(message: Outgoing) -> bool:
-    """Tell whether the message has our header."""
+    """Return whether the message has the outbox header."""
     return bool(header_of(messaging_pb2.Record.FromString(message.record), RELAYED_HEADER))
 
 
@@ -239,7 +239,7 @@ def _with_our_header(message: Outgoing, value: bytes) -> Outgoing:
 
 
 def header_of(record: messaging_pb2.Record, name: str) -> str:
-    """Return a header of ours as text, or an empty string."""
+    """Return the last value of a header as text, or an empty string."""
     found = [header.value.decode("utf-8", "replace") for header in record.headers if header.name == name]
     return found[-1] if found else ""
 
@@ -251,15 +251,15 @@ def _content_hash(topic: str, record: messaging_pb2.Record) -> str:
 
 
 def outbox_id(topic: str, record: messaging_pb2.Record) -> str:
-    """Return the number of a message that waited in an outbox, or an empty string; also where it is another's."""
+    """Return the message's outbox id. Empty if it has none, or if the header was copied from another message."""
     found = header_of(record, RELAYED_HEADER)
     return found if _NUMBER.fullmatch(found) and found[16:] == _content_hash(topic, record) else ""
 
 
 def readable(record: messaging_pb2.Record) -> dict[str, object]:
-    """Return what Message and HalfMessage say of the record itself, with the body as it was sent, perhaps compressed.
+    """Return the fields of Message and HalfMessage that come from the record. The body may still be compressed.
 
-    A header that stands twice has its last value.
+    A repeated header has its last value.
     """
     return {
         "key": record.key.decode("utf-8", "replace"),

@@ -1,4 +1,4 @@
-"""What a client was told at its making, checked."""
+"""The client's settings and their validation."""
 
 from __future__ import annotations
 
@@ -22,9 +22,11 @@ FALLBACKS = ("", "outbox")
 DEFAULT_PORT = 7070
 TIMEOUT_S_MAX = 600.0
 SETTLE_S_MIN = 2.0
-"""What is to be said at the end gets so long, even where handlers took all of `shutdown_timeout_s`."""
+"""The minimum time for final acknowledgements and decisions on close, even if handlers used all of
+`shutdown_timeout_s`.
+"""
 FALLBACK_AFTER_S = 3.0
-"""How long a transaction waits for a service that does not answer, before the outbox is used: users wait meanwhile."""
+"""How long a transaction waits for the service before it uses the outbox. Short, because the caller is blocked."""
 CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX = 1_000, 86_400_000
 _CLUSTER = re.compile(r"[A-Za-z0-9._-]{0,63}")
 _PADDING = re.compile(r"\A[\s\u200b\ufeff]+|[\s\u200b\ufeff]+\Z")
@@ -39,7 +41,7 @@ class LocalBroker(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """`addresses` are host:port; `group` may be empty for a client that only publishes; times in the unit they name."""
+    """Validated settings. `addresses` are host:port. `group` is empty for a client without transactions."""
 
     addresses: tuple[str, ...]
     group: str
@@ -49,13 +51,13 @@ class Settings:
     tls: Tls | None
     client: str
     broker: LocalBroker | None = None
-    """The broker in this process, where the address is memory://."""
+    """The in-process broker, if the address is memory://."""
     fallback: bool = False
-    """Whether messages go into the database's outbox where the service cannot be reached."""
+    """Whether messages go to the outbox while the service is unavailable."""
     fallback_after_s: float = FALLBACK_AFTER_S
     compression: Compression | None = None
     cluster: str = ""
-    """Name of the cluster that is meant; empty for that of the first node that answers."""
+    """The expected cluster name. Empty accepts the cluster of the first node that answers."""
     encoder: Encoder | None = None
 
 
@@ -92,13 +94,13 @@ def _check_encoder(encoder: object) -> None:
 
 
 def check_seconds(name: str, value: object) -> None:
-    """Raise ConfigurationError if a time is no number."""
+    """Raise ConfigurationError unless the value is a number."""
     if not isinstance(value, Real):
         raise ConfigurationError(f"{name} is a number of seconds, not {value!r}.")
 
 
 def check_cluster(name: object) -> None:
-    """Raise ConfigurationError for what is no name of a cluster."""
+    """Raise ConfigurationError unless the value is a valid cluster name."""
     if not isinstance(name, str) or _CLUSTER.fullmatch(name) is None:
         raise ConfigurationError(f"cluster is the name that the cluster's nodes are started with, not {name!r}.")
 
@@ -118,7 +120,7 @@ def settings_of(
     cluster: str = "",
     encoder: Encoder | None = None,
 ) -> Settings:
-    """Check and return the settings. Raises ConfigurationError."""
+    """Validate and return the settings. Raises ConfigurationError."""
     for name, value in (
         ("timeout_s", timeout_s),
         ("shutdown_timeout_s", shutdown_timeout_s),

@@ -1,4 +1,4 @@
-"""Ends tasks that run the user's code, which may do with a cancellation what it likes."""
+"""Cancels tasks that run application code, which may swallow a cancellation."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tallymq._base.settings import SETTLE_S_MIN
 
 
 async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
-    """Cancel them and wait until they have ended; those that refuse are not waited for, after `SETTLE_S_MIN`."""
+    """Cancel the tasks and wait for them to end, for at most `SETTLE_S_MIN`."""
     for task in tasks:
         task.cancel()
     if tasks:
@@ -19,9 +19,9 @@ async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
 
 
 def raise_if_cancelled() -> None:
-    """Raise the cancellation that the user's code kept to itself: the task that called it has to end all the same.
+    """Re-raise a cancellation of the current task that application code swallowed.
 
-    Before Python 3.12 `asyncio.wait_for` may do so, too, and drivers use it.
+    Before Python 3.12, `asyncio.wait_for` can swallow one too, and database drivers use it.
     """
     task = asyncio.current_task()
     if task is not None and task.cancelling():

@@ -1,4 +1,4 @@
-"""Threads for what blocks: handlers, checks, database drivers. None of them keeps the process from ending."""
+"""A pool of daemon threads for blocking work: handlers, checks and database drivers."""
 
 from __future__ import annotations
 
@@ -14,20 +14,19 @@ Result = TypeVar("Result")
 
 
 def are_greenlets() -> bool:
-    """Tell whether gevent has turned threads into greenlets. Never imports gevent."""
+    """Return whether gevent has turned threads into greenlets. Never imports gevent."""
     is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
     return is_patched is not None and bool(is_patched("threading"))
 
 
 class _Piece(Future[Any]):
-    """A piece of work that says so when it is cancelled too late: it goes on, and nobody waits for it any more."""
+    """A future that reports a cancellation that came too late: the work goes on, but its caller has abandoned it."""
 
     def __init__(self, left: Callable[[Future[Any]], None]) -> None:
         super().__init__()
         self._left = left
 
     def cancel(self) -> bool:
-        """Cancel it, as any future."""
         cancelled = super().cancel()
         if not cancelled:
             self._left(self)
@@ -35,12 +34,12 @@ class _Piece(Future[Any]):
 
 
 class DaemonThreads(Executor):
-    """At most `thread_count` threads, each started when first needed.
+    """A pool of at most `thread_count` daemon threads, started on demand.
 
-    Not a ThreadPoolExecutor: the interpreter waits for that one's threads at its end, so a handler that never returns
-    would keep a program alive long after close() has given it up.
+    The interpreter joins the threads of a ThreadPoolExecutor at exit, so with that class a handler that never returns
+    would keep the program alive after close().
 
-    Up to `left_max` threads do not count while they go on with what was cancelled after it had begun: they may hang.
+    A thread whose work was cancelled while running may hang. Up to `left_max` such threads are replaced by new ones.
     """
 
     def __init__(self, thread_count: int, name: str, left_max: int = 0) -> None:
@@ -57,21 +56,21 @@ class DaemonThreads(Executor):
 
     @property
     def hanging(self) -> int:
-        """How many threads go on with what nobody waits for any more, but for those that were forgotten."""
+        """The number of threads still running abandoned work, excluding forgotten ones."""
         return len(self._hanging - self._forgotten)
 
     @property
     def forgotten(self) -> int:
-        """How many threads were forgotten and go on all the same."""
+        """The number of threads that `forget_hanging` wrote off and that are still running."""
         return len(self._forgotten)
 
     @property
     def has_room(self) -> bool:
-        """False while all threads that there may be hang: then nothing would begin."""
+        """False while every permitted thread hangs, so that new work would not start."""
         return self.hanging < self._thread_count + self._left_max
 
     def forget_hanging(self) -> None:
-        """Count those no more that hang now: as many others may take their place, whatever `left_max` is."""
+        """Write off the threads that hang now. They may all be replaced, regardless of `left_max`."""
         with self._lock:
             self._forgotten = set(self._hanging)
             self._left |= self._hanging
@@ -83,12 +82,11 @@ class DaemonThreads(Executor):
         *arguments: Any,  # noqa: ANN401 - the function's own
         **options: Any,  # noqa: ANN401 - the function's own
     ) -> Future[Result]:
-        """Run it in a thread as soon as one is free. Raises RuntimeError, and does not run it, after shutdown() and
-        where the system has no thread left."""
+        """Run a function on the next free thread. Raises RuntimeError after shutdown(), or if no thread can start."""
         future: Future[Result] = _Piece(self._leave)
         with self._lock:
             if self._ended:
-                raise RuntimeError("These threads were told to end.")
+                raise RuntimeError("The thread pool was shut down.")
             if len(self._threads) < self._thread_count + len(self._left):
                 self._start()
             self._work.put((future, lambda: function(*arguments, **options)))
@@ -96,12 +94,12 @@ class DaemonThreads(Executor):
 
     def _start(self) -> None:
         thread = threading.Thread(target=self._serve, name=f"{self._name}-{len(self._threads)}", daemon=True)
-        # Before it counts or anything waits for it: the system may have no thread left to give.
+        # Start the thread before counting it or queueing work: the system may be out of threads.
         thread.start()
         self._threads.append(thread)
 
     def _leave(self, future: Future[Any]) -> None:
-        """Let another thread take the place of the one that goes on with this: others may wait for it already."""
+        """Replace the thread that is still running this cancelled work. Other work may already be queued."""
         with self._lock:
             if future.running():
                 self._hanging.add(future)
@@ -112,7 +110,7 @@ class DaemonThreads(Executor):
                     self._start()
 
     def _is_one_too_many(self, future: Future[Any]) -> bool:
-        """Tell the thread that is done with this whether another one has its place."""
+        """Record that the work has ended. Return whether the current thread was replaced and must exit."""
         with self._lock:
             self._hanging.discard(future)
             self._forgotten.discard(future)
@@ -125,7 +123,7 @@ class DaemonThreads(Executor):
             return True
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Let each thread end after what it does now, or, without `cancel_futures`, after what was submitted."""
+        """End the threads after the queued work or, with `cancel_futures`, after the running work."""
         with self._lock:
             self._ended = True
             if cancel_futures:
@@ -160,7 +158,7 @@ def _run(future: Future[Any], function: Callable[[], Any]) -> None:
         return
     try:
         result = function()
-    except BaseException as error:  # noqa: BLE001 - whoever waits for it is told
+    except BaseException as error:  # noqa: BLE001 - passed on to the future
         future.set_exception(error)
     else:
         future.set_result(result)

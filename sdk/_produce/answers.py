@@ -1,4 +1,4 @@
-"""Gives each caller of a frame its part of the answer."""
+"""Resolves the future of each item in a frame from the frame's reply."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ log = logging.getLogger("tallymq")
 
 
 def fail(items: list[Item], error: TallyError) -> None:
-    """Give every caller the error, an exception of its own each."""
+    """Fail each item with its own copy of the error."""
     for item in items:
         if not item.future.done():
             item.future.set_exception(_copy(error))
@@ -36,7 +36,7 @@ def _copy(error: TallyError) -> TallyError:
 
 
 def settle(frame: Frame, reply: messaging_pb2.ProduceReply) -> None:
-    """Give every caller its receipt, handle, or None for a decision."""
+    """Resolve each item with its receipt, its handle, or None for a decision."""
     kind = reply.WhichOneof("reply")
     if kind == "publish" and len(reply.publish.batches) == len(frame.batches):
         _settle_publish(frame, reply.publish)
@@ -45,14 +45,14 @@ def settle(frame: Frame, reply: messaging_pb2.ProduceReply) -> None:
     elif kind == "decide" and len(reply.decide.results) == len(frame.batches):
         _settle_decide(frame, reply.decide)
     else:
-        fail(frame.items, OutcomeUnknown("The service's answer does not fit what was asked."))
+        fail(frame.items, OutcomeUnknown("The service's reply does not match the request."))
 
 
 def _settle_publish(frame: Frame, reply: messaging_pb2.PublishReply) -> None:
     for items, stored in zip(frame.batches, reply.batches, strict=True):
         offset = stored.first_offset
-        # Records not delayed get consecutive offsets, in order; a delayed one gets its offset when due. Where some
-        # whose time was near are visible already, the answer does not say which.
+        # Undelayed records get consecutive offsets, in order. A delayed record gets its offset when it is due. If only
+        # some delayed records were already due, the reply does not say which, so no offsets are reported.
         all_visible = stored.visible_count == len(items)
         told = all_visible or stored.visible_count == sum(not item.outgoing.delivery_time_ms for item in items)
         for item in items:
@@ -110,6 +110,6 @@ def _settle_decide(frame: Frame, reply: messaging_pb2.DecideReply) -> None:
 
 
 def log_decision(handle: HalfHandle, done: asyncio.Future[Any]) -> None:
-    """Say that a decision nobody waits for was not taken."""
+    """Log the failure of a decision that no caller waits for."""
     if not done.cancelled() and done.exception() is not None:
         log.warning("Decision of transaction %s was not taken: %s", handle.id, done.exception())

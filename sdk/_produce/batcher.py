@@ -1,8 +1,8 @@
-"""Joins concurrent callers into frames, without their doing anything: whoever joins callers wins (cost is per frame).
+"""Batches concurrent callers into frames, because the service's cost is mostly per frame.
 
-There is a lane for each shard and kind of frame. A frame leaves at once when none of its lane is under way; otherwise
-what comes meanwhile is collected, and leaves when an answer came or when it fills a frame, up to a window of frames.
-Nothing here knows streams: a lane is given `send`, and is told `finished`.
+Each shard and frame kind has a batch accumulator. It sends at once when it has no frame in flight. Otherwise it
+collects items until a reply arrives or a frame is full, with at most WINDOW frames in flight. An accumulator knows
+nothing of streams: it calls `send`, and its `finished` is called.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Kind = Literal["publish", "prepare", "decide"]
 
 @dataclass(frozen=True, slots=True)
 class HalfHandle:
-    """Names one half message: what a decision must carry. `id` is its transaction and message id."""
+    """Identifies a half message in a decision. `id` is both the transaction id and the message id."""
 
     id: str
     shard: int
@@ -39,14 +39,14 @@ class HalfHandle:
     sequence: int
     queue: int
     ids: tuple[str, ...] = ()
-    """Of all messages of its transaction, in the order of publishing, where there are others beside it."""
+    """The ids of all messages in publishing order, if the transaction has several."""
 
 
 @dataclass(frozen=True, slots=True)
 class Joint:
-    """What a frame says of a transaction over several: whom it follows, or, without that, who follows it.
+    """A frame's role in a cross-shard transaction: a participant names its coordinator, which lists the participants.
 
-    `deadline_ms` is the frame's own, and `identity` its instance and sequence, where they were chosen before.
+    `deadline_ms` is the frame's deadline. `identity` is its instance and sequence, if they were chosen in advance.
     """
 
     deadline_ms: int
@@ -56,17 +56,17 @@ class Joint:
 
 
 class OpenIds(Protocol):
-    """Where the ids of transactions are kept whose outcome lies with this process."""
+    """The ids of the transactions that this process has yet to decide."""
 
     def add(self, identity: str, /) -> None:
-        """It is open from now on."""
+        """Mark a transaction as open."""
 
     def discard(self, identity: str, /) -> None:
-        """It is not, or never was."""
+        """Remove a transaction, if present."""
 
 
 class Item:
-    """One caller's message or decision and where its answer goes. `deadline` is loop time."""
+    """One caller's message or decision, with the future for its result. `deadline` is in loop time."""
 
     __slots__ = (
         "commit",
@@ -90,18 +90,18 @@ class Item:
         self.position = 0
         self.id = ""
         self.open_ids: OpenIds | None = None
-        """Transactions open in this process: `id` is put there before the frame leaves, taken out by the caller."""
+        """Where `id` is recorded as open before the frame is sent. The caller removes it."""
         self.handle: HalfHandle
         self.commit = False
 
     @property
     def size(self) -> int:
-        """Bytes it takes in a queue."""
+        """The bytes that it counts towards frame and buffer limits."""
         return len(self.outgoing.record) + 16
 
 
 class Frame:
-    """What is sent and sent again, always the same bytes. `deadline` is the last of its callers' (loop time)."""
+    """One request to a shard. Retries send the same bytes. `deadline` is the latest of its items, in loop time."""
 
     __slots__ = (
         "address",
@@ -138,31 +138,31 @@ class Frame:
         self.instance = 0
         self.sequence = 0
         self.clock_ahead_ms = 0
-        """Of the service's clock when the frame's own deadline was set."""
+        """The service clock's offset when the frame's deadline was computed."""
         self.data = b""
         self.attempts = 0
         self.sent = False
-        """On the wire now, unanswered."""
+        """Whether it is written to a stream and unanswered."""
         self.doubtful = False
-        """An earlier attempt may have been stored."""
+        """Whether an earlier attempt may have been stored."""
         self.problem: TallyError | None = None
         self.born = 0.0
         self.leaderless_asks = 0
-        """How often it had been heard that nobody leads the shard when this frame was new."""
+        """The shard's count of "no leader" replies when the frame was created."""
         self.sent_time = 0.0
         self.address = ""
         self.joint: Joint | None = None
         self.understood = True
-        """False once an older service stored the frame without looking at `joint`."""
+        """False if an older node stored the frame and ignored `cross_shard`."""
 
     @property
     def topics(self) -> set[str]:
-        """Those of its messages, once it is encoded; decisions have none."""
+        """The topics of its messages, once it is encoded. Empty for decisions."""
         return set() if self.kind == "decide" else {batch[0].outgoing.topic for batch in self.batches}
 
 
 class Lane:
-    """Collects the items of one shard and kind."""
+    """Collects the items of one shard and kind into frames."""
 
     def __init__(self, shard: int, kind: Kind, loop: asyncio.AbstractEventLoop, send: Callable[[Frame], None]) -> None:
         self.shard = shard
@@ -174,25 +174,25 @@ class Lane:
         self._scheduled = False
         self.under_way: set[Frame] = set()
         self._aside: set[Frame] = set()
-        """Those under way that only messages of their topics wait behind."""
+        """In-flight frames that block only messages of their own topics."""
         self._behind: list[Item] = []
-        """These messages; they came before all that is pending."""
+        """The messages that those frames block. They are older than all pending items."""
         self.first_deadline = float("inf")
-        """No pending item has an earlier one (it may be out of date, never too late)."""
+        """A lower bound on the deadlines of the pending items."""
 
     def add(self, item: Item) -> None:
-        """Take one more; the frame leaves in this turn of the loop or when its time has come."""
+        """Queue an item, and schedule a flush if nothing blocks it or a frame is full."""
         self._pending.append(item)
         if self.kind != "decide":
             self._pending_bytes += item.size
         self.first_deadline = min(self.first_deadline, item.deadline)
-        # As `_awaited` says, without a call for each message.
+        # `_awaited` is inlined here to save a call per message.
         if not self._scheduled and (len(self.under_way) == len(self._aside) or self._is_full()):
             self._scheduled = True
             self._loop.call_soon(self.flush)
 
     def flush(self) -> None:
-        """Send what may leave now."""
+        """Send as many frames as the window allows."""
         self._scheduled = False
         while self._pending and self._awaited < WINDOW and (not self._awaited or self._is_full()):
             items = self._cut()
@@ -202,7 +202,7 @@ class Lane:
                 self._send(frame)
 
     def finished(self, frame: Frame) -> None:
-        """The frame was answered or given up; those who waited behind it may leave."""
+        """Remove a frame that was answered or abandoned, and release the items behind it."""
         self.under_way.discard(frame)
         if frame in self._aside:
             self._aside.discard(frame)
@@ -210,9 +210,9 @@ class Lane:
         self._flush_soon()
 
     def set_aside(self, frame: Frame) -> None:
-        """Let only messages of its topics wait behind a frame, which they must not overtake; all others may.
+        """Make a frame block only messages of its own topics, which must not overtake it.
 
-        Nothing waits behind a joint one: who sends those waits for each.
+        A cross-shard frame blocks nothing: its sender waits for each frame itself.
         """
         self.under_way.add(frame)
         self._aside.add(frame)
@@ -220,7 +220,7 @@ class Lane:
 
     @property
     def _awaited(self) -> int:
-        """How many frames hold up all that comes."""
+        """The number of in-flight frames that count against the window."""
         return len(self.under_way) - len(self._aside)
 
     def _flush_soon(self) -> None:
@@ -229,13 +229,13 @@ class Lane:
             self._loop.call_soon(self.flush)
 
     def _take_back(self) -> None:
-        """Let all be pending again that waits behind frames set aside; what still has to is found by `_cut`."""
+        """Move the blocked messages back to the front of the queue. `_cut` blocks them again if needed."""
         self._pending.extendleft(reversed(self._behind))
         self._pending_bytes += sum(item.size for item in self._behind)
         self._behind.clear()
 
     def take_late(self, now: float) -> list[Item]:
-        """Remove and return the pending items whose time is over."""
+        """Remove and return the pending items whose deadline has passed."""
         if now < self.first_deadline:
             return []
         self._take_back()
@@ -275,7 +275,7 @@ class Lane:
         while self._pending and len(items) < RECORDS_MAX:
             item = self._pending[0]
             if item.future.done():
-                # Its caller was cancelled or gave up.
+                # Its caller was cancelled or timed out.
                 self._drop_first(item)
                 continue
             if held_up and item.outgoing.topic in held_up:
@@ -298,7 +298,7 @@ class Lane:
 
 
 def encode_messages(frame: Frame, group: str, deadline_ms: int, check_after_ms: int) -> None:
-    """Fill in `data`, `batches` and each item's position. Identity and correlation are set before."""
+    """Set the frame's `data` and `batches` and each item's position. Identity and correlation must already be set."""
     places: dict[tuple[str, int], list[Item]] = {}
     for item in frame.items:
         places.setdefault((item.outgoing.topic, item.queue), []).append(item)
@@ -347,7 +347,7 @@ def _say_joint(prepare: frames_pb2.PrepareRequest, joint: Joint) -> None:
 
 
 def encode_decisions(frame: Frame, group: str) -> None:
-    """Fill in `data` and `batches`: the items of each half batch become one decision by bits."""
+    """Set the frame's `data` and `batches`. The items of one half batch become one decision with bit sets."""
     halves: dict[tuple[int, int, int, int], list[Item]] = {}
     for item in frame.items:
         handle = item.handle
@@ -360,7 +360,7 @@ def encode_decisions(frame: Frame, group: str) -> None:
                 commit |= 1 << item.handle.bit
             else:
                 roll_back |= 1 << item.handle.bit
-        # Asked for both ways at once by two callers: the commit stands, and the other caller is told so.
+        # If two callers give opposite decisions at once, the commit wins and the other caller gets an error.
         roll_back &= ~commit
         decisions.append(
             messaging_pb2.Decision(

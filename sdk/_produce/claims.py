@@ -1,4 +1,4 @@
-"""Halves that somebody in this process will decide by hand: while that is so, no check decides."""
+"""Tracks the half messages that this process will decide explicitly, so that no check decides them first."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ import weakref
 
 
 class Claim:
-    """Held by whoever will decide a half by hand. While it exists no check decides: UNKNOWN is the answer."""
+    """Held by the owner of an undecided half message. While it is alive, checks are answered UNKNOWN."""
 
     __slots__ = ("__weakref__",)
 
 
 class Claimed:
-    """Notes ids as open for as long as their claim exists. Holds the claim itself, so it is dropped with the item."""
+    """Records ids as open while a claim is alive. It references the claim, so it must be dropped with its item."""
 
     def __init__(self, claims: weakref.WeakValueDictionary[str, Claim], claim: Claim) -> None:
         self._claims = claims
         self._claim = claim
 
     def add(self, identity: str, /) -> None:
-        """It is open from now on."""
+        """Mark a transaction as open."""
         self._claims[identity] = self._claim
 
     def discard(self, identity: str, /) -> None:
-        """It is not, or never was."""
+        """Remove a transaction, if present."""
         self._claims.pop(identity, None)

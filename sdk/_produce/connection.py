@@ -1,4 +1,4 @@
-"""A produce stream to one node: frames go out, answers come back in any order, a break gives every frame back."""
+"""The produce stream to one node. Replies arrive in any order; if the stream breaks, every unanswered frame fails."""
 
 from __future__ import annotations
 
@@ -15,14 +15,13 @@ from tallymq.proto import messaging_pb2
 log = logging.getLogger("tallymq")
 
 IDLE_S = 300.0
-"""A stream that carried nothing for so long is closed; the next frame opens another."""
+"""A stream that is idle for this long is closed. The next frame opens a new one."""
 
 
 class ProduceLink:
-    """Sends frames to one node. `answered(reply)`, `ended(address)` and `failed(frame, error)` are called on the loop.
+    """Sends frames to one node, and calls `answered`, `ended` and `failed` on the loop.
 
-    `ended` is called when its stream is over, unless it was closed here because it carried nothing; then `failed` for
-    each frame that was not answered.
+    When the stream ends for any reason but idleness, `ended` is called, and then `failed` for each unanswered frame.
     """
 
     def __init__(
@@ -47,7 +46,7 @@ class ProduceLink:
         return self._channel.address
 
     def send(self, frame: Frame) -> None:
-        """Take a frame; the lanes' windows bound how many there are."""
+        """Queue a frame. The accumulators' windows bound the queue."""
         frame.address = self.address
         self._outgoing.append(frame)
         self._wake.set()
@@ -55,7 +54,7 @@ class ProduceLink:
             self._task = asyncio.create_task(self._run())
 
     def forget(self, frame: Frame) -> None:
-        """The frame went another way."""
+        """Stop tracking a frame that was rerouted or abandoned."""
         self._unanswered.pop(frame.correlation, None)
 
     async def close(self) -> None:
@@ -85,7 +84,7 @@ class ProduceLink:
             self._give_back(problem)
 
     async def _exchange(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> bool:
-        """Carry frames and answers; return whether it was for want of them that this ended."""
+        """Run the reader and the writer. Return whether the stream ended because it was idle."""
         writer = asyncio.create_task(self._write(stream))
         reader = asyncio.create_task(self._read(stream))
         try:
@@ -120,8 +119,8 @@ class ProduceLink:
                     if not self._unanswered and not self._outgoing:
                         return
         finally:
-            # What breaks a stream keeps the variables of this call, in a cycle that an idle program may never collect:
-            # by its last frame it kept the claims of callers who had long given up, and no check could decide.
+            # A traceback keeps these locals in a reference cycle that an idle program may never collect. The last frame
+            # would then keep its callers' claims alive, and no check could decide their half messages.
             frame = None
 
     async def _read(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> None:

@@ -1,4 +1,4 @@
-"""Gets frames to the leaders of their shards, the same bytes again, until they are answered or out of time."""
+"""Routes frames to their shard leaders, and retries the same bytes until a reply or the deadline."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ from tallymq.proto import messaging_pb2
 from tallymq.types import jitter
 
 STUCK_S = 2.0
-"""A frame without an answer for so long is sent elsewhere if the shard's leader has moved."""
+"""A frame that is unanswered for this long is rerouted if the shard's leader has changed."""
 RETRY_S_MIN = 0.02
 RETRY_S_MAX = 1.0
 LEADERLESS_S_MIN = 5.0
 LEADERLESS_SHARE = 1 / 6
-"""A frame is given up where its shard has no leader for this share of its time, but not sooner than the least."""
+"""A frame fails once its shard is leaderless for this share of its timeout, but at least LEADERLESS_S_MIN."""
 FOLLOWED_AT_ONCE = 3
-"""How often a named leader is followed without a pause: two nodes that name each other must not make us spin."""
+"""Redirects that are followed without backoff. Two nodes that name each other must not cause a busy loop."""
 OF_TOPIC = frozenset(("TOPIC_DELETING", "METADATA_BEHIND", "TOPIC_NOT_READY", "TOPIC_ORDER_CHANGED"))
-"""Refusals of a frame for the sake of one topic: its shard takes messages of others, and those must not wait."""
+"""Errors that concern one topic. The shard still accepts other topics, whose messages must not wait."""
 RESIZED = frozenset(("QUEUE_COUNT_CHANGED", "UNKNOWN_QUEUE"))
-"""Refusals of messages to a topic that was made anew with more queues, or fewer, since this client asked for it."""
+"""Errors that mean the topic was recreated with another queue count since its route was fetched."""
 
 
 class Dispatcher:
-    """Belongs to the engine's loop. `place_anew(frame, name, error)` takes frames whose items must be placed again."""
+    """Runs on the engine's loop. `reroute(frame, name, error)` takes frames whose items must be routed again."""
 
     def __init__(
         self,
@@ -48,10 +48,10 @@ class Dispatcher:
         self._frames: dict[int, Frame] = {}
         self._searches: set[asyncio.Task[None]] = set()
         self._ask_time = 0.0
-        """Not before this (loop time) is a leader that does not answer asked after again."""
+        """The earliest loop time for the next route refresh caused by a stuck frame."""
 
     def send(self, frame: Frame) -> None:
-        """Take a frame; its callers hear of it in the end."""
+        """Take over a frame. Each of its items eventually gets a result or an error."""
         self._frames[frame.correlation] = frame
         frame.born = self._loop.time()
         known = self._routes.leaderless.get(frame.lane.shard)
@@ -73,31 +73,31 @@ class Dispatcher:
         link.send(frame)
 
     def _retry_led(self, frame: Frame) -> None:
-        """Send a frame again once somebody is said to lead its shard, or give it up."""
+        """Retry a frame whose shard has no known leader, or fail it if that has lasted too long."""
         problem = no_leader(frame.lane.shard, self._routes.trouble)
         if self._is_leaderless(frame):
             doubt = OutcomeUnknown(f"It may have been stored before its shard lost its leader. {problem.message}")
             answers.fail(frame.items, doubt if frame.doubtful else problem)
             self._finish(frame)
             return
-        # Perhaps somebody leads it, and a topic of the frame was made anew on another one.
+        # The shard may have a leader by now, or a topic of the frame may have been recreated on another shard.
         self._routes.refresh_soon(frame.topics)
         self._retry_later(frame, problem)
 
     def _is_leaderless(self, frame: Frame) -> bool:
-        """Tell whether nobody has led its shard for long, and all that answer have said so since the frame is new."""
+        """Return whether the shard has been leaderless too long, by one reply per known node since the frame began."""
         known = self._routes.leaderless.get(frame.lane.shard)
         if known is None:
             return False
         if known.asks < frame.leaderless_asks:
-            # There was a leader meanwhile, and the count began anew.
+            # The shard had a leader in between, which reset the count.
             frame.leaderless_asks = 0
         patience_s = max(LEADERLESS_S_MIN, LEADERLESS_SHARE * (frame.deadline - frame.born))
         asked_all = known.asks - frame.leaderless_asks >= len(self._routes.known())
         return asked_all and self._loop.time() - known.since >= patience_s
 
     def _rest(self, frame: Frame, problem: TallyError) -> None:
-        """No node has it now."""
+        """Mark the frame as not assigned to any node."""
         frame.problem = problem
         frame.sent = False
         frame.address = ""
@@ -109,10 +109,10 @@ class Dispatcher:
         self._loop.call_later(pause_s, self._dispatch, frame)
 
     def _failed(self, frame: Frame, problem: TallyError) -> None:
-        """The link broke. Called on the loop; the frame may have been stored if it was sent."""
+        """Retry a frame whose stream broke. If it was sent, it may have been stored."""
         if frame.correlation not in self._frames:
             return
-        # Who is of another cluster refuses the stream before it reads anything.
+        # A node of another cluster rejects the stream before it reads any frame.
         frame.doubtful |= frame.sent and problem.name != "OTHER_CLUSTER"
         self._routes.refresh_soon()
         self._retry_later(frame, problem)
@@ -147,7 +147,7 @@ class Dispatcher:
             self._finish(frame)
         elif (
             frame.kind != "decide"
-            # Of one transaction: placed anew as a whole or not at all, by whoever sent it.
+            # A cross-shard transaction is rerouted only as a whole, by its sender.
             and frame.joint is None
             and (
                 refusal.name in RESIZED
@@ -163,7 +163,7 @@ class Dispatcher:
             self._finish(frame)
 
     def _refused_for_topic(self, frame: Frame, name: str, error: TallyError) -> None:
-        """Find out which topic it is, and whether that exists; messages of others no longer wait for this frame."""
+        """Isolate the rejected topic and check that it exists, without blocking the messages of other topics."""
         self._routes.refresh_soon(frame.topics)
         if len(frame.topics) > 1 and frame.joint is None and not frame.doubtful:
             self._finish(frame)
@@ -176,7 +176,7 @@ class Dispatcher:
         search.add_done_callback(self._searches.discard)
 
     async def _look_for_topics(self, frame: Frame, error: TallyError) -> None:
-        """Send a frame again if there are its topics, as far as is known; else tell all that wait for the one."""
+        """Retry the frame if its topics exist. Otherwise fail it and the queued messages of the missing topic."""
         for topic in frame.topics:
             try:
                 await self._routes.queue_shards(topic, frame.deadline)
@@ -187,7 +187,7 @@ class Dispatcher:
                 self._finish(frame)
                 return
             except TallyError:
-                # Its callers' time is over, or the client is closed: they are told so by whoever ends it.
+                # The deadline passed or the client closed. The timeout sweep or close() fails the items.
                 return
         self._retry_later(frame, error)
 
@@ -205,35 +205,36 @@ class Dispatcher:
         self._retry_led(frame)
 
     def _is_elsewhere(self, frame: Frame) -> bool:
-        """Tell whether a queue of its messages is known to be on another shard by now."""
+        """Return whether one of the frame's queues is now known to be on another shard."""
         shard, topics = frame.lane.shard, self._routes.topics
         places = ((topics.get(batch[0].outgoing.topic), batch[0].queue) for batch in frame.batches)
         return any(shards is not None and shards[queue : queue + 1] != (shard,) for shards, queue in places)
 
     def _place_moved(self, frame: Frame) -> None:
-        """Place messages anew whose topic was made anew on other shards, and with them those that wait behind them.
+        """Reroute messages whose topic was recreated on other shards, with those queued behind them.
 
-        Sent again they would go to and fro, until their time is over: the leader of their shard names that of the
-        topic's, and whoever is asked who leads the shard names the first again.
+        A plain retry would bounce until the deadline: the old shard's leader redirects to the topic's leader, and a
+        route refresh points back at the old shard's leader.
         """
         error = refusal_error("QUEUE_COUNT_CHANGED")
         self._finish(frame)
         if frame.joint is not None:
-            # Placed anew as a whole, by whoever sent it.
+            # The sender reroutes the whole transaction.
             answers.fail(frame.items, error)
             return
         topics = frame.topics
-        # Not past others that are under way. Of several topics each is sent alone first, and its messages wait behind.
+        # Queued messages must not overtake other in-flight frames. A frame with several topics is first split by topic,
+        # and the queued messages wait behind the parts.
         if len(topics) == 1 and all(topics.isdisjoint(other.topics) for other in frame.lane.under_way):
             frame.items += frame.lane.take_topic(*topics)
         self._place_anew(frame, error.name, error)
 
     def look_after(self, frame: Frame, now: float) -> None:
-        """Give up callers whose time is over, and send elsewhere what waits too long for an answer."""
+        """Fail the items whose deadline has passed, and reroute the frame if it is stuck at a former leader."""
         if now >= frame.first_deadline:
             late = [item for item in frame.items if item.deadline <= now]
             left = [item.deadline for item in frame.items if item.deadline > now]
-            # The frame goes on for the others, always the same bytes: what is late may still be stored with them.
+            # The same bytes are still retried for the other items, so the expired ones may yet be stored.
             answers.fail(late, OutcomeUnknown("No answer came in time.") if left else self._late_error(frame))
             if not left:
                 self._forget(frame)
@@ -241,7 +242,8 @@ class Dispatcher:
             frame.first_deadline = min(left)
         if frame.address and now - frame.sent_time > STUCK_S:
             if now >= self._ask_time:
-                # Where a leader hangs all clients wait at once: together they must not keep the other nodes busy.
+                # When a leader hangs, all clients are stuck at once. Limit the refreshes that they send to the other
+                # nodes.
                 self._ask_time = now + jitter(RETRY_S_MAX)
                 self._routes.refresh_soon()
             if self._routes.leaders.get(frame.lane.shard, frame.address) != frame.address:
@@ -262,9 +264,9 @@ class Dispatcher:
         self._finish(frame)
 
     async def close(self) -> None:
-        """End all streams; what they carried is the caller's to give up."""
+        """Close all streams. The caller fails the frames that were in flight."""
         for frame in self._frames.values():
-            # What a link holds and has not written must not leave any more: its callers are told that it did not.
+            # Stop links from writing their queued frames, whose callers are told that they were not sent.
             frame.address = ""
         self._frames.clear()
         for search in self._searches:
@@ -274,15 +276,15 @@ class Dispatcher:
 
 
 def no_leader(shard: int, trouble: str) -> TallyError:
-    """Return what is said where nobody leads, or nobody says who."""
+    """Return the error for a shard without a known leader."""
     return Unavailable(
-        f"No node leads shard {shard}: most of its nodes are down or cut off from each other, or they elect just now."
-        f"{trouble}"
+        f"No node leads shard {shard}: most of its nodes are down or cut off from each other, or an election is "
+        f"in progress.{trouble}"
     )
 
 
 def late_error(frame: Frame) -> TallyError:
-    """Return what the callers of a frame are told when their time is over."""
+    """Return the error for a frame whose deadline has passed."""
     if frame.sent or frame.doubtful:
         return OutcomeUnknown("No answer came in time.")
     if frame.problem is not None and frame.problem.definite:

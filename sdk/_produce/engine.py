@@ -1,7 +1,7 @@
-"""The client's engine: one asyncio object, on a thread of its own for Tally and on the caller's loop for AsyncTally.
+"""The producer engine. It runs on one event loop: a background thread's for Tally, the caller's for AsyncTally.
 
-Everything here runs on that loop. A caller's message becomes an item in a lane; lanes make frames; a frame goes to the
-leader of its shard and again, the same bytes, until it is answered or its callers' time is over.
+Each message or decision becomes an item in a batch accumulator. Accumulators cut frames, and the dispatcher sends each
+frame to its shard leader until it is answered or times out.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ HELD_BYTES_MAX = 64 * 1024 * 1024
 HELD_ITEMS_MAX = 65_536
 SWEEP_S = 0.05
 CLOCK_MARGIN_S = 30.0
-"""How far this machine's clock may be behind the service's without frames being refused as late."""
+"""Added to frame deadlines, so that a local clock that lags the service's by this much causes no rejections."""
 DEADLINE_AHEAD_S_MAX = 870.0
-"""Just under the service's 15 minutes."""
+"""Just under the service's limit of 15 minutes."""
 
 
 class Engine:
-    """Stores messages and decisions. Made and used on one loop."""
+    """Sends messages and decisions. Create and use it on one loop."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
@@ -65,7 +65,7 @@ class Engine:
         """Transactions of this process whose database transaction has not ended."""
         self._claims: weakref.WeakValueDictionary[str, Claim] = weakref.WeakValueDictionary()
         self.on_new_instance: Callable[[], None] = _nothing
-        """Called when this process takes another instance, so that checks of it find their way."""
+        """Called when the instance id changes, so that the check sessions register the new one."""
         self.frames_sent = 0
         self._sequence = 0
         self._correlation = 0
@@ -86,20 +86,21 @@ class Engine:
         return receipt
 
     async def prepare(self, outgoing: Outgoing, deadline: float, claim: Claim | None = None) -> HalfHandle:
-        """Store a half message by `deadline` (loop time), open from before it leaves. Raises TallyError.
+        """Store a half message by `deadline` (loop time). Raises TallyError.
 
-        With a claim for as long as that exists, else until the caller takes its id out of `open_ids`.
+        The transaction counts as open from before it is sent. It stays open while `claim` is alive or, without a claim,
+        until the caller removes its id from `open_ids`.
         """
         open_ids = self.open_ids if claim is None else Claimed(self._claims, claim)
         handle: HalfHandle = await self._store("prepare", outgoing, deadline, open_ids)
         return handle
 
     def is_open(self, identity: str) -> bool:
-        """Tell whether the outcome still lies with somebody in this process."""
+        """Return whether this process has yet to decide the transaction."""
         return identity in self.open_ids or identity in self._claims
 
     def drop_claim(self, identity: str) -> None:
-        """Nobody here will decide this half any more, whoever still holds the claim."""
+        """Let checks decide a half message although its claim is still alive."""
         self._claims.pop(identity, None)
 
     async def decide(self, handle: HalfHandle, commit: bool, timeout_s: float) -> None:
@@ -107,7 +108,7 @@ class Engine:
         await self._decision(handle, commit, self.loop.time() + timeout_s)
 
     def decide_soon(self, handles: Sequence[HalfHandle], *, commit: bool) -> list[asyncio.Future[Any]]:
-        """Send decisions without waiting; what gets lost is found by the check."""
+        """Send decisions without waiting. The check resolves any that are lost."""
         deadline = self.loop.time() + self.settings.timeout_s
         futures = []
         for handle in handles:
@@ -131,7 +132,7 @@ class Engine:
             shards = await self.routes.queue_shards(outgoing.topic, deadline)
             self._check_open()
         if not outgoing.key and outgoing.topic in self.routes.ordered_by_key:
-            # Refused alone: in a frame it would be refused with others.
+            # Reject it here, or the service would reject the whole frame.
             raise refusal_error("KEY_MISSING")
         item = Item(self.loop.create_future(), deadline)
         item.outgoing = outgoing
@@ -149,7 +150,7 @@ class Engine:
                 open_ids.discard(item.id)
             raise
         finally:
-            # Whoever still looks at the frame must not keep a claim that its holder dropped.
+            # A frame that outlives this call must not keep the claim alive.
             item.open_ids = None
             self._held_items -= 1
             self._held_bytes -= size
@@ -166,9 +167,9 @@ class Engine:
                 async with asyncio.timeout_at(deadline):
                     await waiter
             except TimeoutError:
-                raise Unavailable("More is waiting to be sent than this client holds.") from None
+                raise Unavailable("The client's send buffer stayed full until the timeout.") from None
             finally:
-                # Once this one is counted, or has gone, there may be room for the next as well.
+                # After this caller has been counted or has left, there may be space for the next one too.
                 self.loop.call_soon(self._let_in)
             self._check_open()
 
@@ -183,7 +184,7 @@ class Engine:
         self._add(self._lane(self._choose_queue(item, shards), kind), item)
 
     def _choose_queue(self, item: Item, shards: tuple[int, ...]) -> int:
-        """Give an item its queue; return the shard of that."""
+        """Assign the item to a queue and return that queue's shard."""
         outgoing = item.outgoing
         item.queue_count = len(shards)
         if outgoing.key:
@@ -195,7 +196,7 @@ class Engine:
         return shards[item.queue]
 
     async def make_item(self, outgoing: Outgoing, deadline: float) -> tuple[int, Item]:
-        """Make an item of a message, for `send_joint`; return it behind the shard of its queue. Raises TallyError."""
+        """Return the shard and the item of a message, for `send_cross_shard`. Raises TallyError."""
         self._check_open()
         shards = await self.routes.queue_shards(outgoing.topic, deadline)
         if not outgoing.key and outgoing.topic in self.routes.ordered_by_key:
@@ -205,9 +206,9 @@ class Engine:
         return self._choose_queue(item, shards), item
 
     async def send_joint(self, shard: int, items: list[Item], joint: Joint) -> tuple[list[HalfHandle], bool]:
-        """Store items of one shard as one frame of a transaction, alone. Raises TallyError.
+        """Send items of one shard as their own frame of a cross-shard transaction. Raises TallyError.
 
-        Return their handles, and whether the service knows what a transaction over several frames is.
+        Return their handles, and whether the node supports cross-shard transactions.
         """
         self._check_open()
         size = sum(item.size for item in items)
@@ -244,7 +245,7 @@ class Engine:
             self._sweep = self.loop.call_later(SWEEP_S, self._sweep_once)
 
     def _send_new(self, frame: Frame) -> None:
-        """Give a frame its identity and bytes, and send it."""
+        """Assign a frame its identity, encode it and send it."""
         self._correlation += 1
         frame.correlation = self._correlation
         if frame.kind == "decide":
@@ -259,19 +260,19 @@ class Engine:
                 deadline_ms = frame.joint.deadline_ms
             encode_messages(frame, self.settings.group, deadline_ms, self.settings.check_after_ms)
             for topic in {batch[0].outgoing.topic for batch in frame.batches}:
-                # The next keyless messages go to another queue.
+                # Rotate the sticky queue for messages without a key.
                 if topic in self._sticky:
                     self._sticky[topic] = (self._sticky[topic] + 1) % max(1, frame.items[0].queue_count)
         self.frames_sent += 1
         self._dispatcher.send(frame)
 
     def deadline_ms(self, deadline: float) -> int:
-        """Return the deadline of a frame, by the service's clock, whose callers wait until `deadline` (loop time)."""
+        """Convert a caller's deadline (loop time) to a frame deadline on the service's clock."""
         ahead_s = min(deadline - self.loop.time() + CLOCK_MARGIN_S, DEADLINE_AHEAD_S_MAX)
         return self.routes.clock.deadline_ms(self.routes.clock.ahead_ms, ahead_s)
 
     def next_identity(self) -> tuple[int, int]:
-        """Return instance and sequence of one more frame."""
+        """Return the instance id and sequence number for the next frame."""
         if self._sequence >= SEQUENCE_MAX:
             self.instance = _new_instance()
             self._sequence = 0
@@ -280,14 +281,14 @@ class Engine:
         return self.instance, self._sequence
 
     def _place_anew(self, frame: Frame, name: str, error: TallyError) -> None:
-        """Nothing of the frame was stored. Callers who shared it with the cause of the refusal must not suffer."""
-        # Where a topic was made anew on other shards each of its queues finds the way alone, until the map is right.
+        """Split or reroute a rejected frame, so that only the items at fault fail. None of it was stored."""
+        # The topic was recreated on other shards. Send each queue separately until the routes are refreshed.
         by_queue = name == "SEVERAL_SHARDS"
         if by_queue:
             self.routes.refresh_soon(frame.topics)
         parts: dict[tuple[str, int], list[Item]] = {}
         for item in frame.items:
-            # Whoever gave up does not want it stored.
+            # Drop items whose caller has given up.
             if not item.future.done():
                 parts.setdefault((item.outgoing.topic, item.queue if by_queue else 0), []).append(item)
         for (topic, _), items in parts.items():
@@ -309,7 +310,7 @@ class Engine:
             answers.fail(items, problem)
             return
         if len(shards) == items[0].queue_count:
-            # The node asked is behind the one that refused; without a pause the two would play ball.
+            # The route came from a node that lags the one that rejected the frame. Pause to avoid a busy loop.
             self.routes.refresh_soon([items[0].outgoing.topic])
             await asyncio.sleep(jitter(0.1))
         for item in items:
@@ -323,11 +324,11 @@ class Engine:
         if task.cancelled():
             answers.fail(items, ClosedError("The client was closed before this was sent."))
         elif task.exception() is not None:
-            # They are in no lane, where their time would end.
-            answers.fail(items, Unavailable(f"Its topic's place was not found: {task.exception()!r}"))
+            # The items are in no accumulator, so the timeout sweep would never fail them.
+            answers.fail(items, Unavailable(f"The topic's route was not found: {task.exception()!r}"))
 
     def _sweep_once(self) -> None:
-        """Give up those whose time is over, and look after frames that wait too long for an answer."""
+        """Fail expired items and check for stuck frames."""
         now = self.loop.time()
         busy = False
         for lane in self._lanes.values():
@@ -344,7 +345,7 @@ class Engine:
             raise ClosedError("The client is closed.")
 
     async def call_any(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
-        """Make a call that any node may answer or point to who can; safe to repeat. Raises TallyError."""
+        """Make an idempotent call on any node, with redirects and retries. Raises TallyError."""
         deadline = self.loop.time() + timeout_s
         attempt = 0
         address = ""
@@ -352,7 +353,8 @@ class Engine:
             left_s = deadline - self.loop.time()
             try:
                 if not self.channels.cluster:
-                    # Whoever names none is served, and the first address may be another cluster's by now.
+                    # Learn the cluster name first. Any node serves a call without one, and the address may have been
+                    # reused.
                     await self.routes.refresh_by(deadline)
                     left_s = deadline - self.loop.time()
                 known = [*self.routes.node_addresses(), *self.settings.addresses]
@@ -362,7 +364,7 @@ class Engine:
                 if not error.retryable or left_s <= 0:
                     if error.name == "NOT_LEADER":
                         raise Unavailable(
-                            f"No node that leads was found in time. {error.message}{self.routes.trouble}"
+                            f"No leader was found in time. {error.message}{self.routes.trouble}"
                         ) from error
                     raise
                 hint = getattr(error, "leader_address", "")
@@ -377,16 +379,16 @@ class Engine:
 
     @property
     def idle(self) -> bool:
-        """True if nothing waits to be sent or answered."""
+        """Whether nothing is queued or in flight."""
         return not self._tasks and not any(lane or lane.under_way for lane in self._lanes.values())
 
     async def drain(self, deadline: float) -> None:
-        """Wait until everything under way was answered, at most until then (loop time)."""
-        while not self.idle and not self._closed and self.loop.time() < deadline:  # noqa: ASYNC110 - asked only while closing
+        """Wait until the engine is idle, or until `deadline` (loop time)."""
+        while not self.idle and not self._closed and self.loop.time() < deadline:  # noqa: ASYNC110 - polls only while closing
             await asyncio.sleep(0.01)
 
     async def close(self) -> None:
-        """Give up what is under way and close all connections. Idempotent."""
+        """Fail everything queued or in flight, and close all connections. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -399,7 +401,7 @@ class Engine:
         while self._waiting:
             self._let_in()
         for task in self._tasks:
-            # Before others have their turn: what it placed now would be sent, and nobody would hear of it.
+            # Cancel before the first await. Otherwise the task could queue items whose results are never delivered.
             task.cancel()
         await self._dispatcher.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""The thread on which a Tally's engine lives, and what a fork does to it."""
+"""Runs a Tally's event loop on a background thread, and handles fork and exit."""
 
 from __future__ import annotations
 
@@ -28,19 +28,20 @@ log = logging.getLogger("tallymq")
 Result = TypeVar("Result")
 
 _hosts: weakref.WeakSet[Any] = weakref.WeakSet()
-"""What holds a runtime: told of a fork in the child, and closed at exit."""
+"""The owners of runtimes. Each is notified in a forked child; a Host is also closed at exit."""
 _abandoned: list[object] = []
-"""Runtimes of the parent process. Kept for ever: collecting them would touch what the parent still uses."""
+"""Runtimes inherited from the parent process. Never freed, since their finalizers would touch the parent's resources.
+"""
 
 
 class Host:
-    """Starts the thread when first needed, in each process anew."""
+    """The background thread and its runtime. It starts on first use, and again in each forked child."""
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._lock: threading.Lock | None = None
         self._gate = threading.Lock()
-        """Held for a moment by whoever gives the loop work or takes it away: nothing is given to a loop that ends."""
+        """Held briefly to submit work or detach the loop, so that no work is submitted to a loop that is stopping."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._greenlet_loop: GreenletLoop | None = None
         """The same loop, in a process that gevent has patched."""
@@ -50,14 +51,14 @@ class Host:
         _hosts.add(self)
 
     def run(self, work: Callable[[Runtime], Awaitable[Result]]) -> Result:
-        """Run a coroutine on the engine's loop and wait for it. Raises what it raises; ConfigurationError there."""
+        """Run a coroutine on the engine's loop and return its result. Raises ConfigurationError on that loop itself."""
         self._refuse_own_thread()
         runtime = self._runtime or self._started()
         return self._wait(self._submit(work(runtime)))
 
     def _refuse_own_thread(self) -> None:
         if self._thread is not None and threading.current_thread() is self._thread:
-            # It would wait for itself, and everybody else with it.
+            # The loop would deadlock waiting for itself.
             raise ConfigurationError(
                 "A blocking call was made on the client's own loop, by an async check of a Tally.",
                 hint="Use a plain function for the check, or AsyncTally and await.",
@@ -78,9 +79,9 @@ class Host:
         try:
             return future.result()
         except CancelledError:
-            raise ClosedError("The client was closed meanwhile.") from None
+            raise ClosedError("The client was closed during the call.") from None
         except BaseException:
-            # Ctrl-C while waiting: what was asked must not go on unseen.
+            # Ctrl-C while waiting: the operation must not continue unobserved.
             future.cancel()
             raise
 
@@ -128,7 +129,7 @@ class Host:
         try:
             loop.run_forever()
         finally:
-            # Whoever asked for something at the last moment waits for an answer.
+            # Cancel calls that were submitted at the last moment, so that their callers do not wait forever.
             loop.run_until_complete(_end_tasks())
             loop.close()
 
@@ -146,7 +147,7 @@ class Host:
         return self._runtime is not None
 
     def close(self) -> None:
-        """Close the engine and end the thread, whatever fails. Idempotent; nothing can be done afterwards."""
+        """Close the runtime, and stop the thread even if that fails. Idempotent; the host cannot be used afterwards."""
         self._refuse_own_thread()
         with self._lifecycle_lock():
             self._closed = True
@@ -157,7 +158,7 @@ class Host:
                 self._stop()
 
     def forked(self) -> None:
-        """In the child: begin anew when next used. The parent's thread does not exist here, its lock may be held."""
+        """Reset in a forked child, where the parent's thread does not exist and its locks may be held."""
         self._lock = None
         self._gate = threading.Lock()
         if self._greenlet_loop is not None:
@@ -198,7 +199,7 @@ def _after_fork() -> None:
 def _at_exit() -> None:
     for host in list(_hosts):
         if isinstance(host, Host) and host.started:
-            # What is decided but not yet sent is sent; anything that fails now has the check behind it.
+            # Flush unsent decisions. If that fails, the transaction check resolves them.
             with contextlib.suppress(Exception):
                 host.close()
 

@@ -1,4 +1,4 @@
-"""What the user registered with a client: checks, consumers, where markers are. The decorators of both clients."""
+"""The base of both clients: the decorators that register checks and consumers, and the databases that they use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tallymq._transactions.checks import CheckFunction
 from tallymq.databases.sources import Source, source_of
 from tallymq.databases.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq.exceptions import ConfigurationError
-from tallymq.types import Retry, Way
+from tallymq.types import DeliveryPath, Retry
 
 log = logging.getLogger("tallymq")
 
@@ -42,18 +42,19 @@ class Registry:
         self.functions: dict[str, CheckFunction] = {}
         self.consumers: list[ConsumerSpec] = []
         self._asked_to_start = 0
-        """How many of `consumers` were there when start() was called last."""
+        """The length of `consumers` at the last start()."""
         self._bound: list[type[Any]] = []
         self._inbox: Source | None = None if inbox is None else source_of(inbox)
         if self.checker is not None:
             self._need_group("checker=")
             if self.checker.gives_sessions:
-                # Its sessions may have several databases, and listeners that begin transactions.
+                # A session may span several databases, and its listeners may begin transactions.
                 raise ConfigurationError("Checks need connections, not sessions.", hint="Give checker= the engine.")
         if settings.fallback:
             self._need_checker('fallback="outbox"')
             if self.by_status:
-                # A half that was stored all the same is rolled back for want of a marker; by status it would commit.
+                # A half message stored despite a timeout must roll back, since the outbox has the message too. A
+                # missing marker does that; the PostgreSQL status would commit it.
                 raise ConfigurationError(f'fallback="outbox" does not go together with check_by="{PG_XACT_STATUS}".')
 
     def _timeout(self, timeout_s: float | None) -> float:
@@ -70,7 +71,7 @@ class Registry:
         self._need_group(what)
         if self.checker is None:
             raise ConfigurationError(
-                f"{what} needs checker=, by which transactions are found whose outcome got lost.",
+                f"{what} needs checker=, the database that resolves transactions in doubt.",
                 hint="Give the client a URL, an engine, a pool, or a function that connects to the same database.",
             )
 
@@ -82,29 +83,51 @@ class Registry:
             )
 
     def _warn_of_idle_consumers(self) -> None:
-        """Say once, as the client closes, whose messages nobody was to handle: the program may have forgotten it."""
+        """Warn once, on close, about consumers that were registered but never started."""
         idle = self.consumers[self._asked_to_start :]
         if idle:
             topics = ", ".join(dict.fromkeys(spec.topic for spec in idle))
             log.warning("Consumers of %s were registered and never started: call start() or run() after that", topics)
         self._asked_to_start = len(self.consumers)
 
-    def way(self, session: object) -> Way | None:
-        """Return which way the messages of a bound session's last transaction went.
+    def delivery_path(self, session: object) -> DeliveryPath | None:
+        """Return how the messages of a bound session's last transaction were sent.
 
-        None if it had none, did not commit, or has some and is open. Raises ConfigurationError for a session not bound.
+        Args:
+            session: An SQLAlchemy session whose class or session maker was passed to bind().
+
+        Returns:
+            The delivery path. None if the transaction had no messages, did not commit, or has some and is still open.
+
+        Raises:
+            ConfigurationError: The session is not bound to this client.
         """
-        from tallymq.databases.binding import way_of
+        from tallymq.databases.binding import delivery_path_of
 
-        return way_of(self, session)
+        return delivery_path_of(self, session)
+
+    way = delivery_path
+    """The earlier name of `delivery_path`."""
 
     def check(self, topic: str) -> Callable[[AnyCheck], AnyCheck]:
-        """Register check code of your own for a topic: a function of a HalfMessage that returns a Decision.
+        """Return a decorator that registers a transaction check for a topic.
 
-        Only needed where no database says what became of the work. It decides for all halves of the topic.
+        The function takes a `HalfMessage` and returns a `Decision`. It is needed only when no marker row records the
+        outcome. It decides all of the topic's half messages, except those of a client with `fallback="outbox"`.
+
+        Args:
+            topic: The topic whose half messages the function decides.
+
+        Raises:
+            ConfigurationError: The client has no `group`, the topic already has a check, or the function cannot be run.
+
+        Example:
+            @tally.check("transfers")
+            def was_debited(half: HalfMessage) -> Decision:
+                return Decision.COMMIT if ledger.has(half.key) else Decision.ROLLBACK
         """
         if callable(topic):
-            raise ConfigurationError("A check is of a topic.", hint='Write @tally.check("transfers").')
+            raise ConfigurationError("@check needs a topic.", hint='Write @tally.check("transfers").')
         check_name(topic, "Topic")
         self._need_group("@check")
 
@@ -134,20 +157,20 @@ class Registry:
     ) -> Callable[[AnyHandler], AnyHandler]:
         """Return a decorator that registers a handler of `(message)` or, with an inbox, `(message, db)`.
 
-        A handler that returns acknowledges its message; one that raises sends it back, until `retry` is used up.
+        A handler that returns acknowledges its message. If it raises, the message is retried until `retry` is used up.
 
         Args:
             topic: The topic to consume.
             group: The consumer group. Its consumers share the messages.
             retry: The group's retry policy on this topic. By default the stored policy is kept.
-            concurrency: Handler calls at a time, 1 to 1,024.
+            concurrency: Concurrent handler calls, 1 to 1,024.
             ordered: "key" handles the messages of one key one after another.
             lease_s: How long a message stays with a consumer that has died, 1 to 43,200.
             start_at: Where a new group starts: "earliest", or "latest" for what is published after start().
             inbox: Where `db` comes from, in place of the client's. The handler's transaction is opened and committed
-                for it, and a message that was done before is acknowledged without a call.
-            batch: Pass the handler lists of up to so many messages (1 to 1,000), in one transaction. If a call fails,
-                its messages are tried again in lists of one.
+                for it, and a duplicate message is acknowledged without a call.
+            batch: Pass the handler lists of up to this many messages (1 to 1,000), in one transaction. If a call fails,
+                its messages are retried in lists of one.
             prefetch: The most unacknowledged messages to hold from a node, 1 to 65,536. By default this follows the
                 handler's speed.
             handler_timeout_s: Fail an attempt that takes longer. An async handler is cancelled; a blocking one goes on
@@ -155,6 +178,11 @@ class Registry:
 
         Raises:
             ConfigurationError: An option is out of range, or the handler cannot be run.
+
+        Example:
+            @tally.consumer("transfers", group="bank-b")
+            def credit(message: Message, db: sqlite3.Connection) -> None:
+                db.execute("UPDATE account SET balance = balance + ? WHERE id = 2", [message.json()["amount"]])
         """
         _check_consumer_options(topic, group, retry, ordered, start_at)
         _check_consumer_numbers(concurrency, lease_s, batch, prefetch, handler_timeout_s)

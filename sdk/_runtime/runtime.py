@@ -1,4 +1,4 @@
-"""Everything of one client that lives on the engine's loop, started and closed in order."""
+"""Assembles the parts of one client that run on the engine's loop, and starts and closes them in order."""
 
 from __future__ import annotations
 
@@ -67,22 +67,23 @@ async def _with_inbox_kind(spec: ConsumerSpec) -> ConsumerSpec:
 
 
 class Runtime:
-    """Made on the loop it belongs to."""
+    """The producer engine, check sessions, outbox relay and consumers of one client. Create it on its loop."""
 
     def __init__(self, registry: Registrations) -> None:
         self._registry = registry
         self.engine = Engine(registry.settings)
-        # A half whose answer is lost is rolled back, for its message goes into the outbox. So the marker decides, and
-        # not the user's check: that knows that the business is done, but not which way its message went.
+        # With a fallback, a half message whose reply is lost must roll back, because its message goes to the outbox. So
+        # the marker decides it. The application's check would see the committed work, but not the delivery path.
         self._mark = relayed if registry.settings.fallback else _as_it_is
         self._joint = JointPreparing(self.engine, self._mark)
         self._executor = DaemonThreads(THREADS, "tallymq-check", left_max=HANGING_MAX)
-        # Apart from them: a database that hangs may hold all of those.
+        # Check functions have their own pool, because a hung database may occupy every thread of the first.
         self._for_functions = DaemonThreads(THREADS, "tallymq-function", left_max=HANGING_MAX)
         source = registry.checker
         kind = StatusChecker if registry.by_status else Checker
         self._checker = None if source is None else kind(source, self._executor)
-        # Transactions that wait for the first look, or for the reader, may hold all connections of the program's pool.
+        # Use unpooled connections: transactions that wait for this probe or for the outbox reader may hold the
+        # application's whole pool.
         self._first_look = None if source is None else kind(source.unpooled, self._executor)
         self._cleaner = MarkerCleaner(self.engine, None if registry.by_status else self._checker)
         self._reading = DaemonThreads(1, "tallymq-outbox")
@@ -101,7 +102,7 @@ class Runtime:
         self.engine.channels.watch(self._is_settled)
 
     async def open(self) -> None:
-        """Look at the marker table and open the sessions. Raises ConfigurationError if the table is missing."""
+        """Probe the tables and start the background tasks. Raises ConfigurationError if a table is missing."""
         if self._first_look is not None:
             await probe(self._first_look.probe_all(), "tallymq_txn")
         if self._reader is not None and self._relay is not None:
@@ -112,7 +113,7 @@ class Runtime:
         self.open_sessions()
 
     def open_sessions(self) -> None:
-        """Open sessions if there is something to answer checks with, and they are not open yet."""
+        """Open the check sessions if they are not open and this client can answer checks."""
         functions = self._registry.functions
         answers = self._checker is not None or bool(functions) or self._by_hand
         if self._sessions is None and answers and self._registry.settings.group and self._closing is None:
@@ -121,7 +122,7 @@ class Runtime:
             self._sessions.start()
 
     async def start(self, timeout_s: float) -> None:
-        """Start the consumers that do not run yet. Raises TallyError."""
+        """Wait for a check session, then start the consumers that are not yet running. Raises TallyError."""
         deadline = self.engine.loop.time() + timeout_s
         self.open_sessions()
         if self._sessions is not None:
@@ -131,7 +132,9 @@ class Runtime:
             except TimeoutError:
                 addresses = ", ".join(self._registry.settings.addresses)
                 trouble = self.engine.routes.trouble
-                raise Unavailable(f"No node took a session within {timeout_s:g} s, of {addresses}.{trouble}") from None
+                raise Unavailable(
+                    f"No node accepted a session within {timeout_s:g} s, of {addresses}.{trouble}"
+                ) from None
         for number, registered in enumerate(self._registry.consumers):
             if number not in self._started:
                 spec = await _with_inbox_kind(registered)
@@ -143,7 +146,7 @@ class Runtime:
     async def _probe_inbox(self, spec: ConsumerSpec) -> None:
         source: Source | None = spec.source
         if source is not None and source.gives_sessions:
-            # Only a session knows its database: so it is asked as a handler's.
+            # Only a session knows its database, so probe it the way a handler would use it.
             worker = Worker(spec, 0)
             try:
                 await probe(worker.probe_inbox(), "tallymq_inbox")
@@ -157,19 +160,20 @@ class Runtime:
             self._relay.wake()
 
     async def prepare_all(self, outgoing: Sequence[Outgoing], timeout_s: float, opened: dict[int, HalfHandle]) -> None:
-        """Store the halves of one database transaction: one alone, or all as one transaction over several.
+        """Store the half messages of one database transaction, as one service transaction.
 
-        `opened` gets each that is to be decided as it is stored; where the service does not know such transactions
-        everywhere yet each half is one, all with the same outcome, since all their markers are in one of the database.
+        Each handle that needs a decision is added to `opened` as it is stored. If some node does not support
+        cross-shard transactions, each half message is its own transaction. They still share one outcome, since their
+        markers are written in one database transaction.
 
-        Raises Deferred where they have to go by the outbox; what was opened till then is to be rolled back.
+        Raises Deferred if the messages must go to the outbox. The caller then rolls back what is in `opened`.
         """
         await self._or_outbox(outgoing, timeout_s, lambda within_s: self._prepare_all(outgoing, within_s, opened))
 
     async def prepare_at_once(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
-        """Store the half of a database transaction whose end is told by nobody before it comes.
+        """Store one half message now, for a database transaction that has no hook before COMMIT.
 
-        Raises Deferred where it has to go by the outbox.
+        Raises Deferred if the message must go to the outbox.
         """
         return await self._or_outbox(
             [outgoing], timeout_s, lambda within_s: self.prepare_by_hand(self._mark(outgoing), within_s, claim)
@@ -178,7 +182,7 @@ class Runtime:
     async def _or_outbox(
         self, outgoing: Sequence[Outgoing], timeout_s: float, prepare: Callable[[float], Awaitable[Result]]
     ) -> Result:
-        """Prepare within a time, or raise Deferred where these messages have to go by the outbox."""
+        """Run `prepare` with a timeout, or raise Deferred if the messages must go to the outbox."""
         if self._outbox is None:
             return await prepare(timeout_s)
         within_s = min(timeout_s, self._registry.settings.fallback_after_s)
@@ -191,7 +195,7 @@ class Runtime:
     async def _prepare_all(self, outgoing: Sequence[Outgoing], timeout_s: float, opened: dict[int, HalfHandle]) -> None:
         deadline = self.engine.loop.time() + timeout_s
         for topic in dict.fromkeys(each.topic for each in outgoing):
-            # Before any is placed: those that wait for a route come back in any order, and a key's must keep theirs.
+            # Resolve all routes first. Messages that wait for a route resume in any order, which would reorder a key.
             await self.engine.routes.queue_shards(topic, deadline)
 
         async def prepare(number: int, each: Outgoing) -> None:
@@ -212,7 +216,7 @@ class Runtime:
         self.engine.channels.passed("prepared")
 
     async def prepare_by_hand(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
-        """Store a half, with a session by which this process says that it is not decided yet: else others would."""
+        """Store a claimed half message. Also open a check session, or the service would ask other clients about it."""
         self._by_hand = True
         self.open_sessions()
         handle = await self.engine.prepare(outgoing, self.engine.loop.time() + timeout_s, claim)
@@ -224,19 +228,19 @@ class Runtime:
         return handle
 
     async def committed(self, handles: Sequence[HalfHandle]) -> None:
-        """The database transaction committed: say so, and clean up when it is confirmed."""
+        """The database committed: send the commits, and delete the markers once they are confirmed."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
         self.engine.channels.passed("database_commit")
         self._cleaner.committed(handles)
         self._maybe_ship(handles)
 
     async def rolled_back(self, handles: Sequence[HalfHandle]) -> None:
-        """The database transaction certainly did not commit: say so; what gets lost is found by the check."""
+        """The database certainly did not commit: send the rollbacks. The check resolves any that are lost."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
         self.engine.decide_soon(handles, commit=False)
 
     async def left_to_check(self, handles: Sequence[HalfHandle]) -> None:
-        """Nobody here knows whether the database transaction committed, or will: the markers tell, or the outbox."""
+        """The database outcome is unknown here: leave it to the check and, for outbox rows, to the relay."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
         self._maybe_ship(handles)
 
@@ -245,15 +249,15 @@ class Runtime:
             self._outbox.written()
 
     def _is_settled(self, streams: int) -> bool:
-        """Tell, from any thread, whether nothing is under way here; `streams` are open for all clients together."""
+        """Return whether the client has no work in progress, given its number of listening streams. Thread-safe."""
         expected = len(self._started) + (self._sessions is not None)
         consuming = all(consumer.is_settled for consumer in self._started.values())
         return streams >= expected and consuming and not self.engine.open_ids and self.engine.idle
 
     async def close(self) -> None:
-        """Let handlers finish, send what is under way, clean up, close: all within one time. Idempotent.
+        """Let handlers finish, flush, clean up and disconnect, within `shutdown_timeout_s`. Idempotent.
 
-        Whoever calls it returns when all that is done: a program may end with the first that does.
+        Every caller waits for the whole shutdown, because the program may exit as soon as the first one returns.
         """
         if self._closing is None:
             self._closing = asyncio.create_task(self._close())

@@ -1,8 +1,10 @@
-"""Answers the service's question: what became of these transactions?
+"""Answers the service's checks of transactions in doubt.
 
-Order of the answer: a transaction still open in this process, or a half that somebody here still holds undecided, is
-UNKNOWN, and no database is touched; of a client with an outbox, its marker row; where the user wrote a check for the
-topic it decides; otherwise the marker row.
+The first rule that applies gives the answer:
+    1. A transaction that is still open or claimed in this process is UNKNOWN. No database is queried.
+    2. A half message with the outbox header is decided by its marker row.
+    3. The application's check function for the topic decides, if there is one.
+    4. The marker row decides, or pg_xact_status if that is configured.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ CheckFunction = Callable[[HalfMessage], "Decision | Awaitable[Decision]"]
 
 
 class Checks:
-    """Answers for one client. `functions` are the user's, by topic."""
+    """Answers checks for one client. `functions` are the application's check functions, by topic."""
 
     def __init__(
         self,
@@ -59,32 +61,32 @@ class Checks:
 
     @property
     def wants_records(self) -> bool:
-        """True if check code of the user needs to see the messages."""
+        """Whether checks must include the messages: check functions and pg_xact_status need them."""
         return bool(self._functions) or isinstance(self._checker, StatusChecker)
 
     def is_for_function(self, check: messaging_pb2.Check) -> bool:
-        """Tell whether a function of the user's answers it, and our database is not asked."""
+        """Return whether a check function answers this check, with no database query."""
         return check.topic in self._functions and not any(
             header_of(record, RELAYED_HEADER) for record in check.records.records
         )
 
     async def answer(self, check: messaging_pb2.Check) -> tuple[int, int]:
-        """Return the bits to commit and to roll back. Never raises; what went wrong is UNKNOWN and logged."""
+        """Return the bits to commit and to roll back. Never raises: a failure is logged and answered as UNKNOWN."""
         try:
             decisions = await self._decisions(check)
         except Exception:
-            log.exception("A check of topic %s failed and will come again", check.topic)
+            log.exception("A check of topic %s failed and will be repeated", check.topic)
             return 0, 0
         commit = sum(1 << bit for bit, decision in decisions.items() if decision is Decision.COMMIT)
         roll_back = sum(1 << bit for bit, decision in decisions.items() if decision is Decision.ROLLBACK)
         return commit, roll_back
 
     def confirm(self, check: messaging_pb2.Check, commit: int) -> None:
-        """After the answer: have commits confirmed by a decision, for an answer is not, and only then clean up."""
+        """Follow a COMMIT answer with an explicit decision. Answers get no reply, and deleting a marker needs one."""
         if self._cleaner is None or self._checker is None or check.topic in self._functions or not commit:
             return
         handles = [_handle(check, bit) for bit in bit_positions(bits_of(commit))]
-        # A moment later, so that it stays on record that the check decided.
+        # Delay it, so that the service records the check as what decided the transaction.
         self._engine.loop.call_later(CONFIRM_S, self._cleaner.commit_soon, handles)
 
     async def _decisions(self, check: messaging_pb2.Check) -> dict[int, Decision]:
@@ -92,7 +94,8 @@ class Checks:
         ids = {bit: message_id(check.instance, check.sequence, check.half.first_position + bit) for bit in bits}
         closed = {bit: each for bit, each in ids.items() if not self._engine.is_open(each)}
         records = dict(zip(bits, check.records.records, strict=False))
-        # A check of several messages has the topic of the first, and a user's knows nothing of when they were shipped.
+        # A check of several messages carries the first one's topic, and a check function cannot know whether the relay
+        # sent them. So only the marker decides outbox messages.
         relayed = {bit for bit in closed if bit in records and header_of(records[bit], RELAYED_HEADER)}
         others = {bit: each for bit, each in closed.items() if bit not in relayed}
         by_marker = await self._by_marker({bit: closed[bit] for bit in relayed})
@@ -132,7 +135,7 @@ class Checks:
         except (asyncio.CancelledError, GeneratorExit):
             raise
         except BaseException:
-            # SystemExit too: it would end our loop.
+            # Includes SystemExit, which would stop the engine's loop.
             log.exception("The check of topic %s raised for %s; it will be asked again", check.topic, identity)
             return Decision.UNKNOWN
         if not isinstance(decision, Decision):

@@ -1,8 +1,8 @@
-"""The messages of one database transaction, over whatever shards, as one transaction of the service.
+"""Stores the messages of one database transaction, on any shards, as one transaction of the service.
 
-The order that makes it all or none: every frame but one is stored first, each naming that one; then that one, the
-coordinator, which lists them all and is what is decided, checked and marked. All that lies on one shard is one frame,
-and that is the coordinator: then nothing goes before it. Whatever breaks off in between is rolled back by the service.
+The participant frames are stored first, each naming the coordinator frame. The coordinator frame is stored last and
+lists the participants. Only the coordinator is decided, checked and given a marker row. Messages that fit one frame on
+one shard need only the coordinator. The service rolls back a sequence that is interrupted.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from tallymq.proto import messaging_pb2
 from tallymq.types import jitter
 
 UNSUPPORTED_S = 60.0
-"""How long a service that is not of this version everywhere is taken to be so."""
+"""How long to avoid cross-shard transactions after finding a node that does not support them."""
 PARTICIPANTS_MAX = 1_024
-"""How many half batches the service takes beside those of the coordinator's own frame."""
+"""The service's limit on half batches outside the coordinator frame."""
 AGAIN_S = 0.1
 MADE_ANEW = RESIZED | {"SEVERAL_SHARDS"}
-"""Refusals of a frame whose topics are not where they were when this client asked."""
+"""Errors that mean the cached routes of a frame's topics are stale."""
 AGAIN = MADE_ANEW | {"FENCED", "DEADLINE_PASSED", "DEADLINE_TOO_FAR"}
-"""Refusals of a frame after which the whole, as a new transaction, may do better."""
+"""Errors after which the whole transaction is retried under a new identity."""
 
 
 class UnsupportedError(Exception):
-    """The service, or a node of it, is of a version that knows no transactions over several frames."""
+    """A node runs a version without cross-shard transactions."""
 
 
 class JointPreparing:
-    """Belongs to the engine's loop. `mark` changes the message that checks see of a transaction."""
+    """Prepares cross-shard transactions on the engine's loop. `mark` transforms the message that checks will see."""
 
     def __init__(self, engine: Engine, mark: Callable[[Outgoing], Outgoing] | None = None) -> None:
         self._engine = engine
@@ -43,10 +43,10 @@ class JointPreparing:
         self._unsupported_until = 0.0
 
     async def prepare(self, outgoing: Sequence[Outgoing], deadline: float) -> HalfHandle | None:
-        """Store the messages as one transaction and return its handle; None if each has to be one of its own.
+        """Store the messages as one transaction and return its handle, or None if the cluster does not support that.
 
-        The transaction is open, for checks, from before its coordinator leaves. `deadline` is loop time, for all of it.
-        Raises TallyError; TooManyItems, before anything is sent, for more than the service takes as one.
+        The transaction counts as open, for checks, from before its coordinator frame is sent. `deadline` is in loop
+        time and covers all frames. Raises TallyError; TooManyItems is raised before anything is sent.
         """
         loop = self._engine.loop
         if loop.time() < self._unsupported_until:
@@ -75,7 +75,7 @@ class JointPreparing:
             by_shard.setdefault(shard, []).append(item)
         frames = {shard: _frames(those) for shard, those in by_shard.items()}
         home = next(iter(frames))
-        # The last of its shard, so that what is stored before it there stands before it.
+        # The coordinator is the last frame of its shard, so that the messages on that shard keep their order.
         last = frames[home].pop()
         _check_count(frames)
         whole = Joint(engine.deadline_ms(deadline), identity=engine.next_identity())
@@ -93,16 +93,16 @@ class JointPreparing:
             stored, is_known = await engine.send_joint(home, last, replace(whole, participants=_listed(handles)))
             _need_known(engine, stored, is_known=is_known)
             if handles and stored[0].shard != home:
-                # Its topic was made anew elsewhere: those stored before it would ask where it is not.
+                # Its topic was recreated on another shard, so the participants name the wrong coordinator shard.
                 engine.decide_soon(stored[:1], commit=False)
-                raise refusal_error("QUEUE_COUNT_CHANGED", "A topic of the transaction was made anew on another shard.")
+                raise refusal_error("QUEUE_COUNT_CHANGED", "A topic of the transaction was recreated on another shard.")
         except BaseException:
             engine.open_ids.discard(last[0].id)
             raise
         return replace(stored[0], ids=tuple(item.future.result().id for item in items))
 
     async def _store_parts(self, frames: dict[int, list[list[Item]]], part: Joint) -> list[HalfHandle]:
-        """Store what goes before the coordinator; shards at once, the frames of one in their order."""
+        """Store the participant frames: shards concurrently, the frames of one shard in order."""
 
         async def store(shard: int) -> list[HalfHandle]:
             found: list[HalfHandle] = []
@@ -122,7 +122,7 @@ class JointPreparing:
 
 
 def _need_known(engine: Engine, stored: list[HalfHandle], *, is_known: bool) -> None:
-    """Take back what an older service stored as so many transactions."""
+    """Roll back and raise UnsupportedError if an older node stored the frame as independent transactions."""
     if not is_known:
         engine.decide_soon(stored, commit=False)
         raise UnsupportedError
@@ -134,20 +134,20 @@ def _check_count(parts: dict[int, list[list[Item]]]) -> None:
     if count > PARTICIPANTS_MAX:
         raise refusal_error(
             "TOO_MANY_ITEMS",
-            f"The messages of this transaction make {count} half batches beside the one that it is decided at; "
-            f"at most {PARTICIPANTS_MAX:,} are one transaction.",
+            f"The messages of this transaction make {count} half batches outside its coordinator frame; the limit"
+            f" is {PARTICIPANTS_MAX:,}.",
             "Publish fewer messages, or to fewer topics and queues, in one database transaction.",
         )
 
 
 def _listed(handles: Sequence[HalfHandle]) -> tuple[messaging_pb2.Participant, ...]:
-    """Return the half batches of these halves, each once."""
+    """Return the distinct half batches of these handles."""
     names = dict.fromkeys((each.shard, each.index, each.batch) for each in handles)
     return tuple(messaging_pb2.Participant(shard=shard, index=index, batch=batch) for shard, index, batch in names)
 
 
 def _frames(items: Sequence[Item]) -> list[list[Item]]:
-    """Divide the items of a shard into frames, in order."""
+    """Split the items of one shard into frames, keeping their order."""
     frames: list[list[Item]] = [[]]
     size, places = 0, set[tuple[str, int]]()
     for item in items:

@@ -1,12 +1,11 @@
-"""Each conversation once, as a generator of calls; Tally and AsyncTally drive them in their two ways.
+"""The client's operations, written once as generators that both Tally and AsyncTally drive.
 
-    Ask   runs on the engine's loop: a function of the runtime that returns an awaitable
-    Do    runs where the caller is: a function that may return an awaitable on async stacks
+A flow yields `Ask` for a call on the engine's loop and `Do` for a database call in the caller's context.
 
-The order that makes the marker row tell the truth: halves stored -> marker rows as the last statements -> COMMIT ->
-decisions sent. Whatever breaks in between, the check finds out. Where halves cannot be stored and the client has a
-fallback, the messages themselves take the place of their markers: a half that was stored all the same has none, and its
-check rolls it back.
+A marker row is reliable because of this order: store the half messages, write the markers as the last statements,
+COMMIT, send the decisions. The check resolves a failure at any step. If the half messages cannot be stored and the
+client has a fallback, outbox rows are written instead of markers. A half message that was stored after all then has no
+marker, and its check rolls it back.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from tallymq._transactions.outbox import Deferred
 from tallymq.databases import outbox, status, steps, undone
 from tallymq.databases.stack import Noticing, Stack, begin_async, drive, drive_async
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError
-from tallymq.types import Receipt, Way
+from tallymq.types import DeliveryPath, Receipt
 
 log = logging.getLogger("tallymq")
 
@@ -33,12 +32,12 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Something of the engine."""
+    """A call to run on the engine's loop."""
 
     run: Callable[[Runtime], Awaitable[Any]]
 
     def on(self, runtime: Runtime) -> Awaitable[Any]:
-        """Ask it. Raises ClosedError: an engine that has ended would look for the service until the time is over."""
+        """Start the call. Raises ClosedError, since a closed engine would retry until the timeout."""
         if runtime.engine.closed:
             raise ClosedError("The client is closed.")
         return self.run(runtime)
@@ -46,7 +45,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Do:
-    """Something of the caller's database."""
+    """A call on the caller's database connection. With an async adapter it may return an awaitable."""
 
     run: Callable[[], Any]
 
@@ -62,14 +61,14 @@ class Work:
         self.connection = connection
         self.timeout_s = timeout_s
         self.by_status = by_status
-        """True if PostgreSQL's own status of the transaction stands for a marker."""
+        """Whether checks use pg_xact_status instead of a marker row."""
         self.outgoing: list[Outgoing] = []
         self.opened: dict[int, HalfHandle] = {}
-        self.way: Way | None = None
+        self.delivery_path: DeliveryPath | None = None
 
     @property
     def handles(self) -> list[HalfHandle]:
-        """The halves stored, in the order of publishing."""
+        """The stored half messages, in publishing order."""
         return [self.opened[number] for number in sorted(self.opened)]
 
 
@@ -80,7 +79,7 @@ def publish(message: Outgoing, timeout_s: float) -> Flow[Receipt]:
 
 
 def prepare(message: Outgoing, timeout_s: float, claim: Claim) -> Flow[HalfHandle]:
-    """Store a half message that the caller will decide; while `claim` exists no check does."""
+    """Store a half message that the caller will decide. No check decides it while `claim` is alive."""
     handle: HalfHandle = yield Ask(lambda runtime: runtime.prepare_by_hand(message, timeout_s, claim))
     return handle
 
@@ -91,13 +90,13 @@ def decide(handle: HalfHandle, commit: bool, timeout_s: float) -> Flow[None]:
 
 
 def begin(work: Work) -> Flow[None]:
-    """Open the user's database transaction."""
+    """Begin the application's database transaction."""
     if (yield Do(lambda: work.stack.in_transaction(work.connection))):
         raise ConfigurationError(
             "The connection is in a transaction already.",
-            hint="Commit or roll back first: what is committed here must be what happened here.",
+            hint="Commit or roll back first: the block must contain the whole transaction.",
         )
-    # Only a mark in the transaction shows a stack that does not notice it that the database undid it.
+    # An adapter that cannot detect an implicit rollback needs a savepoint to reveal one.
     mark = None if isinstance(work.stack, Noticing) else undone.mark()
     if work.stack.is_async:
         yield Do(lambda: begin_async(work.stack, work.connection, mark))
@@ -112,7 +111,7 @@ def begin(work: Work) -> Flow[None]:
 
 
 def _need_whole(work: Work) -> Flow[None]:
-    """Raise ConfigurationError where the database undid what the messages tell of."""
+    """Raise ConfigurationError if the database has already rolled back the work that the messages describe."""
     stack = work.stack
     if not isinstance(stack, Noticing):
         yield from _write(work, undone.need_mark())
@@ -121,7 +120,10 @@ def _need_whole(work: Work) -> Flow[None]:
 
 
 def store(work: Work) -> Flow[None]:
-    """Store the halves and write their markers. On an error nothing is left to decide; the database is the caller's."""
+    """Store the half messages and write their markers.
+
+    On an error the half messages are rolled back. Rolling back the database is left to the caller.
+    """
     try:
         yield from _need_whole(work)
         if work.by_status:
@@ -133,13 +135,13 @@ def store(work: Work) -> Flow[None]:
             work.opened.clear()
             yield from defer(work, deferred.group)
             return
-        work.way = Way.SERVICE
+        work.delivery_path = DeliveryPath.SERVICE
         if work.by_status:
             return
         ids = [handle.id for handle in work.handles]
         yield from _write(work, steps.write_markers(ids))
     except SimulatedCrash:
-        # Whoever is gone says nothing to anybody.
+        # A crashed process would send no rollback.
         yield from left_to_check(work)
         raise
     except BaseException:
@@ -148,13 +150,13 @@ def store(work: Work) -> Flow[None]:
 
 
 def defer(work: Work, group: str) -> Flow[None]:
-    """Write the messages themselves into the outbox of the database."""
-    work.way = Way.OUTBOX
+    """Write the messages to the outbox table."""
+    work.delivery_path = DeliveryPath.OUTBOX
     yield from _write(work, outbox.defer(group, [numbered(each) for each in work.outgoing]))
 
 
 def _note_status(work: Work) -> Flow[None]:
-    """Let the halves say by which number PostgreSQL knows the transaction."""
+    """Add a header with the PostgreSQL transaction id to each message."""
     status.need_postgresql(work.stack.dialect)
     run = drive_async if work.stack.is_async else drive
     told = yield Do(lambda: run(work.stack, work.connection, status.current()))
@@ -162,19 +164,19 @@ def _note_status(work: Work) -> Flow[None]:
 
 
 def _write(work: Work, statements: steps.Plain) -> Flow[None]:
-    """Run statements in the user's transaction."""
+    """Run statements in the application's transaction."""
     run = drive_async if work.stack.is_async else drive
     yield Do(lambda: run(work.stack, work.connection, statements))
 
 
 def finish(work: Work) -> Flow[None]:
-    """Commit the user's database transaction, with its messages."""
-    # Only an SQLAlchemy session has this.
+    """Commit the application's database transaction together with its messages."""
+    # Only an SQLAlchemy session has flush().
     flush = getattr(work.connection, "flush", None) if work.outgoing else None
     if work.outgoing:
         try:
             if flush is not None:
-                # What fails of it fails here, where nothing has committed.
+                # Flush now, so that its errors occur while certainly nothing has committed.
                 yield Do(flush)
             yield from store(work)
         except BaseException:
@@ -186,7 +188,7 @@ def finish(work: Work) -> Flow[None]:
         try:
             yield from _roll_back(work)
         finally:
-            # Also where that is cancelled, too: a transaction that is open here for ever is decided by no check.
+            # Even if the rollback is cancelled: no check can decide a transaction that stays open in this process.
             yield from _commit_failed(work, error, is_session=flush is not None)
         raise
     if work.outgoing:
@@ -194,7 +196,7 @@ def finish(work: Work) -> Flow[None]:
 
 
 def _commit_failed(work: Work, error: BaseException, *, is_session: bool) -> Flow[None]:
-    # A session may fail after the connection with the markers committed: another of its engines, or a listener.
+    # A session can fail after the connection with the markers has committed, in another engine or a listener.
     if is_session or work.stack.is_ambiguous(error):
         log.warning("The database's commit failed in doubt (%s); the check will find out", type(error).__name__)
         yield from left_to_check(work)
@@ -203,7 +205,7 @@ def _commit_failed(work: Work, error: BaseException, *, is_session: bool) -> Flo
 
 
 def committed(work: Work) -> Flow[None]:
-    """The connection or session has committed: say so, if that was the database's commit."""
+    """Send the commits, unless the session only joined an outer transaction that is still open."""
     if _is_within_another(work.connection):
         yield from left_to_check(work)
     else:
@@ -211,32 +213,32 @@ def committed(work: Work) -> Flow[None]:
 
 
 def rolled_back(work: Work) -> Flow[None]:
-    """The database certainly did not commit."""
+    """Send the rollbacks: the database certainly did not commit."""
     yield from _tell(work, lambda runtime: runtime.rolled_back(work.handles))
 
 
 def left_to_check(work: Work) -> Flow[None]:
-    """Nobody here knows whether the database commits: the marker rows will tell."""
+    """Leave the transaction to the check: the database outcome is unknown here."""
     yield from _tell(work, lambda runtime: runtime.left_to_check(work.handles))
 
 
 def _tell(work: Work, end: Callable[[Runtime], Awaitable[None]]) -> Flow[None]:
     """Tell the engine how a database transaction ended.
 
-    An error of ours is not raised. It would say that nothing happened, where the database may have committed, or hide
-    what went wrong first.
+    A TallyError is logged, not raised. Raising would suggest that nothing happened although the database may have
+    committed, or would hide the original error.
     """
     try:
         yield Ask(end)
     except TallyError as error:
         if work.opened:
-            log.warning("How a database transaction ended cannot be told; the check will find out: %s", error)
+            log.warning("The outcome of a database transaction could not be sent; the check will find out: %s", error)
 
 
 def _is_within_another(connection: Any) -> bool:  # noqa: ANN401 - a driver's connection
-    """Tell whether a session has committed, and the transaction that its connection was in before is still open.
+    """Return whether a session has committed inside an outer transaction that is still open.
 
-    An SQLAlchemy session on a connection, and not on an engine, joins what is open there; whoever opened that ends it.
+    An SQLAlchemy session bound to a connection, not an engine, joins that connection's transaction and does not end it.
     """
     get_bind = getattr(connection, "get_bind", None)
     in_transaction = None if get_bind is None else getattr(get_bind(), "in_transaction", None)
@@ -244,12 +246,12 @@ def _is_within_another(connection: Any) -> bool:  # noqa: ANN401 - a driver's co
 
 
 def abandon(work: Work) -> Flow[None]:
-    """Roll the user's database transaction back; nothing was sent."""
+    """Roll back the application's database transaction. Nothing has been sent."""
     yield from _roll_back(work)
 
 
 def _roll_back(work: Work) -> Flow[None]:
     try:
         yield Do(lambda: work.stack.rollback(work.connection))
-    except Exception as error:  # noqa: BLE001 - what went wrong first is what the caller must see
+    except Exception as error:  # noqa: BLE001 - the caller must see the original error
         log.info("The database's rollback failed too: %s: %s", type(error).__name__, error)

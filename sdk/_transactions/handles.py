@@ -1,4 +1,4 @@
-"""Handles a user holds: a transaction with its database connection, and a half message decided by hand."""
+"""The parts of transactions and half messages that the blocking and async clients share."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._transactions.flows import Flow, Work, decide
 from tallymq.exceptions import AlreadyDecided, ConfigurationError, ForkedHandleError, HandleExpired
-from tallymq.types import Body, MessageOptions, Way
+from tallymq.types import Body, DeliveryPath, MessageOptions
 
 
 class Forkable:
-    """Something that belongs to the process it was made in."""
+    """An object that may be used only in the process that created it."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
@@ -26,7 +26,7 @@ class Forkable:
 
 
 class BaseTransaction(Forkable):
-    """Messages that become visible if, and only if, the database transaction commits."""
+    """Messages that become visible if and only if the database transaction commits."""
 
     def __init__(self, work: Work, settings: Settings) -> None:
         super().__init__()
@@ -36,12 +36,21 @@ class BaseTransaction(Forkable):
         self._was_entered = False
 
     def publish(self, topic: str, body: Body, **options: Unpack[MessageOptions]) -> None:
-        """Add a message. It is checked and encoded now and stored, as a half, right before the database commits.
+        """Add a message. It is validated now, and stored as a half message just before the database commits.
 
-        One database transaction may have many, over any topics: at most 1,024 half batches besides the first of at most
-        256 queues. A half batch is what lies on one queue, of at most 1,024 messages and 256 KiB that are sent at once:
-        so 1,024 queues beyond those, or about 256 MiB. With more, leaving the block raises TooManyItems; nothing is
-        sent, and the database rolls back.
+        A transaction may span any topics. It is limited to one frame of up to 256 queues plus 1,024 further half
+        batches. A half batch is up to 1,024 messages and 256 KiB on one queue, so that allows 1,024 more queues or
+        about 256 MiB. Beyond that, leaving the block raises TooManyItems, nothing is sent and the database rolls back.
+
+        Args:
+            topic: The topic.
+            body: Bytes, a string, or a value to encode as JSON.
+            **options: See `MessageOptions`.
+
+        Raises:
+            ConfigurationError: It was called outside the `with` block.
+            Refused: The message exceeds a limit, or the topic name is invalid.
+            TypeError: An argument has the wrong type.
         """
         self._check_process()
         if not self._open:
@@ -51,26 +60,31 @@ class BaseTransaction(Forkable):
 
     @property
     def message_ids(self) -> list[str]:
-        """After the block: the ids of the messages, in the order they were published; none of those in the outbox."""
+        """After the block: the message ids in publishing order. Empty if the messages went to the outbox."""
         return [each for handle in self._work.handles for each in handle.ids or (handle.id,)]
 
     @property
-    def way(self) -> Way | None:
-        """After the block: which way the messages went; None if there were none, or they were not stored."""
-        return self._work.way
+    def delivery_path(self) -> DeliveryPath | None:
+        """After the block: how the messages were sent. None if there were none, or they were not stored."""
+        return self._work.delivery_path
+
+    @property
+    def way(self) -> DeliveryPath | None:
+        """The earlier name of `delivery_path`."""
+        return self.delivery_path
 
     def _enter(self) -> None:
         self._check_process()
         if self._open:
             raise ConfigurationError("The transaction is open already.")
         if self._was_entered:
-            # It has the messages of its first block, and would send them again.
+            # It still holds the messages of its first block, and would send them again.
             raise ConfigurationError("The transaction was used before.", hint="Call transaction() for each block.")
         self._open = self._was_entered = True
 
 
 class BaseHalf(Forkable):
-    """A half message: on stable storage of a majority, invisible until committed."""
+    """A half message: on stable storage of a majority, but invisible until it is committed."""
 
     def __init__(self, handle: HalfHandle, claim: Claim) -> None:
         super().__init__()
@@ -79,11 +93,11 @@ class BaseHalf(Forkable):
 
     @property
     def id(self) -> str:
-        """Transaction and message id, 32 hexadecimal digits."""
+        """The transaction id, which is also the message id: 32 hexadecimal digits."""
         return self._handle.id
 
     def _decide(self, commit: bool, timeout_s: float) -> Flow[None]:
-        """The flow of a decision; once there is one, this half is open no more. If that is not known, it stays open."""
+        """Send a decision. Release the claim once the half message is known to be decided; otherwise keep it."""
         self._check_process()
         try:
             yield from decide(self._handle, commit, timeout_s)

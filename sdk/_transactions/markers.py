@@ -1,8 +1,8 @@
-"""Commits what the database committed, and deletes marker rows once the service has confirmed it: never earlier.
+"""Sends the commits of database transactions, and deletes each marker row only after the service confirms its commit.
 
-A producer that dies between the two leaves its marker behind. Old markers are looked at now and then: the service is
-asked what it knows of the transaction, a commit still in doubt is sent, and only one it says is committed is deleted.
-What it does not know (forgotten an hour after the decision, or of another cluster) stays: a row kept does no harm.
+A producer that dies in between leaves its marker behind, so old markers are swept periodically. The sweep asks the
+service about each, sends the commit if it is still in doubt, and deletes only markers of committed transactions. A
+marker that the service does not know (expired an hour after the decision, or of another cluster) is harmless and stays.
 """
 
 from __future__ import annotations
@@ -28,50 +28,52 @@ log = logging.getLogger("tallymq")
 
 BATCH = IDS_MAX
 PAUSE_S = 10.0
-"""Between two deletions, each over a connection of its own, where no whole batch is there sooner."""
+"""The interval between deletions, unless a batch fills sooner. Each deletion opens a connection."""
 HELD_MAX = 50_000
-"""Confirmed markers that wait to be deleted; more are left in the table, where they do no harm but take room."""
+"""The most confirmed markers queued for deletion. Further ones stay in the table, where they only take space."""
 FENCE_KEPT_MS = 7 * 86_400_000
-"""A fence must outlive the longest local transaction, or one that comes late could commit after its rollback."""
+"""A fence must outlive the longest database transaction, which could otherwise commit after its messages rolled back.
+"""
 SWEEP_S = 600.0
-"""More often than the service forgets decisions, so that markers left behind are seen while it still knows."""
+"""Shorter than the service's retention of decisions, so that leftover markers are found while it still knows them."""
 SWEEP_DELAY_S = 1.0
-"""Until the first: a program that has just begun has other things to do."""
+"""The delay before the first sweep, to keep it out of the way of startup."""
 LEFT_AFTER_MS = 60_000
-"""A marker this old was left behind, or its commit is still under way, which asking does not disturb."""
+"""The age at which a marker is swept. If its commit is still in flight, the query does no harm."""
 ASK_TIMEOUT_S = 5.0
 
 
 class MarkerCleaner:
-    """Belongs to the engine's loop. `checker` may be None: then markers stay."""
+    """Runs on the engine's loop. Without a `checker` it sends commits but deletes no markers."""
 
     def __init__(self, engine: Engine, checker: Checker | None) -> None:
         self._engine = engine
         self._checker = checker
         self._confirmed: list[str] = []
         self._first = ""
-        """The first transaction that committed here: its marker must be where `checker` looks."""
+        """The first transaction that committed here. Its marker is used to verify that `checker` is the right database.
+        """
         self._first_time = 0.0
-        """When that was (loop time)."""
+        """When it committed, in loop time."""
         self._is_first_seen = False
         self._swept = ""
         self._wake = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Begin to clean up."""
+        """Start the deletion and sweep tasks."""
         if self._checker is not None and not self._tasks:
             self._tasks = [asyncio.create_task(each(self._checker)) for each in (self._run, self._sweep)]
 
     def committed(self, handles: Sequence[HalfHandle]) -> None:
-        """A database transaction of this process committed: send the decisions."""
-        # With a broker in memory it is a test, whose transaction may be one that never commits.
+        """Send the commits of a database transaction of this process."""
+        # Skip the verification with an in-memory broker: a test's database transaction may never really commit.
         if handles and not self._first and self._engine.settings.broker is None:
             self._first, self._first_time = handles[0].id, self._engine.loop.time()
         self.commit_soon(handles)
 
     def commit_soon(self, handles: Sequence[HalfHandle]) -> None:
-        """Send the commit decisions of a database transaction that committed."""
+        """Send commits without waiting, and queue each marker for deletion once its commit is confirmed."""
         if self._engine.closed:
             return
         for handle, future in zip(handles, self._engine.decide_soon(handles, commit=True), strict=True):
@@ -87,7 +89,7 @@ class MarkerCleaner:
             self.confirmed(handle.id)
 
     async def close(self, deadline: float) -> None:
-        """Delete what is confirmed, at most until then (loop time), and stop."""
+        """Stop the tasks and delete the confirmed markers, until `deadline` (loop time)."""
         if self._checker is None:
             return
         for task in self._tasks:
@@ -110,12 +112,12 @@ class MarkerCleaner:
             await self._delete(checker)
 
     async def _sweep(self, checker: Checker) -> None:
-        """Look after what others left. Beside the deletion, which must not wait for what the service says of that."""
+        """Periodically clean up old fences and markers. A separate task, so that deletions never wait for it."""
         await asyncio.sleep(SWEEP_DELAY_S)
         while True:
             await self._sweep_fences(checker)
             await self.sweep_markers(checker)
-            # Many clients may have been started at the same time.
+            # Jitter, because many clients may have started together.
             await asyncio.sleep(jitter(SWEEP_S))
 
     async def _delete(self, checker: Checker) -> None:
@@ -125,31 +127,32 @@ class MarkerCleaner:
                 if self._first in chunk and not self._is_first_seen:
                     await self._see_first(checker)
                 await checker.run_in_time(partial(steps.clean_markers, ids=chunk))
-            except Exception as error:  # noqa: BLE001 - whatever a driver raises, it is tried again
+            except Exception as error:  # noqa: BLE001 - any driver error is retried
                 log.info("Markers could not be deleted now: %s: %s", type(error).__name__, error)
                 return
             del self._confirmed[: len(chunk)]
 
     async def _see_first(self, checker: Checker) -> None:
-        """Look for the first marker, which nobody has deleted yet; once, for all go the same way.
+        """Verify, once, that the first marker is in the checker's database before deleting it.
 
-        Where it is elsewhere all goes well for as long as this process can say itself what became of its transactions.
+        A wrong `checker` would otherwise go unnoticed until a process dies with a transaction in doubt.
         """
         if self._engine.loop.time() - self._first_time >= LEFT_AFTER_MS / 1000:
-            # The database was away meanwhile, and another process may have swept it: the next one will tell.
+            # The database was unavailable for so long that another process may have swept it. Use the next marker.
             self._first = ""
             return
         found = await checker.run_in_time(partial(steps.committed, ids=[self._first], locking=True))
         self._is_first_seen = True
         if not found:
             log.error(
-                "Transaction %s committed, and has no marker where checker= looks: that is another database or schema. "
-                "Give the one that you publish from, or messages get lost when a process dies",
+                "Transaction %s committed, and has no marker where checker= looks: that is another database or "
+                "schema. Set checker= to the database that you publish from, or messages are lost when a process"
+                " dies",
                 self._first,
             )
 
     async def sweep_markers(self, checker: Checker, left_after_ms: int = LEFT_AFTER_MS) -> None:
-        """Confirm and delete a page of the markers left behind by producers that died; the next goes on there."""
+        """Resolve one page of markers left by dead producers. The next call continues after it."""
         try:
             page = await checker.old_markers(self._swept, steps.now_ms() - left_after_ms)
             for identity in page:
@@ -158,8 +161,8 @@ class MarkerCleaner:
             if not page:
                 self._swept = ""
         except TallyError as error:
-            log.info("Old markers cannot be asked about now: %s", error)
-        except Exception as error:  # noqa: BLE001 - whatever a driver raises, it is tried again
+            log.info("Old markers cannot be looked up in the service now: %s", error)
+        except Exception as error:  # noqa: BLE001 - any driver error is retried
             log.info("Old markers cannot be read now: %s: %s", type(error).__name__, error)
 
     async def _ask(self, identity: str) -> None:
@@ -172,7 +175,7 @@ class MarkerCleaner:
             return
         found = reply.transaction
         if found.producer_group != self._engine.settings.group:
-            # Another group's, in the same database: its own producers look after it.
+            # Another producer group shares the database and cleans up its own markers.
             return
         if found.state == admin_pb2.TRANSACTION_STATE_COMMITTED:
             self.confirmed(identity)
@@ -182,7 +185,7 @@ class MarkerCleaner:
             log.error("Transaction %s is committed in the database but was rolled back in the service", identity)
 
     def confirmed(self, identity: str) -> None:
-        """The service said that it is committed: its marker may go."""
+        """Queue a marker for deletion: the service has confirmed the commit."""
         if len(self._confirmed) < HELD_MAX:
             self._confirmed.append(identity)
             if len(self._confirmed) >= BATCH:
@@ -192,7 +195,7 @@ class MarkerCleaner:
     async def _sweep_fences(checker: Checker) -> None:
         try:
             await checker.run_in_time(partial(steps.clean_fences, kept_ms=FENCE_KEPT_MS))
-        except Exception as error:  # noqa: BLE001 - whatever a driver raises, it is tried again
+        except Exception as error:  # noqa: BLE001 - any driver error is retried
             log.info("Old fences could not be deleted now: %s: %s", type(error).__name__, error)
 
 

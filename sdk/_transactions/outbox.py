@@ -1,11 +1,12 @@
-"""Which way the messages of a database transaction go: to the service, or into the outbox of that database.
+"""Chooses the delivery path of a database transaction's messages: the service, or the outbox table.
 
-Rule 1. Once the service was not reached messages go into the outbox, without asking it again: business goes on at its
-own pace. The relay finds out when it is back; where some shards have no leader yet, only the topics that need them stay
-away, and transactions with messages of those go on into the outbox.
-Rule 2. A message whose key has others in the outbox goes there too, whatever the service does: nothing overtakes.
-That is asked on a connection of our own, which sees what others committed, whatever the user's transaction sees. It is
-asked while the user's own locks are held, so whoever changed the same rows before has committed, outbox row and all.
+After the service has been unavailable once, messages go straight to the outbox, so that transactions do not each wait
+for a timeout. The relay detects recovery. While some shards still lack a leader, only transactions that publish to
+topics on those shards keep using the outbox.
+
+A message whose key already has rows in the outbox always goes there too, which keeps the order per key. That query uses
+a separate connection, so it sees all committed rows whatever the application's isolation level. It runs while the
+application holds its row locks, so an earlier writer of the same rows has committed, outbox row included.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ log = logging.getLogger("tallymq")
 
 
 class Deferred(Exception):
-    """The messages of this transaction go into the outbox of its database, as rows of this producer group."""
+    """Signals that the transaction's messages must be written to the outbox, under this producer group."""
 
     def __init__(self, group: str) -> None:
         super().__init__(group)
@@ -31,7 +32,7 @@ class Deferred(Exception):
 
 
 class Outbox:
-    """Belongs to the engine's loop. `reader` asks the database; `wake` is called when there is something to ship."""
+    """Runs on the engine's loop. `reader` queries the database; `wake` tells the relay that there may be new rows."""
 
     def __init__(self, group: str, reader: Checker, wake: Callable[[], None]) -> None:
         self.group = group
@@ -39,10 +40,10 @@ class Outbox:
         self._wake = wake
         self._away = False
         self._held_back: frozenset[str] = frozenset()
-        """Topics that cannot be reached while others can."""
+        """Topics that are unavailable while others are available."""
 
     async def check(self, messages: Sequence[Outgoing], timeout_s: float) -> None:
-        """Raise Deferred if these messages have to go by the outbox, or if that is not known in time."""
+        """Raise Deferred if the messages must go to the outbox, or if that cannot be determined in time."""
         if self._away or any(each.topic in self._held_back for each in messages):
             raise Deferred(self.group)
         hashes = sorted({outbox.key_hash(each) for each in messages if each.key})
@@ -54,14 +55,16 @@ class Outbox:
         except ConfigurationError:
             raise
         except Exception as error:
-            # The outbox keeps the order in any case; whether the database works, the user's statements find out.
-            log.warning("Whether a key is in the outbox cannot be asked: %s: %s", type(error).__name__, error)
+            # The outbox always keeps the order. If the database is down, the application's own statements will fail.
+            log.warning(
+                "The outbox cannot be searched for earlier messages of a key: %s: %s", type(error).__name__, error
+            )
             raise Deferred(self.group) from error
         if waiting:
             raise Deferred(self.group)
 
     def not_reached(self, error: TallyError) -> Deferred:
-        """Return what to raise for a half that was not stored: Deferred, or the error where waiting cannot help."""
+        """Record that the service is unavailable and return Deferred. Re-raise an error that a retry cannot fix."""
         if not error.retryable or isinstance(error, ClosedError):
             raise error
         if not self._away:
@@ -70,18 +73,18 @@ class Outbox:
         return Deferred(self.group)
 
     def reached(self, held_back: frozenset[str] = frozenset()) -> None:
-        """The service is there: new transactions may go to it, but for those with messages of topics held back."""
+        """Record that the service is available, except for the topics in `held_back`."""
         if self._away or held_back != self._held_back:
-            but = f", but for {len(held_back)} topics with a shard that nobody leads" if held_back else ""
+            but = f", except for {len(held_back)} topics with a leaderless shard" if held_back else ""
             log.info("The service can be reached again%s", but)
         self._away = False
         self._held_back = held_back
 
     @property
     def reaches_all(self) -> bool:
-        """False from the time that the service was not reached until no topic is held back any more."""
+        """Whether the service is available for all topics."""
         return not self._away and not self._held_back
 
     def written(self) -> None:
-        """A transaction committed that may have written rows."""
+        """Wake the relay: a transaction that may have written outbox rows has committed."""
         self._wake()

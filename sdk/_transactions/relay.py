@@ -1,12 +1,11 @@
-"""Ships what waits in the outbox, once and in the order of each key, however many relays there are.
+"""Sends the outbox rows to the service, once each and in order per key, however many relays run.
 
-A relay is a producer like any other: halves stored, then, in one database transaction, their markers and in each row
-the transaction that it goes out as, then the decisions. So whoever dies in between, the check and the next relay agree
-on what became of each row. `databases/outbox.py` has the turn by which only one of them ships.
+A relay follows the usual producer protocol. It stores half messages, then in one database transaction writes their
+markers and records each row's transaction id, and then sends the decisions. After a crash at any step, the check and
+the next relay agree on each row's outcome. A lease (`databases/outbox.py`) lets one relay per group ship at a time.
 
-The rows of one shard go out as one transaction: one marker and one decision, however many they are, and all visible at
-once, in their order. Not those of several shards: one hears of the decision after the other, and there what is shipped
-next could overtake them.
+The rows of one shard form one transaction, with one marker and one decision, and become visible together in order. A
+transaction never spans shards: they learn of a decision at different times, so a later shipment could overtake it.
 """
 
 from __future__ import annotations
@@ -44,33 +43,33 @@ from tallymq.types import jitter
 log = logging.getLogger("tallymq")
 
 PAUSE_S = 1.0
-"""Between two looks where something waits that cannot be shipped now."""
+"""The poll interval while rows wait that cannot be shipped yet."""
 IDLE_S_MAX = 30.0
-"""The same, at last, where nothing is to be done: every client looks for ever, each time over a new connection."""
+"""The longest poll interval when idle. Every client polls forever, each time on a new connection."""
 STORE_S = 10.0
-"""For storing a half, and for a decision."""
+"""The timeout for storing a half message or a decision."""
 ASK_S = 3.0
-"""For asking what became of a transaction: meanwhile nothing is shipped."""
+"""The timeout for looking up a transaction. Short, because nothing is shipped meanwhile."""
 REST_S = 10.0
-"""How long topics are left alone that have rows in a transaction of which nobody can say yet what became of it."""
+"""How long a topic is skipped when it has rows in a transaction whose outcome is not yet known."""
 FOREIGN_S = 600.0
-"""How long transactions that may not be decided here are left to their own producers, and to their checks."""
+"""How long a transaction that this client may not decide is left to its own producer and to checks."""
 LEAVE_S = 1.0
-"""For giving the turn back."""
+"""The timeout for releasing the lease."""
 
 
 class Halves(Protocol):
-    """What of the client's runtime a relay uses."""
+    """The part of the client's runtime that the relay uses."""
 
     async def rolled_back(self, handles: Sequence[HalfHandle]) -> None:
-        """Say that these certainly do not commit."""
+        """Send rollbacks for these half messages."""
 
     async def left_to_check(self, handles: Sequence[HalfHandle]) -> None:
-        """Nobody here knows whether they commit."""
+        """Leave these half messages to the check."""
 
 
 class Relay:
-    """Belongs to the engine's loop."""
+    """The relay of one client. Runs on the engine's loop."""
 
     def __init__(
         self, engine: Engine, checker: Checker, outbox: Outbox, halves: Halves, cleaner: MarkerCleaner
@@ -83,29 +82,29 @@ class Relay:
         self._owner = secrets.token_hex(16)
         self._joint = JointPreparing(engine, relayed)
         self._rows_max = rows.ROWS_MAX
-        """So many rows are shipped at once: fewer after a refusal, to find the row that it means."""
+        """The shipment size. It is halved after a rejection, to isolate the offending row."""
         self._failed = False
-        """True if the service failed the last shipment: perhaps one shard of several did."""
+        """Whether the last shipment failed at the service, perhaps on only one of its shards."""
         self._resting: dict[str, float] = {}
-        """Topics that are left alone, and until when (loop time)."""
+        """Skipped topics, each with the loop time at which it is tried again."""
         self._left_until: dict[str, float] = {}
-        """Topics with transactions that may not be decided here, and until when (loop time) others may do it."""
+        """Topics with transactions that this client may not decide, each with the loop time until which others may."""
         self._idle_s = 0.0
-        """How long to wait for the next look, longer each time that nothing is to be done here."""
+        """The current poll interval. It doubles while there is nothing to do."""
         self._wake = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to ship."""
+        """Start the relay task."""
         if self._task is None:
             self._task = asyncio.create_task(self._run())
 
     def wake(self) -> None:
-        """There may be something to ship."""
+        """Poll now: there may be new rows."""
         self._wake.set()
 
     async def close(self) -> None:
-        """Stop, and let the next have the turn. What was under way is found by it, or by the check."""
+        """Stop and release the lease. The next relay or the check completes an interrupted shipment."""
         if self._task is None:
             return
         self._task.cancel()
@@ -113,8 +112,8 @@ class Relay:
         try:
             async with asyncio.timeout(LEAVE_S):
                 await self._checker.run(lambda _dialect: rows.leave(self._outbox.group, self._owner))
-        except Exception as error:  # noqa: BLE001 - whatever a driver raises: the turn ends by itself, too
-            log.info("The turn to ship the outbox was not given back: %s: %s", type(error).__name__, error)
+        except Exception as error:  # noqa: BLE001 - the lease also expires by itself
+            log.info("The outbox relay's lease could not be released: %s: %s", type(error).__name__, error)
 
     async def _run(self) -> None:
         while True:
@@ -125,18 +124,20 @@ class Relay:
                 log.info("The outbox cannot be shipped now: %s", error)
                 self._failed = True
                 goes_on = False
-            except Exception as error:  # noqa: BLE001 - whatever a driver raises, it is tried again
+            except Exception as error:  # noqa: BLE001 - any driver error is retried
                 level = logging.WARNING if is_refusal(error) else logging.INFO
-                log.log(level, "The outbox cannot be shipped from now: %s: %s", type(error).__name__, error)
+                log.log(
+                    level, "The outbox cannot be shipped from the database now: %s: %s", type(error).__name__, error
+                )
                 goes_on = False
             if not goes_on:
                 await self._pause()
 
     async def _pause(self) -> None:
-        """Wait until something may have come.
+        """Wait for new rows or the next poll.
 
-        While a topic cannot be reached its rows come with every commit, and are no reason to hurry: those of the others
-        wait with them, for a second.
+        While a topic is unavailable, every commit adds rows for it, so wake-ups are ignored. Rows of other topics then
+        wait for up to a second too.
         """
         if not self._outbox.reaches_all:
             await asyncio.sleep(jitter(PAUSE_S))
@@ -149,7 +150,7 @@ class Relay:
             pass
 
     async def turn(self) -> bool:
-        """Do one step, and tell whether there may be more at once. Raises TallyError, and the driver's error."""
+        """Do one round of work and return whether to continue at once. Raises TallyError or a driver error."""
         group = self._outbox.group
         looks = self._failed or not self._outbox.reaches_all
         held_back = await self._learn_leaders() if looks else frozenset()
@@ -165,17 +166,18 @@ class Relay:
         if turn is not None and turn.rows:
             return await self._ship(turn, held_back)
         if looks:
-            # Nothing is shipped here, the outbox being empty or another relay's turn: nothing else will tell.
+            # The outbox is empty or another relay holds the lease, so no shipment will show that the service is back.
             self._failed = False
             self._outbox.reached(held_back)
         return False
 
     async def _learn_leaders(self) -> frozenset[str]:
-        """Learn who leads; return the known topics with a shard that nobody leads. Raises TallyError if none is led.
+        """Refresh the leaders and return the known topics that have a leaderless shard.
 
-        A node that is left alone answers too and stores nothing. Who led before the service went away says nothing
-        either, for a leader that is cut off ends no connection: so this asks with an empty map, and takes over into the
-        client's who leads, and not who does not: that one serves others.
+        Raises TallyError if no shard has a leader: an isolated node answers but cannot store anything. Cached leaders
+        prove nothing either, since a partitioned leader keeps its connections open. So this queries with an empty
+        routing table. It copies the leaders found into the client's table, which other callers share, and removes none
+        from it.
         """
         known = self._engine.routes
         asked = known.emptied()
@@ -197,7 +199,7 @@ class Relay:
             ends = self._engine.loop.time() + STORE_S
             for topic in dict.fromkeys(row.outgoing.topic for row in chosen):
                 try:
-                    # Those that wait for a route come back in any order.
+                    # Resolve all routes first. Messages that wait for a route resume in any order.
                     await self._engine.routes.queue_shards(topic, ends)
                 except UnknownTopic as error:
                     return await self._set_topic_aside(topic, error)
@@ -207,13 +209,13 @@ class Relay:
             return await self._refused(chosen, error)
         except BaseException:
             if stored:
-                # Of none it would be said that rows were written, and this go on without a pause.
+                # With no handles the call would mean "outbox rows were written", and wake this relay in a busy loop.
                 await self._halves.left_to_check(_each_once(stored))
             raise
         self._failed = False
         self._outbox.reached(held_back)
         if not _is_in_order(chosen, stored):
-            # A frame that had to be sent again was overtaken by the one behind it.
+            # A retried frame was overtaken by a later one.
             await self._halves.rolled_back(_each_once(stored))
             self._rows_max = len(chosen) // 2
             return True
@@ -226,16 +228,16 @@ class Relay:
             if shipped:
                 return await self._confirm(stored)
         finally:
-            # Until here a check is told that it is not known yet: it would decide in an order of its own. Where only
-            # the answer to COMMIT was lost the rows say so, to the next turn.
+            # Until now checks were answered UNKNOWN, since they would commit in arbitrary order. If only the reply to
+            # COMMIT was lost, the next round finds the transaction ids in the rows.
             await self._halves.left_to_check(_each_once(stored))
         await self._halves.rolled_back(_each_once(stored))
         return False
 
     def _by_shard(self, chosen: Sequence[Row]) -> list[list[Row]]:
-        """Return the rows of each shard, in their order; those without a key by topic, for they go to one queue of it.
+        """Group the rows by shard, in order. Rows without a key are grouped by topic, since they go to one queue.
 
-        None over several shards: it would wait for each of them.
+        No group spans shards: it would have to wait for each of them.
         """
         shards: dict[int | str, list[Row]] = {}
         for row in chosen:
@@ -245,10 +247,10 @@ class Relay:
         return list(shards.values())
 
     async def _store(self, those: Sequence[Row], stored: dict[int, HalfHandle]) -> None:
-        """Store rows as one transaction, or each as its own where the service does not know such ones everywhere."""
+        """Store the rows as one transaction, or as one each if some node does not support that."""
         deadline = self._engine.loop.time() + STORE_S
         messages = [row.outgoing for row in those]
-        # The first one stands for all of them when somebody asks: it must have room for the mark.
+        # A check sees only the first message, so that one must have space for the outbox header.
         may_be_joint = len(those) > 1 and is_relayed(relayed(messages[0]))
         joint = await self._joint.prepare(messages, deadline) if may_be_joint else None
         if joint is not None:
@@ -261,22 +263,24 @@ class Relay:
         await _all([store(row) for row in those])
 
     async def _refused(self, chosen: Sequence[Row], error: TallyError) -> bool:
-        """The service said no, or nothing in time: fewer go at once, which finds the row that it means."""
+        """Handle a failed shipment: halve the shipment size, and set a row aside once it is rejected alone."""
         self._rows_max = max(1, len(chosen) // 2)
         if error.retryable:
             raise error
         if isinstance(error, UnknownTopic):
-            # Which one it is, the next turn finds out when it asks where they are.
+            # The next round finds the missing topic when it resolves the routes again.
             for row in chosen:
                 self._engine.routes.forget_topic(row.outgoing.topic)
         if len(chosen) > 1:
             return True
-        log.error("A message of topic %s stays in the outbox, for it is refused: %s", chosen[0].outgoing.topic, error)
+        log.error(
+            "A message of topic %s stays in the outbox because it was refused: %s", chosen[0].outgoing.topic, error
+        )
         await self._set_aside([chosen[0].number], error)
         return True
 
     async def _confirm(self, stored: dict[int, HalfHandle]) -> bool:
-        """Send the decisions, of each queue in the order of its halves; rows whose transaction is decided go."""
+        """Send the commits, in stored order within each queue, and delete the rows of the committed transactions."""
         decided: list[str] = []
 
         async def decide(batches: Sequence[Sequence[HalfHandle]]) -> None:
@@ -296,14 +300,14 @@ class Relay:
         except AlreadyCommitted:
             pass
         except HandleExpired:
-            # Its marker stays, for the sake of a check that may come all the same.
+            # Keep the marker, in case a check still arrives.
             return
         self._cleaner.confirmed(handle.id)
 
     async def _settle(self, turn: Turn) -> bool:
-        """Find out about rows that somebody shipped and did not see to the end.
+        """Resolve rows that a relay shipped but did not confirm.
 
-        While nobody can say, what is behind them in their topics waits, and nothing else.
+        While an outcome is unknown, only later rows of the same topics wait.
         """
         decided: list[str] = []
         try:
@@ -313,11 +317,11 @@ class Relay:
                 try:
                     await self._settle_one(identity)
                 except UnknownTransaction:
-                    # Forgotten an hour after it was decided; its marker says how.
+                    # The service forgets a transaction an hour after its decision. The marker shows that it committed.
                     pass
                 except AlreadyRolledBack as error:
-                    # By an operator, or by a check that found no marker: the business behind its rows is done all the
-                    # same, so they stay for somebody to look at.
+                    # An operator rolled it back, or a check that found no marker. The application's work did commit, so
+                    # the rows are kept for inspection.
                     log.error("Transaction %s of the outbox was rolled back in the service; its rows stay", identity)
                     await self._set_aside(numbers, error, identity)
                     continue
@@ -341,7 +345,7 @@ class Relay:
         request = admin_pb2.GetTransactionRequest(transaction_id=message_id_bytes(identity))
         reply = await self._engine.call_any(ADMIN + "GetTransaction", request, admin_pb2.GetTransactionReply, ASK_S)
         if reply.transaction.state == admin_pb2.TRANSACTION_STATE_COMMITTED:
-            # To decide it again may be refused: it may be of a relay with another certificate.
+            # Do not send the commit again: that may be rejected if the relay that shipped it had another certificate.
             self._cleaner.confirmed(identity)
         else:
             await self._decide(handle_of(reply.transaction, identity))
@@ -352,7 +356,7 @@ class Relay:
     async def _set_topic_aside(self, topic: str, error: TallyError) -> bool:
         group = self._outbox.group
         count = await self._checker.run_in_time(lambda dialect: rows.set_topic_aside(dialect, group, topic, error.name))
-        log.error("%d messages of topic %s stay in the outbox, for they are refused: %s", count, topic, error)
+        log.error("%d messages of topic %s stay in the outbox because they were refused: %s", count, topic, error)
         return True
 
     async def _delete(self, identities: Sequence[str]) -> None:
@@ -361,7 +365,7 @@ class Relay:
 
 
 def _is_in_order(chosen: Sequence[Row], stored: Mapping[int, HalfHandle]) -> bool:
-    """Tell whether the halves of each key lie in the order of its rows."""
+    """Return whether the half messages of each key were stored in row order."""
     last: dict[tuple[str, bytes], tuple[int, int, int]] = {}
     for row in chosen:
         half = stored[row.number]
@@ -375,12 +379,12 @@ def _is_in_order(chosen: Sequence[Row], stored: Mapping[int, HalfHandle]) -> boo
 
 
 def _each_once(stored: Mapping[int, HalfHandle]) -> list[HalfHandle]:
-    """Return the halves that rows are stored as, several perhaps as one."""
+    """Return the distinct handles. Several rows may share one."""
     return list({half.id: half for half in stored.values()}.values())
 
 
 def _by_queue(halves: Sequence[HalfHandle]) -> list[list[list[HalfHandle]]]:
-    """Return the halves of each half batch, for each queue in the order of its half batches; one is decided at once."""
+    """Group handles by queue and then by half batch, in stored order. One half batch is decided atomically."""
     queues: dict[tuple[int, int], dict[tuple[int, int], list[HalfHandle]]] = {}
     for half in sorted(halves, key=lambda half: (half.index, half.batch, half.bit)):
         batches = queues.setdefault((half.shard, half.queue), {})
@@ -389,7 +393,7 @@ def _by_queue(halves: Sequence[HalfHandle]) -> list[list[list[HalfHandle]]]:
 
 
 async def _all(work: Sequence[Awaitable[None]]) -> None:
-    """Let all of it end, then raise the first error: what has begun is to be known."""
+    """Wait for all awaitables and only then raise the first error, so that every result is recorded."""
     for result in await asyncio.gather(*work, return_exceptions=True):
         if isinstance(result, BaseException):
             raise result

@@ -1,4 +1,4 @@
-"""A session stream to every node: by it the service finds somebody to ask, without a port open in this process."""
+"""Keeps a session stream open to every node. Checks arrive on it, so the client needs no listening port."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ Stream = OpenStream[messaging_pb2.SessionReply]
 
 ANSWERS_AT_ONCE = 4
 CHECKS_MAX = 32
-"""Checks that each node may have open here: answering sets the pace, whatever waits in the service."""
+"""The most unanswered checks that one node may send. This is the backpressure on the service's backlog."""
 WAITING_MAX = 256
-"""Checks of one session that wait for their turn; more are answered UNKNOWN at once and come again."""
+"""The most queued checks per session. Further ones are answered UNKNOWN at once, and the service repeats them."""
 LATE_S = 25.0
-"""After 30 s without an answer the service may ask again: what waited so long for its turn here is not looked at."""
+"""A check that was queued for this long is answered UNKNOWN, since the service may repeat it after 30 s."""
 
 
 class Sessions:
-    """Belongs to the engine's loop."""
+    """The check sessions of one client. Runs on the engine's loop."""
 
     def __init__(self, engine: Engine, checks: Checks) -> None:
         self._engine = engine
         self._checks = checks
         self._turn = asyncio.Semaphore(ANSWERS_AT_ONCE)
-        # Apart from them: a database that hangs keeps those who ask it, and a function those who ask that.
+        # A separate limit, so that a hung database does not block check functions, nor the reverse.
         self._turn_of_functions = asyncio.Semaphore(ANSWERS_AT_ONCE)
         self._opened: set[str] = set()
         self._changed = asyncio.Event()
@@ -43,15 +43,15 @@ class Sessions:
         engine.on_new_instance = self._per_node.restart
 
     def start(self) -> None:
-        """Open them."""
+        """Open the sessions."""
         self._per_node.start()
 
     async def close(self) -> None:
-        """Close them."""
+        """Close the sessions."""
         await self._per_node.close()
 
     async def wait_until_open(self) -> None:
-        """Return once there is a session at one node at least."""
+        """Wait until at least one node has accepted a session."""
         while not self._opened:
             self._changed.clear()
             await self._changed.wait()
@@ -95,10 +95,10 @@ class Sessions:
     async def _answer(self, stream: Stream, check: messaging_pb2.Check) -> None:
         asked = self._engine.loop.time()
         async with self._turn_of_functions if self._checks.is_for_function(check) else self._turn:
-            # What waited for too long comes again, and perhaps is here already: what is behind it is fresher.
+            # A stale check will be repeated and may already be queued again. Skip it in favour of newer ones.
             is_late = self._engine.loop.time() - asked > LATE_S
             commit, roll_back = (0, 0) if is_late else await self._checks.answer(check)
-        # A stream that broke meanwhile is seen by its reader; the check comes again.
+        # The reader notices a broken stream, and the service repeats the check.
         with contextlib.suppress(*BROKEN):
             await self._say(stream, check.check, commit, roll_back)
             self._checks.confirm(check, commit)

@@ -1,7 +1,7 @@
-"""The only door to grpclib: calls and streams to one node, over one HTTP/2 connection.
+"""The grpclib adapter: calls and streams to one node over one HTTP/2 connection.
 
-grpclib and not grpcio: grpcio's threads and locks do not survive a fork, and this package must. Tried with 1.85.1:
-every forked child hangs, or with GRPC_ENABLE_FORK_SUPPORT=1 those that forked during a call. grpclib is as fast here.
+The client must survive a fork, and grpcio's threads and locks do not. With grpcio 1.85.1 every forked child hangs or,
+with GRPC_ENABLE_FORK_SUPPORT=1, those forked during a call. grpclib is just as fast for this workload.
 """
 
 from __future__ import annotations
@@ -54,15 +54,15 @@ ADMIN = "/tallymq.v1.Admin/"
 HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 
 OPEN_TIMEOUT_S = 10.0
-"""For opening a stream. grpclib waits for room to write, and does not hear of it where the connection is lost then."""
+"""The timeout for opening a stream. grpclib does not notice a lost connection while it waits for buffer space."""
 WINDOW_BYTES = 16 * 1024 * 1024
-"""Flow control: room for a few of the largest replies on one connection."""
+"""The HTTP/2 flow-control window: enough for a few of the largest replies."""
 PINGS_PER_CALL = 2
 """With gRPC's default policy, which nodes of release 0.1.0 have, a server drops a client at its fourth ping since the
 server last answered a call. A health check after every second ping resets that count."""
 
 BROKEN = (OSError, StreamTerminatedError, ProtocolError, Http2Error, TimeoutError, asyncio.IncompleteReadError)
-"""What a lost connection looks like."""
+"""The exceptions that mean a lost connection."""
 
 
 class Unreachable(ConnectionError):
@@ -74,7 +74,7 @@ class _Encoded(Protocol):
 
 
 class _Codec(CodecBase):
-    """Takes bytes as they are, so that a frame is encoded once however often it is sent."""
+    """Passes bytes through unchanged, so that a frame is encoded once however often it is retried."""
 
     __content_subtype__ = "proto"
 
@@ -86,7 +86,7 @@ class _Codec(CodecBase):
 
 
 def _keep_alive(connection: socket.socket) -> None:
-    """Let the system find a peer that is gone without a word: after about 25 s."""
+    """Enable TCP keepalive, which detects a dead peer after about 25 s."""
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3), ("TCP_USER_TIMEOUT", 25_000)):
         if hasattr(socket, option):
@@ -209,8 +209,8 @@ class _Connection(Channel):
             try:
                 self._protocol.connection._connection.get_next_available_stream_id()
             except NoAvailableStreamIDError:
-                # HTTP/2 numbers the calls of a connection, 2^30 at most: with a thousand a second that is 12 days.
-                self._protocol.processor.close("The connection has no number left for another call")
+                # An HTTP/2 connection has 2^30 stream ids: 12 days at 1,000 calls per second.
+                self._protocol.processor.close("The connection has run out of stream ids")
         if not self._connected:
             if self.connecting is None or self.connecting.done():
                 self.trouble = self.trouble or self._describe("no answer")
@@ -260,25 +260,26 @@ class _Connection(Channel):
 
 
 class Credentials:
-    """The TLS files, as they are when a connection is made: certificates are renewed while programs run."""
+    """The TLS context, reloaded when its files change, because certificates are renewed while programs run."""
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
         self._content: list[bytes] = []
-        # What cannot be read the context says. Read before it is made: what is renewed meanwhile is found to be new.
+        # Read the files before building the context, so that a renewal in between is detected later. ssl_context()
+        # reports unreadable files.
         with contextlib.suppress(OSError):
             self._content = self._read()
         self._context = ssl_context(tls)
 
     def context(self) -> ssl.SSLContext:
-        """Return what the files say; where they cannot be used, as while they are being written, what they said."""
+        """Return the current context. Keep the previous one if the files are unusable, as they are in mid-write."""
         try:
             content = self._read()
             if content != self._content:
                 self._context = ssl_context(self._tls)
                 self._content = content
         except (OSError, ConfigurationError) as error:
-            log.warning("The TLS files cannot be used now; connections are made with what they said before: %s", error)
+            log.warning("The TLS files cannot be used now; connections use their previous contents: %s", error)
         return self._context
 
     def _read(self) -> list[bytes]:
@@ -287,7 +288,7 @@ class Credentials:
 
 
 def ssl_context(tls: Tls) -> ssl.SSLContext:
-    """Return the context for these files. Raises ConfigurationError that names what cannot be read."""
+    """Build the TLS context. Raises ConfigurationError if a file cannot be used."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["h2"])
@@ -301,7 +302,7 @@ def ssl_context(tls: Tls) -> ssl.SSLContext:
 
 
 def error_of_status(error: GRPCError) -> TallyError:
-    """Return our exception for a gRPC status: by its details if the service sent them, else by its code."""
+    """Convert a gRPC status to a TallyError, by its error details if present and otherwise by its code."""
     for detail in error.details or ():
         if isinstance(detail, error_details_pb2.ErrorInfo) and detail.domain == "tallymq":
             facts = detail.metadata
@@ -330,7 +331,7 @@ class OpenStream(Generic[Reply]):
         self._stream = stream
 
     async def write(self, message: bytes | Protobuf) -> None:
-        """Send one message; waits while the other side does not read."""
+        """Send one message, waiting for flow control."""
         await self._stream.send_message(message)
 
     async def end(self) -> None:
@@ -348,11 +349,11 @@ class OpenStream(Generic[Reply]):
 
 
 class NodeChannel:
-    """One node's address. Connects when first used and again after the connection was lost.
+    """The channel to one address. It connects on first use and reconnects after a loss.
 
-    By then a node of another cluster may have the address, with topics and groups of the same names: messages would go
-    there and come from there, and our database would be asked what became of its transactions. So each call says which
-    cluster it is for: whatever is known of a connection, a proxy may keep it while the node behind it is replaced.
+    After a reconnect the address may belong to another cluster with the same topic and group names. The client would
+    then exchange messages with it and answer its checks from the wrong database. So every call names its cluster.
+    Checking once per connection is not enough: a proxy can keep the connection while the node behind it is replaced.
     """
 
     def __init__(self, address: str, credentials: Credentials | None, channels: Channels) -> None:
@@ -361,7 +362,7 @@ class NodeChannel:
         self._channel = _Connection(address, credentials, "" if address in channels.seeds else ADVERTISE_HINT)
 
     async def unary(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
-        """Make one call. Raises TallyError: Unavailable where it was not sent, OutcomeUnknown where no answer came."""
+        """Make one call. Raises TallyError: Unavailable if it was not sent, OutcomeUnknown if it was not answered."""
         was_connected = False
         try:
             async with asyncio.timeout(timeout_s):
@@ -386,7 +387,7 @@ class NodeChannel:
 
     @asynccontextmanager
     async def stream(self, path: str, reply_type: type[Reply]) -> AsyncIterator[OpenStream[Reply]]:
-        """Open a stream; leaving ends it. Raises one of BROKEN."""
+        """Open a stream for the duration of the block. Raises one of BROKEN."""
         await self._channel.__connect__()
         request = self._request(path, Cardinality.STREAM_STREAM, bytes, reply_type)
         try:
@@ -396,7 +397,7 @@ class NodeChannel:
                 try:
                     yield OpenStream(stream)
                 finally:
-                    # What else it brings is of no interest; without this, leaving would wait for the other side's end.
+                    # Discard further replies. Without the cancel, leaving would wait for the server to end the stream.
                     with contextlib.suppress(*BROKEN):
                         await stream.cancel()
         except GRPCError as error:
@@ -414,9 +415,9 @@ class NodeChannel:
         self._channel.close()
 
     def abandon(self) -> None:
-        """In a forked child: let go of the parent's connection without a word to the other side.
+        """In a forked child, drop the parent's connection without sending anything.
 
-        Only this process's copy of the socket is closed; otherwise the service would think a parent that died is alive.
+        The child's copy of the socket must be closed, or the service would not notice when the parent dies.
         """
         for protocol in self._channel.live:
             protocol.abandon()
@@ -426,7 +427,7 @@ class Channels:
     """The channels of one engine, by address."""
 
     cluster = ""
-    """Name of the cluster that they are to lead to: the one told, else that of the first node that answers."""
+    """The expected cluster name: the configured one, or else that of the first node that answers."""
     _connections: Collection[_Connection] = ()
 
     def __init__(self, tls: Tls | None, cluster: str = "", seeds: Collection[str] = ()) -> None:
@@ -449,19 +450,19 @@ class Channels:
         return {each.address: each.trouble for each in self._connections if each.trouble}
 
     def keep_to(self, cluster: str) -> None:
-        """Take note of whose node answers. Raises Refused if another is meant, which nodes of earlier builds do not."""
+        """Record the cluster that answered. Raises Refused for a wrong one, since older nodes do not check it."""
         if self.cluster not in ("", cluster):
-            raise refusal_error("OTHER_CLUSTER", f"It is a node of {cluster!r}, and {self.cluster!r} is meant.")
+            raise refusal_error("OTHER_CLUSTER", f"The node belongs to cluster {cluster!r}, not to {self.cluster!r}.")
         self.cluster = cluster
 
     def watch(self, is_settled: Callable[[int], bool]) -> None:
-        """Let a broker in memory ask whether the client still has something to do; a service never asks."""
+        """Register an idleness probe. Only the in-memory broker uses it."""
 
     def passed(self, step: str) -> None:
-        """Note how far a transaction has come. Raises SimulatedCrash where a test asked a broker in memory for it."""
+        """Report that a transaction has passed a step. The in-memory broker may raise SimulatedCrash here."""
 
     def close(self) -> None:
-        """Close all."""
+        """Close all channels."""
         for channel in self._channels.values():
             channel.close()
         self._channels.clear()

@@ -1,18 +1,18 @@
-"""The service's time, told with its answers and carried on by a steady clock: this machine's own time may be wrong."""
+"""An estimate of the service's clock, from its replies and the monotonic clock. The local wall clock may be wrong."""
 
 from __future__ import annotations
 
 import time
 
 DIFFERENT_MS = 1_000
-"""What is less is the time an answer took."""
+"""A smaller change of the offset is attributed to network latency."""
 
 
 class ServiceClock:
-    """Unix milliseconds as the service has them; until it has told them, as this machine has them.
+    """The service's time in Unix milliseconds. It is the local time until a node has reported its own.
 
-    The leader of a shard, which compares deadlines, tells its time when it refuses one; any node tells its own with a
-    route. Once a leader had to correct it, what other nodes tell is no longer believed.
+    Any node reports its time in a route reply. A shard leader, which enforces deadlines, reports its time when it
+    rejects one. After a leader has corrected the clock, route replies are ignored.
     """
 
     def __init__(self) -> None:
@@ -21,23 +21,23 @@ class ServiceClock:
 
     @property
     def ahead_ms(self) -> int:
-        """How far it is ahead of the steady clock, whose beginning is arbitrary."""
+        """The offset from the monotonic clock, whose origin is arbitrary."""
         if self._told_ahead_ms is not None:
             return self._told_ahead_ms
         return time.time_ns() // 1_000_000 - _steady_ms()
 
     def told(self, time_ms: int, *, by_leader: bool) -> None:
-        """The service told its time just now; 0 where its version does not tell it."""
+        """Record the time that a node just reported. 0 means that its version does not report one."""
         if time_ms and (by_leader or not self._by_leader):
             self._told_ahead_ms = time_ms - _steady_ms()
             self._by_leader = self._by_leader or by_leader
 
     def deadline_ms(self, ahead_ms: int, in_s: float) -> int:
-        """Return the time in `in_s` seconds, where the clock is ahead by `ahead_ms`."""
+        """Return the service's time `in_s` seconds from now, given the offset `ahead_ms`."""
         return ahead_ms + _steady_ms() + round(in_s * 1000)
 
     def differs(self, ahead_ms: int) -> bool:
-        """Return whether the clock was set since it was `ahead_ms` ahead."""
+        """Return whether the offset has been corrected since it was `ahead_ms`."""
         return abs(self.ahead_ms - ahead_ms) > DIFFERENT_MS
 
 

@@ -1,4 +1,4 @@
-"""Keeps one task for each node of the cluster, however the cluster changes."""
+"""Runs one task per cluster node, and follows membership changes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ WARN_EVERY_S = 300.0
 
 
 class PerNode:
-    """Runs `serve(address)` for every node, again after a pause whenever it ended or failed."""
+    """Runs `serve(address, opened)` for every node, and restarts it with backoff. `opened()` resets the backoff."""
 
     def __init__(self, routes: Routes, serve: Callable[[str, Callable[[], None]], Awaitable[None]], what: str) -> None:
         self._routes = routes
@@ -33,17 +33,17 @@ class PerNode:
         self._watcher: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin."""
+        """Start watching the cluster's nodes."""
         self._watcher = asyncio.create_task(self._watch())
 
     def restart(self) -> None:
-        """End what runs, so that it is opened anew."""
+        """Cancel the running tasks. The watcher starts new ones."""
         for task in self._tasks.values():
             task.cancel()
         self._tasks.clear()
 
     async def close(self) -> None:
-        """End all."""
+        """Stop all tasks."""
         tasks = [task for task in (self._watcher, *self._tasks.values()) if task is not None]
         for task in tasks:
             task.cancel()
@@ -59,7 +59,7 @@ class PerNode:
                     await self._routes.refresh()
                     fresh_until = loop.time() + FRESH_S
                 except TallyError as error:
-                    log.info("No node could be asked for the cluster's nodes: %s", error)
+                    log.info("The list of the cluster's nodes could not be fetched: %s", error)
                 wanted = self._routes.node_addresses()
             for address in wanted - self._tasks.keys():
                 self._tasks[address] = asyncio.create_task(self._keep(address))
@@ -89,7 +89,7 @@ class PerNode:
             except Exception:
                 log.exception("%s at %s failed", self._what, address)
                 problem = "failed"
-            log.info("%s at %s: %s; opened again soon", self._what, address, problem)
+            log.info("%s at %s: %s; reconnecting", self._what, address, problem)
             await asyncio.sleep(backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX))
             retry += 1
 

@@ -1,4 +1,4 @@
-"""Where topics, shards and nodes are, as far as this process knows: asked for, learnt from refusals, kept fresh."""
+"""The client's routing table of topics, shard leaders and nodes, updated from Route calls and NOT_LEADER errors."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ FRESH_S = 30.0
 PAUSE_S_MIN = 0.05
 PAUSE_S_MAX = 1.0
 HEARD_S_MAX = 5.0
-"""After so long without a question nobody knows whether a shard was without a leader all the time."""
+"""After this long without a report, a shard may have had a leader in between, so its leaderless period restarts."""
 UNKNOWN_TOPIC_ASKS = 3
-"""A topic just made may be unknown to the node asked first."""
+"""A new topic may not have reached the first node that is asked."""
 
 
 class Leaderless:
-    """A shard that nobody is said to lead: since when, and how often the nodes, asked in turn, have said so."""
+    """Tracks a shard without a leader: since when, and how many route replies have confirmed it."""
 
     def __init__(self, now: float) -> None:
         self.since = self.heard = now
@@ -36,7 +36,7 @@ class Leaderless:
 
 
 class Routes:
-    """The map. Belongs to the engine's loop."""
+    """The routing table. Runs on the engine's loop."""
 
     def __init__(self, seeds: tuple[str, ...], channels: Channels) -> None:
         self.clock = ServiceClock()
@@ -44,15 +44,15 @@ class Routes:
         self._channels = channels
         self._last_good = ""
         self._problems: dict[str, str] = {}
-        """Why nodes gave no answer, by address, since one of them did."""
+        """The error from each address since the last successful refresh."""
         self._has_warned = False
-        """Whether the log says that nodes of another cluster answer, and none of ours."""
+        """Whether the warning that only another cluster's nodes answer has been logged."""
         self._asking: asyncio.Task[None] | None = None
         self._closed = False
         self._wanted: dict[str, None] = {}
-        """Topics that are asked about first: one question has no room for all of a client that has thousands."""
+        """Topics to request first. One request cannot hold all topics of a client that has thousands."""
         self._denied: set[str] = set()
-        """Topics that the last answer knew nothing of."""
+        """Requested topics that the last reply did not contain."""
         self.addresses: dict[str, str] = {}
         """Where this client reaches each node, by name."""
         self._replaced: dict[str, str] = {}
@@ -64,25 +64,25 @@ class Routes:
         self._terms: dict[int, int] = {}
         self.topics: dict[str, tuple[int, ...]] = {}
         self.ordered_by_key: frozenset[str] = frozenset()
-        """Those of `topics` whose messages must have keys."""
+        """The key-ordered topics, whose messages must have a key."""
 
     def node_addresses(self) -> frozenset[str]:
-        """Return the client addresses of all known nodes; before the first answer, none."""
+        """Return the client addresses of all known nodes. Empty before the first reply."""
         return frozenset(self.addresses.values())
 
     def emptied(self) -> Routes:
-        """Return a map that knows whom to ask, and nothing of who leads."""
+        """Return a new table with the same node addresses but no leaders or topics."""
         made = Routes(self._seeds, self._channels)
         made.addresses, made._replaced, made._has_warned = self.addresses, self._replaced, self._has_warned
         return made
 
     def known(self) -> list[str]:
-        """Return every address that may be asked."""
+        """Return the seed addresses and those of all known nodes."""
         return sorted({*self._seeds, *self.addresses.values()})
 
     @property
     def trouble(self) -> str:
-        """Which nodes do not answer and why, as the end of a message; empty if there are none."""
+        """A suffix for error messages that lists the unreachable nodes and why. Empty if there are none."""
         in_use = self.node_addresses() or self._seeds
         problems = {address: why for address, why in self._channels.troubles().items() if address in in_use}
         problems |= self._problems
@@ -93,7 +93,7 @@ class Routes:
         return self._replaced.get(advertised) or without_wildcard(advertised, self._last_good or self._seeds[0])
 
     def learn_leader(self, shard: int, address: str) -> None:
-        """A refusal named the leader ("" if it did not know)."""
+        """Record the leader named in a NOT_LEADER error. An empty address means that it is unknown."""
         if address:
             self._led(shard, self.reachable(address))
         else:
@@ -101,7 +101,7 @@ class Routes:
             self._not_led(shard, asks=0)
 
     def forget_node(self, address: str) -> None:
-        """Its stream broke. It may be gone for good: whoever sent there would wait until that is noticed."""
+        """Forget the shards that a node leads, after its stream broke. It may be dead, and frames to it would hang."""
         self.leaders = {shard: leader for shard, leader in self.leaders.items() if leader != address}
 
     def _led(self, shard: int, address: str) -> None:
@@ -117,11 +117,11 @@ class Routes:
         known.asks += asks
 
     def forget_topic(self, topic: str) -> None:
-        """What was known of the topic is wrong; it is asked for when next needed."""
+        """Drop a stale route. It is fetched again on next use."""
         self.topics.pop(topic, None)
 
     async def queue_shards(self, topic: str, deadline: float) -> tuple[int, ...]:
-        """Return the shard of each queue, asking until `deadline` (loop time).
+        """Return the shard of each of a topic's queues, retrying until `deadline` (loop time).
 
         Raises UnknownTopic, Unavailable or ClosedError.
         """
@@ -138,20 +138,21 @@ class Routes:
                 problem = error
             if topic in self.topics:
                 break
-            # It may have been forgotten again since the answer came, for the sake of others that waited for it, too.
+            # Count only a reply that lacked the topic. Another waiter may have dropped the route since the reply came.
             asked += problem is None and topic in self._denied
             if asked >= UNKNOWN_TOPIC_ASKS:
                 raise refusal_error("UNKNOWN_TOPIC", f"There is no topic {topic!r}.")
             if loop.time() >= deadline:
-                # A node may wait for a topic that it does not know, each time: whoever else wants it says so again.
+                # A node may wait on every request that names an unknown topic, so stop naming it. Other waiters add it
+                # again.
                 self._wanted.pop(topic, None)
-                raise problem or Unavailable("The topic's place was not found in time.")
+                raise problem or Unavailable("The topic's route was not found in time.")
             await asyncio.sleep(min(backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX), max(0.0, deadline - loop.time())))
             retry += 1
         return self.topics[topic]
 
     async def refresh_by(self, deadline: float) -> None:
-        """As refresh(), until `deadline` (loop time): Unavailable then. The question goes on for others."""
+        """Refresh, or raise Unavailable at `deadline` (loop time). The request continues for other callers."""
         try:
             async with asyncio.timeout_at(deadline):
                 await self.refresh()
@@ -159,33 +160,30 @@ class Routes:
             raise Unavailable(f"No node answered in time, of {', '.join(self.known())}.{self.trouble}") from None
 
     async def refresh(self) -> None:
-        """Ask one node after the other until one answers; callers at the same time share one question.
+        """Ask the nodes in turn until one answers. Concurrent callers share one request.
 
-        Raises TallyError, and ClosedError where close() came before the answer.
+        Raises TallyError, including ClosedError if close() interrupts it.
         """
         if self._closed:
             raise ClosedError("The client is closed.")
         asking = self.refresh_soon()
-        # Not by a shield: where close() ends the question, that would cancel whoever waits for it.
+        # Not asyncio.shield(): when close() cancels the request, that would cancel the waiters too.
         await asyncio.wait([asking])
         if asking.cancelled():
             raise ClosedError("The client was closed before this was sent.")
         asking.result()
 
     def refresh_soon(self, topics: Iterable[str] = ()) -> asyncio.Task[None]:
-        """Ask in the background, if that is not under way; the task of the one question.
-
-        `topics`: those of which it is in question what is known here.
-        """
+        """Start a background refresh unless one is running, and return its task. `topics` are requested first."""
         self._wanted.update(dict.fromkeys(topics))
         if self._asking is None or self._asking.done():
             self._asking = asyncio.create_task(self._refresh())
-            # Whoever waits sees the error; a question nobody waits for any more must not complain.
+            # Retrieve the exception, so that asyncio does not log it when no waiter is left.
             self._asking.add_done_callback(lambda task: task.cancelled() or task.exception())
         return self._asking
 
     async def close(self) -> None:
-        """Ask no more."""
+        """Stop refreshing."""
         self._closed = True
         if self._asking is not None:
             self._asking.cancel()
@@ -213,10 +211,10 @@ class Routes:
                 continue
             self._take(address, reply, names)
             return
-        # A question changes nothing, so for the caller nobody was reached, whatever became of it.
+        # A route request has no side effects, so every failure counts as Unavailable.
         problem = Unavailable(f"No node of the cluster answered.{self.trouble}")
         if found_others and not self._has_warned:
-            # A consumer that waits for messages is told no error, and this may not end by itself.
+            # An idle consumer sees no error, and this condition may persist.
             self._has_warned = True
             log.warning("%s", problem.message)
         raise problem
@@ -231,7 +229,7 @@ class Routes:
         known = self.known()
         random.shuffle(known)
         if self.leaderless or not self.leaders:
-            # The one that answered last may be the one that does not know: who was not asked for longest is next.
+            # The last node to answer may be the one that lacks the leader. Ask the least recently asked first.
             return sorted(known, key=lambda address: self._asked.get(address, 0))
         return list(dict.fromkeys([self._last_good, *known] if self._last_good else known))
 
@@ -262,7 +260,7 @@ class Routes:
         ordered = {topic.topic for topic in reply.topics if topic.ordered_by_key}
         self.ordered_by_key = (self.ordered_by_key - set(names)) | ordered
         for name in names:
-            # Who waits for one that was not found wants it again.
+            # A caller that still waits for a missing topic adds it again.
             self._wanted.pop(name, None)
             if name in found:
                 self.topics[name] = found[name]

@@ -1,4 +1,4 @@
-"""What the client knows of databases: the marker table, the inbox, and one module for each stack.
+"""Database support: the SQL of markers, inbox, key locks and outbox, and one adapter per driver.
 
-A stack's module is imported only when a connection, pool or engine of it is met, so none of them must be installed.
+An adapter is imported only when a connection of its driver is first seen, so no driver needs to be installed.
 """

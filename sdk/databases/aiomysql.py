@@ -1,4 +1,4 @@
-"""aiomysql, for MySQL and MariaDB under asyncio."""
+"""The adapter for aiomysql: MySQL and MariaDB under asyncio."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from tallymq.databases.steps import Rows, Statement, with_style
 
 
 class _QuietCursor(aiomysql.Cursor):  # type: ignore[misc]  # aiomysql ships no types
-    """aiomysql's cursor asks for the warnings of each statement and gives them to Python's `warnings`.
+    """A cursor that does not pass the server's warnings to Python's `warnings`.
 
-    INSERT IGNORE warns of a row that was there, which for us is an answer; a program that runs with `-W error` would
-    fail each message that is delivered again.
+    INSERT IGNORE warns about an existing row, which is an expected result here. Under `-W error` every duplicate
+    delivery would fail.
     """
 
     async def _show_warnings(self, _connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
         pass
 
     def _escape_args(self, values: Sequence[object], connection: Any) -> tuple[str, ...]:  # noqa: ANN401 - the same
-        # For bytes aiomysql 0.3 calls what PyMySQL 1.2 no longer has.
+        # For bytes, aiomysql 0.3 calls a function that PyMySQL 1.2 has removed.
         return tuple(
             escape_item(each, connection.charset) if isinstance(each, bytes) else connection.escape(each)
             for each in values
@@ -49,11 +49,11 @@ class AiomysqlStack:
             return Rows(count, await cursor.fetchall() if cursor.description else ())
 
     def in_transaction(self, connection: Any) -> bool:  # noqa: ANN401 - aiomysql ships no types
-        """Tell by what the server said last; a connection that aiomysql closed, as when cancelled, is in none."""
+        """Use the server's last status. A connection that aiomysql closed, as on cancellation, has no transaction."""
         return not connection.closed and bool(connection.get_transaction_status())
 
     async def begin(self, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
-        """Open one, whatever autocommit is."""
+        """Begin a transaction, regardless of autocommit."""
         await connection.begin()
 
     async def commit(self, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
@@ -73,5 +73,5 @@ _STACK = AiomysqlStack()
 
 
 def stack_for(connection: object) -> Stack:
-    """Return the stack."""
+    """Return the adapter."""
     return _STACK

@@ -41,7 +41,7 @@ class AiosqliteStack:
         return await on_thread(connection, _SQLITE.execute, statement)
 
     def in_transaction(self, connection: aiosqlite.Connection) -> bool | Awaitable[bool]:
-        """Tell whether the program has a transaction open already."""
+        """Return whether a transaction is already open."""
         return connection.in_transaction and on_thread(connection, _SQLITE.in_transaction)
 
     async def begin(self, connection: aiosqlite.Connection) -> None:
@@ -65,5 +65,5 @@ _STACK = AiosqliteStack()
 
 
 def stack_for(connection: object) -> Stack:
-    """Return the stack."""
+    """Return the adapter."""
     return _STACK

@@ -1,6 +1,6 @@
-"""SQLAlchemy's sessions and connections for asyncio, which it has from 2.1 on only where greenlet is installed.
+"""SQLAlchemy's asyncio classes, or placeholders if they cannot be imported.
 
-Where it is not, nobody can have one: so nothing is of these kinds, and blocking sessions need no greenlet.
+From 2.1 on they need greenlet. Without it no instance can exist, and blocking sessions must still work.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ else:
     except ImportError:
 
         class AsyncConnection:
-            """None can be made."""
+            """A placeholder for isinstance()."""
 
         class AsyncSession:
-            """None can be made."""
+            """A placeholder for isinstance()."""
 
         class async_scoped_session:  # noqa: N801 - SQLAlchemy's name
-            """None can be made."""
+            """A placeholder for isinstance()."""
 
         class async_sessionmaker:  # noqa: N801 - SQLAlchemy's name
-            """None can be made."""
+            """A placeholder for isinstance()."""
 
 
 __all__ = ["AsyncConnection", "AsyncSession", "async_scoped_session", "async_sessionmaker"]

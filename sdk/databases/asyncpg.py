@@ -1,4 +1,4 @@
-"""asyncpg."""
+"""The adapter for asyncpg."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ class AsyncpgStack:
     is_async = True
 
     def __init__(self) -> None:
-        # asyncpg's own transaction object, so that users may nest connection.transaction() in ours. By identity: a
-        # pool's proxy takes no weak reference; an entry lives from begin to commit or rollback.
+        # asyncpg's own Transaction objects, so that applications can nest connection.transaction() in ours. Keyed by
+        # id(), since a pool's proxy allows no weak reference. An entry lives from begin to commit or rollback.
         self._transactions: dict[int, Any] = {}
 
     async def own(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
@@ -33,9 +33,9 @@ class AsyncpgStack:
             connection._stmt_cache_enabled = False
 
     async def execute(self, connection: Any, statement: Statement) -> Rows:  # noqa: ANN401 - asyncpg ships no types
-        """Run one statement; the count stands in the status, as in "INSERT 0 1"."""
+        """Run one statement. The row count comes from the status tag, such as "INSERT 0 1"."""
         sql = with_style(statement.sql, "numeric_dollar")
-        # Not by prepare(): that goes past the statements that asyncpg has prepared already.
+        # Not prepare(), which bypasses asyncpg's statement cache.
         if sql.startswith("SELECT") or " RETURNING " in sql:
             rows = await connection.fetch(sql, *statement.parameters)
             return Rows(len(rows), [tuple(row) for row in rows])
@@ -43,17 +43,17 @@ class AsyncpgStack:
         return Rows(int(last) if last.isdecimal() else 0)
 
     def in_transaction(self, connection: Any) -> bool:  # noqa: ANN401 - asyncpg ships no types
-        """Tell whether a transaction is open already; asyncpg says so of one that its connection closed with."""
+        """Return whether a transaction is open. asyncpg still reports one after its connection has closed."""
         return not connection.is_closed() and bool(connection.is_in_transaction())
 
     async def begin(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
-        """Open one."""
+        """Begin a transaction."""
         transaction = connection.transaction()
         await transaction.start()
         self._transactions[id(connection)] = transaction
 
     async def is_undone(self, connection: Any) -> bool:  # noqa: ANN401 - asyncpg ships no types
-        """See Noticing. asyncpg has no rollback(), and begins nothing by itself after a ROLLBACK by hand."""
+        """See DetectsRollback. asyncpg has no rollback(), and begins no new transaction after a manual ROLLBACK."""
         return not self.in_transaction(connection)
 
     async def commit(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
@@ -71,7 +71,7 @@ class AsyncpgStack:
         await connection.close(timeout=5)
 
     def is_ambiguous(self, error: BaseException) -> bool:
-        """Tell by SQLSTATE: constraint violations and serialization failures are certain, a lost connection is not."""
+        """Decide by SQLSTATE. A lost connection is always ambiguous."""
         return not isinstance(error, asyncpg.PostgresError) or errors.is_ambiguous_on_postgresql(error)
 
 
@@ -79,5 +79,5 @@ _STACK = AsyncpgStack()
 
 
 def stack_for(connection: object) -> Stack:
-    """Return the stack."""
+    """Return the adapter."""
     return _STACK

@@ -1,7 +1,7 @@
-"""SQLAlchemy sessions whose commit sends messages.
+"""Sends messages with the commit of SQLAlchemy sessions.
 
-`before_commit`, `after_commit` and `after_soft_rollback` fire for savepoints too. So a message remembers the savepoints
-it was published in; only a savepoint that is rolled back takes its messages along, and only the outermost commit sends.
+`before_commit`, `after_commit` and `after_soft_rollback` also fire for savepoints. So each message records the
+savepoints that it was published in. Rolling one of them back drops the message, and only the outermost commit sends it.
 """
 
 from __future__ import annotations
@@ -31,23 +31,23 @@ from tallymq.databases.sqlalchemy import (
     stack_for,
 )
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
-from tallymq.types import Way
+from tallymq.types import DeliveryPath
 
 log = logging.getLogger("tallymq")
 
 Drive = Callable[[Flow[None]], None]
 
 FLUSHES_MAX = 100
-"""As many as SQLAlchemy makes in a commit before it raises."""
+"""SQLAlchemy's own limit on the flushes of one commit."""
 _AUTOCOMMIT = "tallymq autocommit"
-"""In a session's info: why its transaction, which is open, can send nothing."""
+"""A key of session.info: the error that explains why the open transaction cannot send messages."""
 _ENGINES = "tallymq engines"
-"""In a session's info: those on which its transaction, which is open, has begun, each with its own."""
+"""A key of session.info: the engines on which the open transaction has begun, each with its root transaction."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Published:
-    """A message, the transactions it was published in, innermost first, and how long storing it may take."""
+    """A message, the transactions that it was published in (innermost first), and its timeout."""
 
     outgoing: Outgoing
     within: tuple[SessionTransaction, ...]
@@ -61,13 +61,13 @@ class _Pending:
     root: SessionTransaction
     messages: list[_Published] = field(default_factory=list)
     is_seen_to: bool = False
-    """True once its commit looked for messages: any that came while it goes on would not be sent."""
+    """True once the commit has collected the messages. Later ones need another store."""
     stored: list[Work] = field(default_factory=list)
     within_savepoints: list[Work] = field(default_factory=list)
-    """Stored while a savepoint was open, which may yet take the markers along: only the check can tell."""
+    """Stored while a savepoint was open. That may still roll the markers back, so only the check can decide."""
     is_guarded: bool = False
-    way: Way | None = None
-    """Which way they went, if that has committed."""
+    delivery_path: DeliveryPath | None = None
+    """The delivery path, reported once the transaction has committed."""
     has_committed: bool = False
     crash: SimulatedCrash | None = None
 
@@ -90,7 +90,7 @@ class Binding:
         self._has_warned = False
 
     def listen(self) -> None:
-        """Begin to listen, unless the class is heard already: it was bound before, or one above it was."""
+        """Add the listeners, unless this class or one of its bases is already bound."""
         if issubclass(self._session_class, tuple(self._owner._bound)):
             return
         event.listen(self._session_class, "after_begin", self._once(self._after_begin))
@@ -101,7 +101,7 @@ class Binding:
         event.listen(self._session_class, "after_transaction_end", self._once(self._after_transaction_end))
 
     def _once(self, listener: Callable[..., None]) -> Callable[..., None]:
-        """Leave out the sessions that another class was bound for before: what is heard twice would be sent twice."""
+        """Make a listener skip sessions that an earlier binding covers. Their messages would be sent twice."""
 
         def hear(session: Session, *others: Any) -> None:  # noqa: ANN401 - each event has its own
             if next((each for each in self._owner._bound if isinstance(session, each)), None) is self._session_class:
@@ -114,7 +114,7 @@ class Binding:
 
     def _after_begin(self, session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
         session.info.setdefault(_ENGINES, {})[connection.engine] = connection.get_transaction()
-        # Other engines of the session may commit by themselves, as some do that are only read.
+        # The session's other engines may use autocommit, as read-only ones often do.
         if _is_for_markers(session, connection):
             try:
                 need_transactions(connection)
@@ -132,57 +132,60 @@ class Binding:
         pending = self._pending(session) or _new_pending(self._owner, session)
         pending.is_seen_to = False
         if pending.messages:
-            # SQLAlchemy would release them now in any case. Only those: a listener may open another for each that ends.
+            # SQLAlchemy would release these savepoints now anyway. Iterate a snapshot: a listener may open a new one
+            # for each that ends.
             for savepoint in _open_transactions(session)[:-1]:
                 savepoint.commit()
-            # The markers come last: a check that comes now waits for as short as can be. And hooks may publish.
+            # Flush first: hooks may publish, and writing the markers last keeps a concurrent check's wait short.
             _flush_all(session)
             self._store(session, pending)
-        # Without messages the flush is left to SQLAlchemy: other listeners of this event look at what is not flushed.
+        # Without messages, leave the flush to SQLAlchemy: other listeners of this event inspect unflushed objects.
         pending.is_seen_to = True
 
     def _after_flush(self, session: Session, _context: object) -> None:
-        """Store what hooks published while the commit itself flushed: there is no later event before it."""
+        """Store what hooks published during the commit's own flush. No later event precedes COMMIT."""
         pending = self._pending(session)
         if pending is not None and pending.is_seen_to and _is_busy(pending.root):
             self._store(session, pending)
 
     def _store(self, session: Session, pending: _Pending) -> None:
-        """Store what was published since the last time; a commit that is tried again finds the rest stored."""
+        """Store the messages published since the last call. A retried commit does not store the earlier ones again."""
         if not pending.messages:
             return
         self._need_one_database(session)
         timeout_s = min(message.timeout_s for message in pending.messages)
         work = Work(stack_for(session), session, timeout_s, self._owner.by_status)
         work.outgoing.extend(message.outgoing for message in pending.messages)
-        if pending.way is Way.OUTBOX:
-            # Nobody else sees the rows of those before yet, so nobody can say that these would overtake them.
+        if pending.delivery_path is DeliveryPath.OUTBOX:
+            # Earlier messages are in the outbox, uncommitted, so the per-key order check cannot see them. Follow them.
             self._drive(flows.defer(work, self._owner.settings.group))
         else:
             self._drive(flows.store(work))
         note_markers(session.connection())
         pending.messages.clear()
-        pending.way = work.way
+        pending.delivery_path = work.delivery_path
         (pending.within_savepoints if session.in_nested_transaction() else pending.stored).append(work)
 
     def _need_one_database(self, session: Session) -> None:
-        """Raise ConfigurationError where the session changed another database, and did nothing in that of the markers.
+        """Raise ConfigurationError if the session changed another database and did not use the markers' database.
 
-        Each commits by itself, one after the other: a process may end between two, and the second may fail.
+        The databases commit separately, so a crash or a failure between the two commits would split them.
         """
         begun: dict[Engine, RootTransaction | None] = session.info.get(_ENGINES, {})
         own = session.get_bind().engine
         others = sorted(repr(each) for each in begun if each is not own and has_changes(begun[each]))
         if others and own not in begun:
             raise ConfigurationError(
-                f"The session has done nothing in {own!r}, with which its messages go, but in {others[0]}, "
-                "which commits by itself.",
-                hint="Publish with a session of the one database that the messages tell of, and give that as checker=.",
+                f"The session has done nothing in {own!r}, which its messages commit with, but has changed "
+                f"{others[0]}, which commits by itself.",
+                hint="Publish with a session of the one database that the messages are about, and give that as "
+                "checker=.",
             )
         if others and not self._has_warned:
             self._has_warned = True
             log.warning(
-                "A session has transactions in %r and %s: each commits by itself, and messages go with the first alone",
+                "A session has transactions in %r and %s: each commits by itself, and messages commit only with "
+                "the first",
                 own,
                 others[0],
             )
@@ -197,7 +200,7 @@ class Binding:
             while pending.stored:
                 self._drive(flows.committed(pending.stored.pop(0)))
         except SimulatedCrash as crash:
-            # Raised once the session has given its connection back: losing that is no part of what the test asked for.
+            # Raise it after the session has returned its connection. The test did not ask for a connection leak.
             pending.crash = crash
 
     def _after_soft_rollback(self, session: Session, previous: SessionTransaction) -> None:
@@ -210,22 +213,24 @@ class Binding:
         if transaction.parent is None:
             session.info.pop(_AUTOCOMMIT, None)
             session.info.pop(_ENGINES, None)
-            session.info[_way_key(self._owner)] = pending.way if pending is not None and pending.has_committed else None
+            session.info[_delivery_path_key(self._owner)] = (
+                pending.delivery_path if pending is not None and pending.has_committed else None
+            )
         if pending is None or transaction is not pending.root:
             return
         del session.info[_key(self._owner)]
         if pending.crash is not None:
             raise pending.crash
         for work in pending.stored + pending.within_savepoints:
-            # Stored, and then something failed, perhaps the commit itself and perhaps only its answer was lost.
+            # The messages were stored, but no commit was confirmed. It may have failed, or only its reply was lost.
             self._drive(flows.left_to_check(work))
 
 
 def _is_for_markers(session: Session, connection: Connection) -> bool:
-    """Tell whether this is the connection on which the session's messages are committed."""
+    """Return whether the session's markers are written on this connection."""
     try:
         return session.get_bind().engine is connection.engine
-    except Exception:  # noqa: BLE001 - the user's own choice of a database may need to know what is asked for
+    except Exception:  # noqa: BLE001 - a custom get_bind() may need arguments
         return False
 
 
@@ -233,15 +238,15 @@ def _new_pending(owner: object, session: Session) -> _Pending:
     root = session.get_transaction()
     assert root is not None
     pending = session.info[_key(owner)] = _Pending(root)
-    session.info[_way_key(owner)] = None
+    session.info[_delivery_path_key(owner)] = None
     return pending
 
 
 def _guard(session: Session, pending: _Pending) -> None:
-    """See to it that the database does not commit without what is published from now on.
+    """Make the commit fail if a message that is published from now on has not been stored.
 
-    A flush may end without the event that stores it: when before_flush took all that there was out of the session, or
-    when the message came from a later listener of that same event.
+    A flush can end without the event that stores it: if before_flush removed all changes from the session, or if a
+    later listener of that same event published the message.
     """
     if not pending.is_guarded:
         pending.is_guarded = True
@@ -260,7 +265,7 @@ def _need_all_stored(pending: _Pending) -> None:
 
 
 def _flush_all(session: Session) -> None:
-    """Flush until nothing is left, as SQLAlchemy does after its event: hooks change objects, and publish."""
+    """Flush until the session is clean, as SQLAlchemy does after before_commit. Hooks change objects and publish."""
     for _ in range(FLUSHES_MAX):
         if not (session.new or session.dirty or session.deleted):
             return
@@ -268,22 +273,22 @@ def _flush_all(session: Session) -> None:
 
 
 def _is_outermost_commit(session: Session) -> bool:
-    """Tell whether it is the outermost transaction that commits, and none of the savepoints that are open.
+    """Return whether the outermost transaction is committing, rather than one of its savepoints.
 
-    The event is the same for all, and nothing public tells them apart; but SQLAlchemy notes what each is doing.
+    The event is the same for both and no public API tells them apart, so this reads SQLAlchemy's private state.
     """
     return not any(_is_busy(savepoint) for savepoint in _open_transactions(session)[:-1])
 
 
 def _open_transactions(session: Session) -> list[SessionTransaction]:
-    """Return them from the innermost savepoint to the outermost transaction."""
+    """Return the open transactions, from the innermost savepoint to the root."""
     found: list[SessionTransaction] = []
     each = session.get_nested_transaction() or session.get_transaction()
     while each is not None:
         found.append(each)
         each = each.parent
     root = session.get_transaction()
-    # One that was opened while the outermost transaction ended is still named, though it ended with it.
+    # A savepoint that was opened while the previous root was ending is still listed, although it ended too.
     return found if root is None or found[-1] is root else [root]
 
 
@@ -299,14 +304,14 @@ def _key(owner: object) -> tuple[str, int]:
     return ("tallymq", id(owner))
 
 
-def _way_key(owner: object) -> tuple[str, int]:
-    return ("tallymq way", id(owner))
+def _delivery_path_key(owner: object) -> tuple[str, int]:
+    return ("tallymq delivery path", id(owner))
 
 
-def way_of(owner: Owner, session: Any) -> Way | None:  # noqa: ANN401 - checked here
-    """Return which way the messages of this session's last transaction went. Raises ConfigurationError as `add`."""
-    way: Way | None = _bound_session(owner, session).info.get(_way_key(owner))
-    return way
+def delivery_path_of(owner: Owner, session: Any) -> DeliveryPath | None:  # noqa: ANN401 - checked here
+    """Return the delivery path of the session's last transaction. Raises ConfigurationError if it is not bound."""
+    delivery_path: DeliveryPath | None = _bound_session(owner, session).info.get(_delivery_path_key(owner))
+    return delivery_path
 
 
 def _bound_session(owner: Owner, session: Any) -> Session:  # noqa: ANN401 - checked here
@@ -328,9 +333,9 @@ def add(
     outgoing: Outgoing,
     timeout_s: float,
 ) -> None:
-    """Note a message for the commit of this session.
+    """Queue a message for this session's commit.
 
-    Raises ConfigurationError if its class was not bound, or its engine commits each statement by itself.
+    Raises ConfigurationError if the session's class is not bound, or its engine uses autocommit.
     """
     session = _bound_session(owner, session)
     if session.get_transaction() is None:
@@ -364,14 +369,14 @@ def bind_async(owner: Owner, target: object, opened: Callable[[], Awaitable[Runt
     """Listen on the blocking class behind an AsyncSession class or async_sessionmaker; return it."""
 
     def drive(flow: Flow[None]) -> None:
-        """SQLAlchemy runs its events in a greenlet: there, awaiting does not block the loop."""
+        """Run a flow. SQLAlchemy runs its events in a greenlet, where waiting does not block the loop."""
         runtime = await_only(opened())
         try:
             call = next(flow)
             while True:
                 try:
                     value = await_only(call.on(runtime)) if isinstance(call, Ask) else call.run()
-                except BaseException as error:  # noqa: BLE001 - the flow says what becomes of it
+                except BaseException as error:  # noqa: BLE001 - the flow handles it
                     call = flow.throw(error)
                 else:
                     call = flow.send(value)
@@ -389,7 +394,7 @@ def _blocking_class(target: object) -> type[Session]:
     if isinstance(target, async_sessionmaker):
         chosen = target.kw.get("sync_session_class")
         if chosen is None:
-            # A class of its own: listening on the default one would hear every session of the process.
+            # Use a subclass: listeners on the default class would fire for every session in the process.
             chosen = type("TallySession", (target.class_.sync_session_class,), {})
             target.configure(sync_session_class=chosen)
         if not issubclass(chosen, Session):

@@ -1,4 +1,4 @@
-"""Answers checks from the marker table, on connections of its own, and cleans up what is confirmed."""
+"""Runs the client's own database work, such as checks and cleanup, on separate connections that may hang."""
 
 from __future__ import annotations
 
@@ -24,41 +24,44 @@ Result = TypeVar("Result")
 Make = Callable[[str], Generator[Statement, Rows, Result]]
 
 FENCE_IDS_MAX = 20
-"""Ids fenced in one transaction: one that is locked makes all of them wait."""
+"""The most ids fenced in one transaction. One locked id makes all of them wait."""
 LOCKED_MAX = 3
-"""After so many locks not had in one check, the rest is asked again later."""
+"""After this many lock timeouts in one check, the remaining ids are answered UNKNOWN."""
 ANSWER_S = 20.0
-"""For the database's part in one answer: the service waits for 30 s, and others wait for their turn."""
+"""The database timeout for one check. The service waits 30 s, and other checks are queued."""
 WORK_S = 30.0
-"""For the database's part in anything else: whoever works there goes on to the next thing, and comes again."""
+"""The database timeout for background work, which is retried later."""
 KEPT_S_MAX = 60.0
-"""How long a connection is kept that nobody uses: some load balancers forget an idle one after minutes, without a word,
-and whoever asks over it then waits in vain."""
+"""The longest idle time of a kept connection. Some load balancers drop idle connections silently, so a query would
+hang.
+"""
 HANGING_MAX = 16
-"""Connections, and their threads, that may hang beside those that answer."""
+"""The most abandoned connections, with their threads, that may hang at one time."""
 TRIAL_S = 60.0
-"""While too many hang, how long until it is tried whether the database answers again; and as long once more for each
-that hangs and is not counted (forgotten, or of a trial). Where the database answers reads and no writes, each trial
-lets more connections hang, so trials become ever rarer. Their number has no limit: some connections hang until the
-program ends, and with a limit the database would then never be tried again."""
+"""The base interval between recovery probes while too many connections hang.
+
+It is added once more for each hung connection that is no longer counted (forgotten, or of a probe). If the database
+answers reads but hangs on writes, each probe lets more connections hang, so probes must become rarer. They never stop:
+some connections hang until the program ends, and the database would then never be tried again.
+"""
 
 
 class _Kept:
-    """A connection that is kept, and the one thread that it is used in where it blocks."""
+    """A kept connection and, if it is a blocking one, the one thread that uses it."""
 
     def __init__(self, executor: Executor) -> None:
         self.executor = executor
         self.connection: Any = None
         self.used_time = 0.0
-        """When it last answered (loop time)."""
+        """When it last answered, in loop time."""
 
 
 class Checker:
-    """One database. A fresh connection for every piece of work: checks are rare, a used one may see an old picture.
+    """Runs steps on one database, each on a fresh connection: checks are rare, and a used one may see an old snapshot.
 
-    With `keeps_connection` one is kept for what is asked often, by statements outside of any transaction: those see
-    what is newest whatever came before. Then `executor` must have one thread and no other user, and one piece of
-    work is done at a time. Where that is cancelled connection and thread are given up: they may hang for long.
+    With `keeps_connection`, one connection is kept for frequent queries. They run outside transactions and so always
+    see the latest commits. `executor` must then have one thread and no other user, and calls are serialized. A
+    cancelled call abandons the connection and its thread, which may hang for a long time.
     """
 
     def __init__(self, source: Source, executor: Executor, *, keeps_connection: bool = False) -> None:
@@ -68,20 +71,20 @@ class Checker:
         self._turn = asyncio.Lock()
         self._closing: set[asyncio.Task[Any]] = set()
         self._forgotten: set[asyncio.Task[Any]] = set()
-        """Those of them that are counted no more."""
+        """The tasks in `_closing` that no longer count against HANGING_MAX."""
         self._trial: asyncio.Task[None] | None = None
         self._trial_time = 0.0
         self._trials: list[Checker] = []
-        """Those that hang, too."""
+        """Recovery probes that may be hanging themselves."""
 
     async def outcomes(self, ids: Sequence[str]) -> dict[str, bool]:
-        """Return True (committed) or False (never will) for each id that is known; the others must be asked again."""
+        """Return True (committed) or False (can never commit) for each id whose outcome is known."""
         known: dict[str, bool] = {}
         await self.in_time(self._find_out(ids, known))
         return known
 
     async def in_time(self, answering: Coroutine[Any, Any, None]) -> None:
-        """Find out within the time for an answer. A connection that hangs is left, and others take its place."""
+        """Run a check's queries within ANSWER_S, or skip them if too many connections hang."""
         executor = self._kept.executor
         has_thread = not isinstance(executor, DaemonThreads) or executor.has_room
         if len(self._closing - self._forgotten) >= HANGING_MAX or not has_thread:
@@ -93,14 +96,14 @@ class Checker:
             async with asyncio.timeout(ANSWER_S):
                 await answering
         except TimeoutError:
-            log.warning("The database did not answer within %g s, the check will come again", ANSWER_S)
+            log.warning("The database did not answer within %g s; the check will be repeated", ANSWER_S)
 
     async def _find_out(self, ids: Sequence[str], known: dict[str, bool]) -> None:
         for start in range(0, len(ids), schema.IDS_MAX):
             chunk = ids[start : start + schema.IDS_MAX]
             try:
                 known.update(await self.run(lambda dialect, chunk=chunk: steps.committed(dialect, chunk)))  # type: ignore[misc]
-            except Exception as error:  # noqa: BLE001 - whatever a driver raises, the answer is: not known
+            except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
                 log.warning("The marker table cannot be read: %s: %s", type(error).__name__, error)
                 return
         await self._fence_all([each for each in ids if each not in known], known)
@@ -122,37 +125,39 @@ class Checker:
     async def _fence(self, ids: Sequence[str]) -> dict[str, bool] | None:
         try:
             return await self.run(lambda dialect: steps.fence(dialect, ids))
-        except Exception as error:  # noqa: BLE001 - whatever a driver raises, the answer is: not known
-            # A lock that is not had in time is nothing to worry about.
+        except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
+            # A lock timeout is normal, so it is logged at a lower level.
             level = logging.WARNING if is_refusal(error) else logging.INFO
-            log.log(level, "A fence was not had, the check will come again: %s: %s", type(error).__name__, error)
+            log.log(
+                level, "A fence could not be written; the check will be repeated: %s: %s", type(error).__name__, error
+            )
             return None
 
     async def old_markers(self, after: str, before_ms: int) -> list[str]:
-        """Return a page of ids behind `after` whose commit marker is older than this. Raises the driver's error."""
+        """Return a page of ids after `after` whose commit marker predates `before_ms`. Raises a driver error."""
         return await self.run_in_time(lambda dialect: steps.old_markers(dialect, after, before_ms))
 
     async def probe(self) -> None:
-        """Look whether the table is there. Raises ConfigurationError if the database answers that it is not."""
+        """Read from the marker table. Raises a driver error if that fails."""
         await self.run(lambda _dialect: steps.probe())
 
     async def probe_all(self) -> None:
-        """Look whether all can be done that a check does. Raises ConfigurationError, and the driver's error."""
+        """Try every statement that a check needs. Raises ConfigurationError or a driver error."""
         await self.run(steps.probe_fence)
 
     def _hanging(self) -> int:
-        """How many connections were given up and have not moved since: async ones, and those that hold a thread."""
+        """Return the number of abandoned connections that still hang, async or on a thread."""
         executor = self._kept.executor
         return len(self._closing - self._forgotten) + (executor.hanging if isinstance(executor, DaemonThreads) else 0)
 
     def _not_counted(self) -> int:
-        """How many hang that `_hanging` leaves out: forgotten ones, until they move, and trials."""
+        """Return the number of hung connections that `_hanging` omits: forgotten ones and recovery probes."""
         executor = self._kept.executor
         threads = executor.forgotten if isinstance(executor, DaemonThreads) else 0
         return len(self._closing & self._forgotten) + threads + len(self._trials)
 
     def _try_again(self) -> None:
-        """Where too many hang: look now and then whether the database is back. They may hang for hours after that."""
+        """Start a recovery probe if one is due. Hung connections can stay hung for hours after the database is back."""
         now = asyncio.get_running_loop().time()
         if now < self._trial_time or (self._trial is not None and not self._trial.done()):
             return
@@ -161,15 +166,15 @@ class Checker:
         self._trial = asyncio.create_task(self._look_anew())
 
     async def _look_anew(self) -> None:
-        """Ask over a connection beside all others; if that succeeds, begin to count anew."""
+        """Probe on an extra connection. If that succeeds, forget the hung connections."""
         executor = DaemonThreads(1, "tallymq-trial")
         trial = type(self)(self._source, executor)
         self._trials.append(trial)
         try:
             async with asyncio.timeout(ANSWER_S):
                 await trial.probe()
-        except Exception as error:  # noqa: BLE001 - "too many connections", for one, is no reason to open others
-            log.info("The database cannot be asked again yet: %s: %s", type(error).__name__, error)
+        except Exception as error:  # noqa: BLE001 - after any error, such as "too many connections", keep waiting
+            log.info("The database is still unavailable: %s: %s", type(error).__name__, error)
             return
         finally:
             executor.shutdown(wait=False)
@@ -178,22 +183,22 @@ class Checker:
             self._kept.executor.forget_hanging()
 
     async def run_in_time(self, make: Make[Result]) -> Result:
-        """Run steps as `run` does. Raises TimeoutError; a connection that hangs is left for another."""
+        """Like `run`, within WORK_S. Raises TimeoutError, and abandons a connection that hangs."""
         if self._hanging() >= HANGING_MAX // 2:
-            # The other half is for checks.
+            # The other half is reserved for checks.
             self._try_again()
             raise TimeoutError(f"{self._hanging()} connections hang.")
         async with asyncio.timeout(WORK_S):
             return await self.run(make)
 
     async def run(self, make: Make[Result]) -> Result:
-        """Run steps on a fresh connection, or on the one that is kept, in a thread if it blocks."""
+        """Run steps on a fresh connection or the kept one. A blocking driver runs in a thread."""
         if not self._keeps:
             working = asyncio.create_task(self._run_fresh(make))
             try:
                 return await asyncio.shield(working)
             except asyncio.CancelledError:
-                # Not waited for: until a silent server has said that it stops, and its connection is given back.
+                # Do not wait for the task: it ends only once the server confirms the cancellation, and that may hang.
                 working.cancel()
                 self._see_ended(working)
                 raise
@@ -205,7 +210,7 @@ class Checker:
                 raise
 
     async def close(self) -> None:
-        """Close the connection that is kept, see those closed that were given up, and end the thread."""
+        """Close the kept connection, wait for abandoned ones, and stop the thread."""
         if self._trial is not None:
             self._trial.cancel()
         try:
@@ -216,12 +221,12 @@ class Checker:
             self._kept.executor.shutdown(wait=False)
 
     def _give_up(self) -> None:
-        """Begin anew, and wait for nothing of what was: it is closed when it moves again."""
+        """Abandon the kept connection and its thread without waiting. It is closed once it responds again."""
         old, self._kept = self._kept, _Kept(DaemonThreads(1, "tallymq-outbox"))
         if old.connection is not None and stack_of(old.connection).is_async:
             self._see_ended(asyncio.create_task(self._let_go(old)))
         else:
-            # In its own thread, after what is under way there: that may be keeping a connection just now.
+            # Close it on its own thread, after the running call, which may be about to keep a new connection.
             with contextlib.suppress(RuntimeError):
                 old.executor.submit(self._close_blocking, old)
         old.executor.shutdown(wait=False)
@@ -229,7 +234,7 @@ class Checker:
     def _see_ended(self, task: asyncio.Task[Any]) -> None:
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
-        # Whatever a driver says of a connection that is lost, nobody waits to hear it.
+        # Retrieve the exception: errors of an abandoned connection are of no interest.
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     async def _let_go(self, kept: _Kept) -> None:
@@ -261,8 +266,8 @@ class Checker:
                 result = await self._run_kept(make)
                 self._kept.used_time = loop.time()
                 return result
-            except Exception as error:  # noqa: BLE001 - servers close what was idle for long: a fresh one will tell
-                log.info("A connection that was kept is of no use any more: %s: %s", type(error).__name__, error)
+            except Exception as error:  # noqa: BLE001 - servers close idle connections; retry on a fresh one
+                log.info("A kept connection failed and is replaced: %s: %s", type(error).__name__, error)
                 await self._let_go(self._kept)
         result = await self._run_fresh(make)
         self._kept.used_time = loop.time()
@@ -314,8 +319,8 @@ class Checker:
             if self._keeps and isinstance(error, asyncio.CancelledError):
                 self._kept.connection = connection
                 raise
-            # A connection whose work was cancelled may be refused by whoever takes it back. What came first is raised:
-            # a task that never hears that it is cancelled never ends.
+            # A pool may reject a connection whose work was cancelled. Raise the original error, because a task that
+            # loses its cancellation never ends.
             with contextlib.suppress(Exception):
                 await self._give_back(connection)
             raise

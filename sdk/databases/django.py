@@ -1,4 +1,4 @@
-"""Django's connections: `django.db.connections[alias]`, a thread's own, over whatever backend they use."""
+"""The adapter for Django's thread-local connections, `django.db.connections[alias]`, with any backend."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tallymq.exceptions import ConfigurationError
 
 
 class DjangoStack:
-    """A connection of one alias. A transaction of ours is an `atomic()` block of tallymq.django."""
+    """A connection of one alias. Its transactions are `atomic()` blocks of tallymq.django."""
 
     is_async = False
 
@@ -30,18 +30,18 @@ class DjangoStack:
         connection.set_autocommit(True)
 
     def execute(self, connection: BaseDatabaseWrapper, statement: Statement) -> Rows:
-        """Run one statement; every backend of Django takes %s."""
+        """Run one statement. Every Django backend takes %s."""
         with connection.cursor() as cursor:
             parameters: Any = list(statement.parameters) or None
             cursor.execute(with_style(statement.sql, "format"), parameters)
             return Rows(cursor.rowcount, cursor.fetchall() if cursor.description else ())
 
     def in_transaction(self, connection: BaseDatabaseWrapper) -> bool:
-        """Tell whether a transaction is open already, or autocommit is off, so that nobody can tell."""
+        """Return whether a transaction is open, or may be because autocommit is off."""
         return connection.in_atomic_block or not connection.get_autocommit()
 
     def begin(self, connection: BaseDatabaseWrapper) -> None:
-        """Open one. Raises ConfigurationError where Django leaves COMMIT to the program, and the block to nobody."""
+        """Begin a transaction. Raises ConfigurationError if autocommit is off, since the block would not commit."""
         if not connection.in_atomic_block and not connection.get_autocommit():
             raise ConfigurationError(
                 f"The database {connection.alias!r} has AUTOCOMMIT off: Django's blocks do not commit there.",
@@ -50,10 +50,10 @@ class DjangoStack:
         Atomic(connection.alias).__enter__()
 
     def commit(self, connection: BaseDatabaseWrapper) -> None:
-        """Commit. Raises TransactionManagementError where Django would roll back and say nothing."""
+        """Commit. Raises TransactionManagementError where Django would roll back silently."""
         if connection.needs_rollback or connection.closed_in_transaction:
             raise TransactionManagementError("An error inside the transaction was swallowed; it can only roll back.")
-        # First of all: one of the program's that raises keeps those behind it from being called.
+        # Run first: an application callback that raises stops those after it.
         connection.run_on_commit.insert(0, (set(), self._note_commit, False))
         Atomic(connection.alias).__exit__(None, None, None)
 
@@ -61,13 +61,13 @@ class DjangoStack:
         self._has_committed = True
 
     def rollback(self, connection: BaseDatabaseWrapper) -> None:
-        """Roll back, if it was not done yet."""
+        """Roll back, unless the block has already ended."""
         if is_inside(connection):
             connection.needs_rollback = True
             Atomic(connection.alias).__exit__(None, None, None)
 
     def is_undone(self, connection: BaseDatabaseWrapper) -> bool:
-        """See Noticing."""
+        """See DetectsRollback."""
         return is_undone(connection)
 
     def close(self, connection: BaseDatabaseWrapper) -> None:
@@ -75,9 +75,9 @@ class DjangoStack:
         connection.close()
 
     def is_ambiguous(self, error: BaseException) -> bool:
-        """Constraint violations and serialization failures are certain; a lost connection is not.
+        """Constraint violations and serialization failures are definite; a lost connection is not.
 
-        Nor are they where a function of on_commit raised them.
+        No error is definite if an on_commit callback raised it.
         """
         if self._has_committed:
             return True
@@ -89,7 +89,7 @@ class DjangoStack:
 
 
 def stack_for(connection: BaseDatabaseWrapper) -> Stack:
-    """Return the stack. Raises ConfigurationError for a backend whose SQL we do not know, or that cannot commit."""
+    """Return the adapter. Raises ConfigurationError for an unsupported backend, or one that cannot commit."""
     dialect = known_dialect(connection.vendor)
     if dialect == "sqlite" and isinstance(connection.settings_dict["OPTIONS"].get("autocommit"), bool):
         raise ConfigurationError(

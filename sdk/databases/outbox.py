@@ -1,12 +1,13 @@
-"""The outbox: messages that wait in the user's database until the service can be reached, and whose turn it is to ship.
+"""The SQL of the outbox table, where messages wait while the service is unavailable, and of the relay lease.
 
-Rule 1. A row is written in the user's transaction, so it is there if, and only if, that committed.
-Rule 2. Whoever ships has the turn of the producer group: a row of `tallymq_relay` with a token that grows with each
-    claim and each shipment. A relay that was overtaken finds another token, and changes nothing.
-Rule 3. A row names the transaction that it goes out as before anybody can see that one, in the same database
-    transaction as that one's marker. So whoever comes next asks the service about it, and sends nothing twice.
-Rule 4. A row goes only once the service has confirmed the commit: until then its key stays in the outbox, and nothing
-    of that key overtakes it, whichever group of this database it is of.
+Invariants:
+    - A row is written in the application's transaction, so it exists if and only if that committed.
+    - Only the holder of the producer group's lease ships. The lease is a row of `tallymq_relay` whose fencing token
+        grows with each claim and each shipment. A superseded relay finds another token and changes nothing.
+    - A row records its service transaction together with that transaction's marker, before the message is visible. The
+        next relay therefore looks the transaction up and does not send the row again.
+    - A row is deleted only after the service confirms the commit. Until then no message of its key can overtake it,
+        from any producer group of this database.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from tallymq.databases.steps import Plain, Rows, Statement, begin, now_ms, text,
 Value = TypeVar("Value", int, str)
 
 ROWS_MAX = 2_000
-"""Rows of one shipment: what it costs besides them, round trips mostly, is shared by all."""
+"""The most rows per shipment. They share its fixed cost, which is mostly round trips."""
 BYTES_MAX = 4 * 1024 * 1024
-"""Of the records of one shipment; one row goes whatever its size."""
+"""The most record bytes per shipment. A single larger row is still shipped."""
 TURN_MS = 30_000
-"""How long a claim holds, by the database's clock. Who claims too early costs another its shipment, no message."""
+"""The lease duration, by the database's clock. An early takeover wastes a shipment but loses no message."""
 
 _NUMBER_MAX = 2**63 - 1
 _ANYTHING = tuple(
@@ -36,8 +37,9 @@ _ANYTHING = tuple(
     f"WHERE producer_group = ? AND txn_id {shipped} AND refusal IS NULL ORDER BY txn_id, row_id LIMIT 1"
     for shipped in ("= ''", "> ''")
 )
-"""Rows to ship, and rows shipped: asked for both at once MySQL passes over all that was refused. In an order, so that
-the index is taken which leaves that out."""
+"""Queries for unshipped and for shipped rows. A combined query would make MySQL scan all rejected rows. ORDER BY
+selects the index that skips them.
+"""
 _RELAY = "SELECT token FROM tallymq_relay WHERE producer_group = ?"
 _SIZES = "SELECT row_id, LENGTH(record), key_hash FROM tallymq_outbox"
 _WAITING = "WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND row_id > ?"
@@ -47,12 +49,12 @@ _NEXT_TOPIC = (
 _FIRST_AND_LAST_GROUP = (
     "SELECT (SELECT MIN(producer_group) FROM tallymq_outbox), (SELECT MAX(producer_group) FROM tallymq_outbox)"
 )
-"""The ends of an index: whether there is any other group than one's own costs nothing."""
+"""Reads both ends of an index, which is a cheap test for rows of other groups."""
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A message that waits."""
+    """A message in the outbox."""
 
     number: int
     outgoing: Outgoing
@@ -60,29 +62,29 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """What a relay found when its turn came: rows shipped and not confirmed, or else rows to ship, oldest first."""
+    """The relay lease and its work: rows that were shipped but not confirmed, or else rows to ship, oldest first."""
 
     token: int
     shipped: Sequence[tuple[int, str]]
     rows: Sequence[Row]
     topics: Mapping[str, Collection[str]]
-    """Of each transaction shipped."""
+    """The topics of each shipped transaction."""
 
 
 ANOTHERS = Turn(0, (), (), {})
-"""Another relay's. It may be dead: then it ends after TURN_MS."""
+"""The result when another relay holds the lease. If that relay is dead, its lease expires after LEASE_MS."""
 
 
 def key_hash(outgoing: Outgoing) -> int:
-    """Return by what a key is found, 64 bits with a sign as databases have it; 0 for a message without a key."""
+    """Return the signed 64-bit hash by which rows of a topic and key are found. 0 for a message without a key."""
     if not outgoing.key:
         return 0
     return xxhash.xxh64_intdigest(outgoing.topic.encode() + b"\0" + outgoing.key) - (1 << 63)
 
 
 def defer(group: str, messages: Sequence[Outgoing]) -> Plain:
-    """In the user's transaction: these messages go out once the service can be reached."""
-    # Each named: a table that an earlier build made has no default for `txn_id`, and nobody finds what has NULL there.
+    """Insert messages into the outbox, in the application's transaction."""
+    # Set `txn_id` explicitly: in older tables it has no default, and queries would miss a NULL.
     columns = "producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, created_ms"
     for each in messages:
         values = [group, each.topic, key_hash(each), each.key, each.record, each.delivery_time_ms, now_ms()]
@@ -90,7 +92,7 @@ def defer(group: str, messages: Sequence[Outgoing]) -> Plain:
 
 
 def is_waiting(hashes: Sequence[int]) -> Generator[Statement, Rows, bool]:
-    """Tell whether anything of these keys waits here. In no transaction: what is newest and committed counts."""
+    """Return whether any of these keys has rows waiting. Run it outside a transaction, to see the latest commits."""
     for chunk, marks in _chunks(hashes):
         sql = f"SELECT row_id FROM tallymq_outbox WHERE key_hash IN ({marks}) AND refusal IS NULL LIMIT 1"  # noqa: S608 - only "?"
         found = yield Statement(sql, chunk)
@@ -102,21 +104,21 @@ def is_waiting(hashes: Sequence[int]) -> Generator[Statement, Rows, bool]:
 def claim(
     dialect: str, group: str, owner: str, held_back: Collection[str] = ()
 ) -> Generator[Statement, Rows, Turn | None]:
-    """Take the turn of a group, or return ANOTHERS where another relay has it, or None where nothing waits for any.
+    """Take a group's lease and read its next work, leaving out the topics in `held_back`.
 
-    No row is of a topic held back.
+    Return HELD_ELSEWHERE if another relay has the lease, and None if the group has no rows.
     """
     for sql in _ANYTHING:
         if (yield Statement(sql, [group])).rows:
             break
     else:
-        # Whoever is next to write a row ships it at once.
+        # Release the lease, so that the next client to write a row can ship it at once.
         yield from leave(group, owner)
         return None
     yield from begin(dialect)
     claimed = yield _claiming(dialect, group, owner)
     if claimed.count != 1 and not (yield Statement(_RELAY, [group])).rows:
-        # Not where there is a row: on MySQL this would lock it, and whoever else waits for the turn, too.
+        # Insert only if the row is missing. On MySQL the insert would lock an existing row and block other relays.
         verb, ending = schema.INSERT_OR_IGNORE[dialect]
         yield Statement(
             f"{verb} tallymq_relay (producer_group, owner, token, until_ms) VALUES (?, '', 0, 0){ending}", [group]
@@ -127,7 +129,7 @@ def claim(
         return ANOTHERS
     found = yield Statement(_RELAY, [group])
     token = _integer(found.rows[0][0])
-    # A shipment or two, whatever waits behind them: so they are sorted here, and the index serves.
+    # These are at most a shipment or two, whatever the backlog. Sort them here, so that the query can use the index.
     found = yield Statement(
         "SELECT row_id, txn_id, topic FROM tallymq_outbox WHERE producer_group = ? AND txn_id > '' AND refusal IS NULL",
         [group],
@@ -147,13 +149,13 @@ def claim(
 
 
 def leave(group: str, owner: str) -> Plain:
-    """Give the turn back, if it is this relay's: nobody has to wait until it ends."""
+    """Release the lease if this relay holds it, so that others need not wait for it to expire."""
     sql = "UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = ? AND owner = ? AND until_ms > 0"
     yield Statement(sql, [group, owner])
 
 
 def _claiming(dialect: str, group: str, owner: str) -> Statement:
-    """Return the claim. One that lasts longer than any can was made while the clock was wrong, and holds nobody up."""
+    """Return the statement that takes the lease. An impossibly long lease came from a wrong clock and is ignored."""
     now = schema.CLOCK_MS[dialect]
     sql = (
         f"UPDATE tallymq_relay SET owner = ?, token = token + 1, until_ms = {now} + {TURN_MS} "  # noqa: S608 - constants
@@ -165,17 +167,17 @@ def _claiming(dialect: str, group: str, owner: str) -> Statement:
 def _page(
     dialect: str, group: str, held_back: Collection[str], after: int, blocked: Sequence[int]
 ) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
-    """Return number, size and key of the oldest rows behind a number, without the topics held back and these keys."""
+    """Return id, size and key hash of the oldest rows after `after`, without held-back topics and blocked keys."""
     waiting = _WAITING + (f" AND key_hash NOT IN ({', '.join('?' * len(blocked))})" if blocked else "")
     values = [group, after, *blocked]
     if not held_back:
-        # Without the hint MySQL reads the table in the order of its rows, and with them all that were refused.
+        # Without the hint, MySQL scans in primary key order, through all rejected rows.
         hint = " FORCE INDEX (tallymq_outbox_group)" if dialect == "mysql" else ""
         found = yield Statement(f"{_SIZES}{hint} {waiting} ORDER BY row_id LIMIT ?", [*values, ROWS_MAX])
         return found.rows
     rows: list[Sequence[Any]] = []
     topic, before = "", _NUMBER_MAX
-    # Of each topic a page at most is read, and nothing of those held back, which may be most of the table.
+    # Read at most a page per topic, and nothing of held-back topics, which may be most of the table.
     while (found := (yield Statement(_NEXT_TOPIC, [group, topic]))).rows:
         topic = text(found.rows[0][0])
         if topic not in held_back:
@@ -184,13 +186,13 @@ def _page(
             if found.rows:
                 rows = sorted([*rows, *found.rows], key=lambda row: _integer(row[0]))[:ROWS_MAX]
             if len(rows) == ROWS_MAX:
-                # There may be thousands of topics: of the others only what is older is of interest.
+                # There may be thousands of topics. From the remaining ones, only older rows matter.
                 before = _integer(rows[-1][0])
     return rows
 
 
 def _first_of_others(group: str, hashes: Sequence[int], before: int) -> Generator[Statement, Rows, dict[int, int]]:
-    """Return the oldest row that another group has of each of these keys, if that is older than a number."""
+    """Return, for each of these keys, the oldest row of another group with an id below `before`."""
     first: dict[int, int] = {}
     for chunk, marks in _chunks(hashes):
         found = yield Statement(
@@ -203,7 +205,7 @@ def _first_of_others(group: str, hashes: Sequence[int], before: int) -> Generato
 
 
 def _sizes(dialect: str, group: str, held_back: Collection[str]) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
-    """Return number, size and key of the oldest rows that are behind no other group's."""
+    """Return id, size and key hash of the oldest rows that no other group's row of the same key precedes."""
     groups = yield Statement(_FIRST_AND_LAST_GROUP)
     is_alone = all(each is None or text(each) == group for each in groups.rows[0])
     free: list[Sequence[Any]] = []
@@ -217,13 +219,13 @@ def _sizes(dialect: str, group: str, held_back: Collection[str]) -> Generator[St
             unknown = {_integer(key) for _number, _size, key in page if key} - first.keys()
             first |= yield from _first_of_others(group, sorted(unknown), last)
         free += [row for row in page if first.get(row[2], row[0]) >= row[0]]
-        # Another page where few are free: shipments of single rows would take for ever.
+        # Read another page if few rows are unblocked. Tiny shipments would be too slow.
         if len(page) < ROWS_MAX or len(free) >= ROWS_MAX // 2:
             return free[:ROWS_MAX]
 
 
 def _oldest(dialect: str, group: str, held_back: Collection[str]) -> Generator[Statement, Rows, list[Row]]:
-    """Return the oldest rows, as many as one shipment holds. Their sizes are asked for first: one may be of 4 MiB."""
+    """Return the oldest rows that fit one shipment. Sizes are read first, because one row may have 4 MiB."""
     sizes = yield from _sizes(dialect, group, held_back)
     chosen: list[int] = []
     size = 0
@@ -247,7 +249,7 @@ def _oldest(dialect: str, group: str, held_back: Collection[str]) -> Generator[S
 def ship(
     dialect: str, group: str, owner: str, token: int, identities: Sequence[tuple[int, str]]
 ) -> Generator[Statement, Rows, bool]:
-    """Say as which transactions rows go out, and that those commit; False, and nothing, where the turn is another's."""
+    """Record each row's transaction and write the markers. Return False, with no change, if the lease was lost."""
     yield from begin(dialect)
     sql = (
         f"UPDATE tallymq_relay SET token = token + 1, until_ms = {schema.CLOCK_MS[dialect]} + {TURN_MS} "  # noqa: S608 - constants
@@ -267,7 +269,7 @@ def ship(
 
 
 def by_transaction(identities: Sequence[tuple[int, str]]) -> dict[str, list[int]]:
-    """Return the numbers of the rows that go out as each transaction."""
+    """Group row ids by their transaction."""
     transactions: dict[str, list[int]] = {}
     for number, identity in identities:
         transactions.setdefault(identity, []).append(number)
@@ -275,13 +277,12 @@ def by_transaction(identities: Sequence[tuple[int, str]]) -> dict[str, list[int]
 
 
 def delete(dialect: str, group: str, identities: Sequence[str]) -> Plain:
-    """Take away the rows of transactions that the service said are decided."""
+    """Delete the rows of transactions that the service has confirmed."""
     delete_from = "DELETE FROM tallymq_outbox"
     if dialect == "mysql":
-        # As `schema` does it: without the hint it looks through the table, and waits at each row of a transaction of
-        # the users' that is under way.
+        # Without the hint, MySQL scans the table and waits for each row of an open application transaction.
         delete_from = "DELETE gone FROM tallymq_outbox AS gone FORCE INDEX (tallymq_outbox_group)"
-    # In a transaction for its isolation: else MySQL locks the gap beside them, where the users insert theirs.
+    # Use a READ COMMITTED transaction. Otherwise MySQL takes gap locks, which block the application's inserts.
     yield from begin(dialect)
     for chunk, marks in _chunks(identities):
         where = f"producer_group = ? AND refusal IS NULL AND txn_id IN ({marks})"
@@ -290,9 +291,9 @@ def delete(dialect: str, group: str, identities: Sequence[str]) -> Plain:
 
 
 def set_aside(dialect: str, numbers: Sequence[int], refusal: str, identity: str = "") -> Plain:
-    """Let rows that the service refuses for good stay behind, with why; others of their keys go on.
+    """Mark rows as permanently rejected, with the error name. They stay, and no longer block their keys.
 
-    `identity`: as which transaction they were shipped. Where that has changed it is another relay's business.
+    `identity` is the transaction that they were shipped as. If it has changed, another relay has taken them over.
     """
     yield from begin(dialect)
     for chunk, marks in _chunks(numbers):
@@ -302,7 +303,7 @@ def set_aside(dialect: str, numbers: Sequence[int], refusal: str, identity: str 
 
 
 def set_topic_aside(dialect: str, group: str, topic: str, refusal: str) -> Generator[Statement, Rows, int]:
-    """Let all rows of a topic that wait stay behind, a page at a time; return how many they are."""
+    """Mark all waiting rows of a topic as rejected, a page at a time, and return their number."""
     last = count = 0
     while True:
         sql = f"{_SIZES} {_WAITING} AND topic = ? ORDER BY row_id LIMIT ?"
@@ -316,7 +317,7 @@ def set_topic_aside(dialect: str, group: str, topic: str, refusal: str) -> Gener
 
 
 def probe_outbox(dialect: str, group: str) -> Plain:
-    """Touch the tables; the driver's error says if one is not there. Adopt what waits from an earlier build."""
+    """Query the tables, so that a missing one raises. Also adopt rows that older clients left with a NULL `txn_id`."""
     yield Statement("SELECT token FROM tallymq_relay WHERE producer_group = ?", [""])
     unnamed = "producer_group = ? AND txn_id IS NULL"
     found = yield Statement(f"SELECT row_id, refusal FROM tallymq_outbox WHERE {unnamed} LIMIT 1", [group])  # noqa: S608 - only "?"
@@ -327,7 +328,7 @@ def probe_outbox(dialect: str, group: str) -> Plain:
 
 
 def _chunks(values: Sequence[Value]) -> Iterator[tuple[Sequence[Value], str]]:
-    """Return as many values as one statement names, again and again, each time with a "?" for each."""
+    """Yield the values in chunks that fit one statement, each with its "?" placeholders."""
     for start in range(0, len(values), schema.IDS_MAX):
         chunk = values[start : start + schema.IDS_MAX]
         yield chunk, ", ".join("?" * len(chunk))

@@ -1,8 +1,8 @@
-"""Whether connections of a PostgreSQL URL prepare statements by name, as is quicker for handlers, who keep theirs.
+"""Enables named prepared statements, which are faster, on handlers' PostgreSQL connections, except behind PgBouncer.
 
-Not past a PgBouncer. An older one, in transaction mode, passes names on as they are, and the server's connection of the
-next transaction may know the same one as another program's statement. A PgBouncer is known by the process that it names
-to its clients as the server's, which is of its own making.
+In transaction mode an older PgBouncer passes names through, so the next transaction's server connection may know the
+same name as another program's statement. PgBouncer is detected by the backend process id that it reports to clients,
+which differs from the real one.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ if TYPE_CHECKING:
     import psycopg
 
 TIMES = 5
-"""After so many psycopg prepares a statement, if nobody says otherwise."""
+"""psycopg's default: a statement is prepared after this many executions."""
 _PROCESS = "SELECT pg_backend_pid()"
 
 
 def preparing(connection: psycopg.Connection[Any]) -> psycopg.Connection[Any]:
-    """Return the connection, which prepares nothing yet."""
+    """Enable prepared statements on a connection that has them off, if it is a direct one. Return it."""
     found = connection.execute(_PROCESS).fetchone()
     connection.rollback()
     if found == (connection.info.backend_pid,):
@@ -28,7 +28,7 @@ def preparing(connection: psycopg.Connection[Any]) -> psycopg.Connection[Any]:
 
 
 async def preparing_async(opening: Awaitable[psycopg.AsyncConnection[Any]]) -> psycopg.AsyncConnection[Any]:
-    """Do the same with an async one."""
+    """The async form of `preparing`."""
     connection = await opening
     found = await (await connection.execute(_PROCESS)).fetchone()
     await connection.rollback()
@@ -38,7 +38,7 @@ async def preparing_async(opening: Awaitable[psycopg.AsyncConnection[Any]]) -> p
 
 
 async def preparing_asyncpg(connect: Callable[..., Awaitable[Any]]) -> Any:  # noqa: ANN401 - asyncpg ships no types
-    """Return a connection of asyncpg, which has to know when it connects."""
+    """Return an asyncpg connection. Its statement cache is set on connecting, so a direct one is opened twice."""
     connection = await connect(statement_cache_size=0)
     if await connection.fetchval(_PROCESS) != connection.get_server_pid():
         return connection

@@ -1,4 +1,4 @@
-"""psycopg 3, blocking and async."""
+"""The adapters for psycopg 3, blocking and async."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Blocking = psycopg.Connection[Any]
 Async = psycopg.AsyncConnection[Any]
 
 _NOT_OPEN = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
-"""UNKNOWN is what a closed connection says: whoever begins on it is told so by psycopg."""
+"""A closed connection reports UNKNOWN. Treat it as idle, so that psycopg raises its own error on BEGIN."""
 
 _autocommit_before: weakref.WeakKeyDictionary[Blocking | Async, bool] = weakref.WeakKeyDictionary()
 """The setting that `own` found on each connection."""
@@ -44,30 +44,30 @@ class PsycopgStack:
             connection.autocommit = autocommit
 
     def execute(self, connection: Blocking, statement: Statement) -> Rows:
-        """Run one statement, on a cursor that is not of the connection's factory: a RawCursor takes no %s."""
+        """Run one statement on a plain cursor. The connection's factory may give a RawCursor, which takes no %s."""
         with psycopg.Cursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
             cursor.execute(_query(statement), tuple(statement.parameters) or None)
             return Rows(cursor.rowcount, cursor.fetchall() if cursor.description else ())
 
     def in_transaction(self, connection: Blocking) -> bool:
-        """Tell whether a transaction is open already; without autocommit a SELECT has opened one."""
+        """Return whether a transaction is already open. Without autocommit, even a SELECT opens one."""
         return connection.info.transaction_status not in _NOT_OPEN
 
     def begin(self, connection: Blocking) -> None:
-        """Open one now, not with the user's first statement: what they nest must be a savepoint, not the whole.
+        """Begin now, not with the application's first statement, so that a nested block is a savepoint.
 
-        In a pipeline one inside of it syncs at its end: till then libpq does not know that a transaction is open.
+        In pipeline mode a nested pipeline forces a sync. Until then libpq does not know that a transaction is open.
         """
         with connection.pipeline() if connection.pgconn.pipeline_status else contextlib.nullcontext():
             for sql in _opening(connection):
                 connection.execute(sql.encode(), prepare=False)
 
     def is_undone(self, connection: Blocking) -> bool:
-        """See Noticing."""
+        """See DetectsRollback."""
         if not self.in_transaction(connection):
             return True
         with psycopg.Cursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
-            # In a pipeline only fetching brings the answer.
+            # In pipeline mode the result arrives only on fetch.
             return cursor.execute(POSTGRESQL_IS_MARKED).fetchone() != (True,)
 
     def commit(self, connection: Blocking) -> None:
@@ -86,7 +86,7 @@ class PsycopgStack:
             connection.close()
 
     def is_ambiguous(self, error: BaseException) -> bool:
-        """Tell by the SQLSTATE."""
+        """Decide by SQLSTATE."""
         return errors.is_ambiguous_on_postgresql(error)
 
 
@@ -111,23 +111,23 @@ class AsyncPsycopgStack:
             await connection.set_autocommit(autocommit)
 
     async def execute(self, connection: Async, statement: Statement) -> Rows:
-        """Run one statement, as the blocking one does."""
+        """Run one statement, like the blocking adapter."""
         async with psycopg.AsyncCursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
             await cursor.execute(_query(statement), tuple(statement.parameters) or None)
             return Rows(cursor.rowcount, await cursor.fetchall() if cursor.description else ())
 
     def in_transaction(self, connection: Async) -> bool:
-        """Tell whether a transaction is open already."""
+        """Return whether a transaction is already open."""
         return connection.info.transaction_status not in _NOT_OPEN
 
     async def begin(self, connection: Async) -> None:
-        """Open one now, as the blocking one does."""
+        """Begin now, like the blocking adapter."""
         async with connection.pipeline() if connection.pgconn.pipeline_status else contextlib.nullcontext():
             for sql in _opening(connection):
                 await connection.execute(sql.encode(), prepare=False)
 
     async def is_undone(self, connection: Async) -> bool:
-        """See Noticing."""
+        """See DetectsRollback."""
         if not self.in_transaction(connection):
             return True
         async with psycopg.AsyncCursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
@@ -142,7 +142,7 @@ class AsyncPsycopgStack:
         await connection.rollback()
 
     async def close(self, connection: Async) -> None:
-        """Close, as the blocking one does."""
+        """Close, like the blocking adapter."""
         try:
             await self.restore(connection)
         finally:
@@ -150,7 +150,7 @@ class AsyncPsycopgStack:
 
 
 def _opening(connection: Blocking | Async) -> tuple[str, ...]:
-    """Return what opens a transaction and marks it, in one go; but a pipeline takes one statement at a time."""
+    """Return the SQL that begins and marks a transaction: in one round trip, except in pipeline mode."""
     if not connection.autocommit:
         return (POSTGRESQL_MARK,)
     statements = (_begin_statement(connection), POSTGRESQL_MARK)
@@ -170,7 +170,7 @@ def _begin_statement(connection: Blocking | Async) -> str:
 
 
 def _query(statement: Statement) -> bytes:
-    """Return the statement as bytes: psycopg's types take a string only where it is a literal of the program."""
+    """Return the statement as bytes, because psycopg's type hints accept only literal strings."""
     return with_style(statement.sql, "format").encode("utf-8")
 
 
@@ -178,5 +178,5 @@ _BLOCKING, _ASYNC = PsycopgStack(), AsyncPsycopgStack()
 
 
 def stack_for(connection: object) -> Stack:
-    """Return the stack of this kind of connection."""
+    """Return the adapter for this connection."""
     return _ASYNC if isinstance(connection, psycopg.AsyncConnection) else _BLOCKING

@@ -1,4 +1,4 @@
-"""PyMySQL, for MySQL and MariaDB."""
+"""The adapter for PyMySQL: MySQL and MariaDB."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ class PyMySqlStack:
             return Rows(count, cursor.fetchall() if cursor.description else ())
 
     def in_transaction(self, connection: Connection[Any]) -> bool:
-        """Tell by what the server said last."""
+        """Use the server's last status."""
         return bool(getattr(connection, "server_status", 0) & SERVER_STATUS.SERVER_STATUS_IN_TRANS)
 
     def begin(self, connection: Connection[Any]) -> None:
-        """Open one, whatever autocommit is."""
+        """Begin a transaction, regardless of autocommit."""
         connection.begin()
 
     def commit(self, connection: Connection[Any]) -> None:
@@ -50,7 +50,7 @@ class PyMySqlStack:
         connection.close()
 
     def is_ambiguous(self, error: BaseException) -> bool:
-        """Tell by the error number."""
+        """Decide by the error number."""
         return errors.is_ambiguous_on_mysql(error)
 
 
@@ -58,5 +58,5 @@ _STACK = PyMySqlStack()
 
 
 def stack_for(connection: object) -> Stack:
-    """Return the stack."""
+    """Return the adapter."""
     return _STACK

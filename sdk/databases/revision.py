@@ -1,4 +1,4 @@
-"""The two tables as a revision of Alembic: the same SQL, in the history of the user's own migrations."""
+"""Generates an Alembic revision that creates the client's tables."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tallymq.databases.schema import statements, table_names
 from tallymq.exceptions import ConfigurationError
 
 REVISION = "tallymq_0001"
-"""The first, which makes the tables."""
+"""The id of the first revision."""
 _LEGAL = re.compile(r"[A-Za-z0-9_]{1,32}")
 _TEXT = '''"""The tables of TallyMQ: markers of transactions, and the inbox of consumers.
 
@@ -36,10 +36,10 @@ _LATER_DOWN = f'''    """Nothing: the tables go with {REVISION}."""'''
 
 
 def alembic_revision(dialect: str, after: str = "", revision: str = REVISION) -> str:
-    """Return the text of a revision file. It follows `after`; without that it is a branch of its own, "tallymq".
+    """Return the text of a revision file that follows `after`, or else starts the branch "tallymq".
 
-    Under another name than the first one's it adds what came later, and leaves it there on the way back.
-    Raises ConfigurationError.
+    With an id other than the first, it adds missing tables and indexes, and its downgrade does nothing. Raises
+    ConfigurationError.
     """
     for each in filter(None, (after, revision)):
         if _LEGAL.fullmatch(each) is None:

@@ -1,7 +1,7 @@
-"""The tables of this package, and the SQL of markers and inbox, for every stack; outbox and turns have their own.
+"""The client's tables, and the SQL of markers and the inbox. The outbox and key locks have their own modules.
 
-Parameters are written `?` here and turned into each driver's own kind; values never stand in the text. Tables are made
-explicitly (`tallymq migrate` prints the statements) and never inside a user's transaction: MySQL would commit it.
+Parameters are written `?` and converted to each driver's style; values never appear in the SQL text. Tables are created
+explicitly (`tallymq migrate` prints the statements), never in an application's transaction, which MySQL would commit.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from tallymq.exceptions import ConfigurationError
 DIALECTS = ("sqlite", "postgresql", "mysql")
 
 COMMITTED = 1
-"""The user's transaction that wrote this marker committed."""
+"""A marker: the application's transaction committed."""
 ABORTED = 2
-"""A check was there first: the user's transaction can no longer commit, for its own marker collides with this row."""
+"""A fence: a check came first. The application's transaction cannot commit, since its marker collides with this row."""
 
 IDS_MAX = 500
-"""Rows named in one statement at most; SQLite allowed 999 parameters for long."""
+"""The most rows named in one statement. Older SQLite versions allow only 999 parameters."""
 
 _TXN = (
     "CREATE TABLE IF NOT EXISTS tallymq_txn (txn_id {id} NOT NULL PRIMARY KEY, state {small} NOT NULL, "
@@ -41,21 +41,21 @@ _OUTBOX = (
     "delivery_time_ms {big} NOT NULL, created_ms {big} NOT NULL, message_key {bytes} NOT NULL, "
     "record {bytes} NOT NULL{keys}){outbox_end}"
 )
-"""What is long comes last: SQLite reads through it on its way to what stands behind."""
+"""The long columns come last, because SQLite reads through a column to reach those after it."""
 _OUTBOX_INDEXES = {
     "tallymq_outbox_topic": "(producer_group, txn_id, topic, row_id)",
     "tallymq_outbox_key": "(key_hash, row_id)",
 }
 _WAITING_INDEX = {"tallymq_outbox_waiting": "(producer_group, txn_id, row_id) WHERE refusal IS NULL"}
-"""Without those refused, which stay: each turn to ship would pass over them."""
+"""Omits rejected rows. They stay in the table, and every shipment would otherwise scan them."""
 _GROUP_INDEX = {"tallymq_outbox_group": "(producer_group, txn_id, refusal, row_id)"}
-"""The same for MySQL, whose indexes leave no row out."""
+"""The equivalent for MySQL, which has no partial indexes."""
 _INDEX = "CREATE INDEX IF NOT EXISTS {name} ON tallymq_outbox {columns}"
 _INDEX_WHERE_MISSING = (
     "DO $$BEGIN IF NOT EXISTS (SELECT FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid "
     f"WHERE indrelid = to_regclass('tallymq_outbox') AND relname = '{{name}}') THEN {_INDEX}; END IF; END$$"
 )
-"""For PostgreSQL, which waits for all who have written to the table before it looks whether there is such an index."""
+"""PostgreSQL's CREATE INDEX IF NOT EXISTS waits for all writers of the table even when the index exists."""
 _RELAY = (
     "CREATE TABLE IF NOT EXISTS tallymq_relay (producer_group {name} NOT NULL PRIMARY KEY, owner {id} NOT NULL, "
     "token {big} NOT NULL, until_ms {big} NOT NULL){end}"
@@ -95,7 +95,7 @@ _TYPES = {
         "big": "BIGINT",
         "bytes": "LONGBLOB",
         "serial": "BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY",
-        # MySQL makes no index by itself where there may be one already.
+        # MySQL has no CREATE INDEX IF NOT EXISTS, so the indexes are part of the table.
         "keys": "".join(f", INDEX {name} {columns}" for name, columns in (_GROUP_INDEX | _OUTBOX_INDEXES).items()),
         "end": " ENGINE=InnoDB",
         "outbox_end": " ENGINE=InnoDB",
@@ -103,12 +103,12 @@ _TYPES = {
 }
 
 CLOCK_MS = {
-    # Not by strftime(): some drivers take its "%s" for a parameter.
+    # Not strftime(): some drivers take its "%s" for a parameter.
     "sqlite": "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)",
     "postgresql": "CAST(EXTRACT(EPOCH FROM clock_timestamp()) * 1000 AS BIGINT)",
     "mysql": "(UNIX_TIMESTAMP() * 1000)",
 }
-"""The database's time in Unix milliseconds: for what clients compare with one another, whose clocks may be wrong."""
+"""The database's time in Unix milliseconds, for values that clients compare. Their own clocks may be wrong."""
 
 _TABLE = re.compile(r"CREATE TABLE IF NOT EXISTS (\w+)")
 INSERT_OR_IGNORE = {
@@ -116,22 +116,37 @@ INSERT_OR_IGNORE = {
     "postgresql": ("INSERT INTO", " ON CONFLICT DO NOTHING"),
     "mysql": ("INSERT IGNORE INTO", ""),
 }
-"""How each dialect inserts what may be there already: before and after the rest."""
+"""The prefix and suffix of an insert that ignores existing rows, by dialect."""
 _DELETE_BY_KEY = {
     "sqlite": "DELETE FROM tallymq_txn",
     "postgresql": "DELETE FROM tallymq_txn",
     "mysql": "DELETE marker FROM tallymq_txn AS marker FORCE INDEX (PRIMARY)",
 }
-"""Without the hint MySQL looks through all of a table that is not many times larger than the list of ids, and waits at
-each row that a transaction under way has written. It takes the hint in this form alone."""
+"""Without the hint, MySQL scans a table that is not much larger than the id list, and waits for each row of an open
+transaction. DELETE accepts the hint only in this form.
+"""
 
 
 def statements(dialect: str) -> list[str]:
-    """Return what makes the tables, in order; harmless where they exist. Raises ConfigurationError.
+    """Return the SQL statements that create the client's tables. Running them again is harmless.
 
-    Nothing of it changes or drops what is there: that would wait for the longest reader, such as a backup, and all who
-    use the table would wait behind it. Migrations run in a transaction, where PostgreSQL has no other way. So an index
-    that an older outbox lacks there still waits for who has written to it, and who writes for the migration's end.
+    They never alter or drop anything. That would wait for the longest reader, such as a backup, and block all other
+    users of the table. The exception is an index that an older PostgreSQL outbox lacks: migrations run in a
+    transaction, so it cannot be built concurrently. It waits for current writers and blocks new ones until the
+    migration ends.
+
+    Args:
+        dialect: "sqlite", "postgresql" or "mysql"; "postgres" and "mariadb" are accepted too.
+
+    Returns:
+        The statements, in the order to run them.
+
+    Raises:
+        ConfigurationError: The dialect is unknown.
+
+    Example:
+        for sql in statements("sqlite"):
+            connection.execute(sql)
     """
     types = _TYPES[known_dialect(dialect)]
     tables = [each.format(**types) for each in (_TXN, _INBOX, _TURN, _OUTBOX, _RELAY)]
@@ -142,13 +157,13 @@ def statements(dialect: str) -> list[str]:
 
 
 def table_names() -> list[str]:
-    """Return the names of the tables, in the order in which they are made."""
+    """Return the table names in creation order."""
     found = [_TABLE.match(sql) for sql in statements(DIALECTS[0])]
     return [each[1] for each in found if each is not None]
 
 
 def known_dialect(name: str) -> str:
-    """Return our name of a dialect (MariaDB is mysql). Raises ConfigurationError."""
+    """Return the canonical name of a dialect (MariaDB is mysql). Raises ConfigurationError."""
     dialect = {"mariadb": "mysql", "postgres": "postgresql"}.get(name, name)
     if dialect not in DIALECTS:
         raise ConfigurationError(f"{name!r} is not a database we know.", hint="Use sqlite, postgresql or mysql.")
@@ -161,14 +176,14 @@ def _rows(count: int, columns: int) -> str:
 
 
 def insert_markers(ids: Sequence[str], now_ms: int) -> tuple[str, list[object]]:
-    """Return the statement that says: these transactions commit. It fails on a row of a check that came first."""
+    """Return the insert of commit markers. It fails if a check has already fenced one of the ids."""
     sql = f"INSERT INTO tallymq_txn (txn_id, state, created_ms) VALUES {_rows(len(ids), 3)}"  # noqa: S608 - only "?"
-    # In order, so that two who insert several of the same rows wait for one another and never in a circle.
+    # Sorted, so that concurrent inserts of overlapping ids cannot deadlock.
     return sql, [value for each in sorted(ids) for value in (each, COMMITTED, now_ms)]
 
 
 def insert_fences(dialect: str, ids: Sequence[str]) -> tuple[str, list[object]]:
-    """Return the statement that says: these transactions may not commit any more, unless they have."""
+    """Return the insert of fences, which stop these transactions from committing unless they already have."""
     verb, ending = INSERT_OR_IGNORE[dialect]
     rows = ", ".join([f"(?, ?, {CLOCK_MS[dialect]})"] * len(ids))
     sql = f"{verb} tallymq_txn (txn_id, state, created_ms) VALUES {rows}{ending}"
@@ -176,7 +191,7 @@ def insert_fences(dialect: str, ids: Sequence[str]) -> tuple[str, list[object]]:
 
 
 def select_states(dialect: str, ids: Sequence[str], *, locking: bool) -> tuple[str, list[object]]:
-    """Return the read of these rows; with `locking` it sees what is newest and committed, whatever the isolation."""
+    """Return the query for these rows. With `locking` it reads the latest committed state, at any isolation level."""
     ending = " FOR UPDATE" if locking and dialect != "sqlite" else ""
     marks = ", ".join("?" * len(ids))
     sql = f"SELECT txn_id, state FROM tallymq_txn WHERE txn_id IN ({marks}) ORDER BY txn_id{ending}"  # noqa: S608 - only "?"
@@ -184,13 +199,13 @@ def select_states(dialect: str, ids: Sequence[str], *, locking: bool) -> tuple[s
 
 
 def delete_named(dialect: str, state: int, ids: Sequence[str]) -> tuple[str, list[object]]:
-    """Return the statement that takes away those of these rows that are in this state, and touches no other row."""
+    """Return the delete of those of these rows that are in `state`. It locks no other row."""
     marks = ", ".join("?" * len(ids))
     return f"{_DELETE_BY_KEY[dialect]} WHERE state = ? AND txn_id IN ({marks})", [state, *sorted(ids)]
 
 
 def select_old(state: int, after: str, since_ms: int, before_ms: int) -> tuple[str, list[object]]:
-    """Return the read of at most IDS_MAX rows in this state made between these times, by id and behind `after`."""
+    """Return the query for up to IDS_MAX rows in `state` created between two times, in id order after `after`."""
     sql = (
         "SELECT txn_id FROM tallymq_txn WHERE state = ? AND txn_id > ? AND created_ms >= ? AND created_ms < ? "
         "ORDER BY txn_id LIMIT ?"
@@ -199,7 +214,7 @@ def select_old(state: int, after: str, since_ms: int, before_ms: int) -> tuple[s
 
 
 def insert_inbox(dialect: str, rows: Sequence[Sequence[object]]) -> tuple[str, list[object]]:
-    """Return the statement that claims messages: a row for each that was not done before, none for one that was."""
+    """Return the insert that claims messages. It adds a row only for a message that was not handled before."""
     verb, ending = INSERT_OR_IGNORE[dialect]
     columns = "consumer_group, message_id, topic, queue, queue_offset, created_ms"
     values = [value for row in rows for value in row]

@@ -1,4 +1,4 @@
-"""Where connections of our own come from: a URL, an engine, a pool, a session maker, or a callable that connects."""
+"""Connection sources, built from a URL, an engine, a pool, a session maker, or a function that connects."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tallymq.exceptions import ConfigurationError
 
 CONNECT_TIMEOUT_S = 5
 SILENT_S = 30
-"""After so long a connection of a URL counts as lost: by itself the system may wait for hours."""
+"""A silent connection that was opened from a URL counts as lost after this long. The OS alone may wait for hours."""
 MEMORY = ":memory:"
 POOL_WAIT_S = 30.0
 """How long to wait for a connection of an exhausted psycopg2 pool, which has no queue of its own."""
@@ -31,7 +31,7 @@ _BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("fa
 
 
 class Source:
-    """Opens and gives back connections. `open` may return an awaitable; then what it gives is async."""
+    """Opens and returns connections. If `open` returns an awaitable, the connection is async."""
 
     def __init__(
         self,
@@ -43,28 +43,29 @@ class Source:
         self._open = open_
         self._give_back = give_back
         self.pooled = pooled
-        """True if opening is cheap, and connections should go back at once."""
+        """True if opening is cheap, so that connections should be returned at once."""
         self.open_own = open_
-        """Opens a connection for checks: like `open`, but past what a user hung on their engine."""
+        """Opens a connection for checks: like `open`, but without the application's engine listeners."""
         self.gives_sessions = False
-        """True if what it opens is an ORM session."""
+        """True if it opens ORM sessions."""
         self.open_for_async: Callable[[], Any] | None = None
-        """What an async handler's connections come from, where `open` gives blocking ones."""
+        """Opens connections for async handlers, if `open` gives blocking ones."""
         self.unpooled = self
-        """Opens connections like these that are in no pool: for what transactions wait for that may hold all of it."""
+        """An equivalent source outside the pool, for work that is awaited by transactions that may hold the whole pool.
+        """
 
     def open(self) -> Any:  # noqa: ANN401 - a driver's connection or an awaitable of one
         """Return a connection, or an awaitable of one."""
         return self._open()
 
     def give_back(self, stack: Stack, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
-        """Close it, or return it to its pool; awaitable on an async stack."""
+        """Close a connection or return it to its pool. With an async adapter the result is awaitable."""
         if self._give_back is not None:
             return self._give_back(stack, connection)
         return stack.close(connection)
 
     def open_blocking(self) -> tuple[Stack, Any]:
-        """Return a blocking connection and its stack. Raises ConfigurationError if it is an async one."""
+        """Return an adapter and a blocking connection. Raises ConfigurationError if the connection is async."""
         connection = self.open()
         if inspect.isawaitable(connection):
             if inspect.iscoroutine(connection):
@@ -73,7 +74,7 @@ class Source:
         return stack_of(connection), connection
 
     async def open_async(self) -> tuple[Stack, Any]:
-        """Return an async connection and its stack. Raises ConfigurationError if it is a blocking one."""
+        """Return an adapter and an async connection. Raises ConfigurationError if the connection is blocking."""
         connection = self.open() if self.open_for_async is None else self.open_for_async()
         if inspect.isawaitable(connection):
             connection = await connection
@@ -87,12 +88,12 @@ class Source:
 
 
 def source_of(where: object) -> Source:
-    """Return the source for what a user gave. Raises ConfigurationError."""
+    """Return the source for a `checker` or `inbox` argument. Raises ConfigurationError."""
     if isinstance(where, Source):
         return where
     if isinstance(where, str):
         return _from_url(where)
-    # Programs subclass pools and session makers.
+    # Search the whole MRO, because programs subclass pools and session makers.
     packages = {each.__module__.partition(".")[0] for each in type(where).__mro__}
     if "sqlalchemy" in packages:
         return _from_sqlalchemy(where)
@@ -105,21 +106,22 @@ def source_of(where: object) -> Source:
     if "psycopg2" in packages and hasattr(where, "getconn"):
         return _from_psycopg2_pool(where)
     if hasattr(where, "commit") and hasattr(where, "cursor") and not isinstance(where, type):
-        # sqlite3's can even be called: it makes a statement then.
+        # Test this before callable(): an sqlite3 connection is callable.
         raise ConfigurationError(
-            f"A {type(where).__module__}.{type(where).__qualname__} is one connection; here others are opened.",
+            f"A {type(where).__module__}.{type(where).__qualname__} is one connection, but the client must open "
+            "its own.",
             hint="Give a function that connects, for example lambda: sqlite3.connect(...).",
         )
     if callable(where):
         return Source(where)
     raise ConfigurationError(
-        f"A {type(where).__module__}.{type(where).__qualname__} is not a place connections come from.",
-        hint="Give a URL, an engine, a pool or a function that connects, and for an inbox a session maker if you like.",
+        f"A {type(where).__module__}.{type(where).__qualname__} is not a source of connections.",
+        hint="Give a URL, an engine, a pool or a function that connects. An inbox may also be a session maker.",
     )
 
 
-# No driver says in public how to connect as its pool does. Of a version without what we use here `unpooled` is the pool
-# itself: then who uses that may have to wait for it.
+# No driver has a public way to connect as its pool does. If a version lacks the private attribute used below,
+# `unpooled` stays the pool itself, and its users may have to wait for a free connection.
 
 
 def _from_asyncpg_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need not be installed
@@ -203,14 +205,14 @@ def _from_psycopg2_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need
 
 
 def _disowned(connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
-    # Of a pool made with close_returns, close() would put it there.
+    # With close_returns=True, close() would otherwise put it into the pool.
     connection._pool = None
     return connection
 
 
 def _from_aiomysql_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need not be installed
-    # Checks set autocommit and the session's lock time-outs; the pool's next user must find them as they were. They
-    # are not closed instead: the pool wakes nobody who waits for a connection when it is given back a closed one.
+    # Checks change autocommit and the session's lock timeouts, so restore them for the pool's next user. Closing the
+    # connection instead would not do: the pool wakes no waiter when a closed connection is returned.
     lent: dict[Any, tuple[bool, tuple[int, int]]] = {}
 
     async def open_own() -> Any:  # noqa: ANN401 - aiomysql ships no types
@@ -259,7 +261,7 @@ def _from_sqlalchemy(where: Any) -> Source:  # noqa: ANN401 - one of several cla
         source = Source(where, pooled=True)
         source.gives_sessions = True
         return source
-    raise ConfigurationError("Of SQLAlchemy an engine or a session maker is wanted here.")
+    raise ConfigurationError("From SQLAlchemy, give an engine or a session maker.")
 
 
 DRIVERS = {"sqlite3", "aiosqlite", "psycopg", "psycopg2", "pymysql", "MySQLdb", "aiomysql", "asyncpg"}
@@ -267,9 +269,9 @@ DRIVERS = {"sqlite3", "aiosqlite", "psycopg", "psycopg2", "pymysql", "MySQLdb", 
 
 def _from_engine(engine: Any) -> Source:  # noqa: ANN401 - SQLAlchemy need not be installed
     source = Source(engine.connect, pooled=True)
-    # Engines carry listeners, such as the one that begins SQLite's transactions; checks must not run inside of them. So
-    # where the driver is one we know, a check gets the driver's own connection, taken for good out of a pool like the
-    # engine's: that one may have none left. Its likeness is made each time, for it has the listeners of that moment.
+    # Checks must bypass engine listeners, such as the one that begins SQLite's transactions. So with a known driver a
+    # check gets the raw connection, detached from a copy of the engine's pool, since the original may be exhausted. The
+    # copy is made each time, because it captures the pool's current listeners.
     if engine.dialect.is_async:
         if engine.dialect.driver in DRIVERS:
             source.open_own = lambda: _raw_async(engine)
@@ -291,10 +293,10 @@ async def _raw_async(engine: Any) -> Any:  # noqa: ANN401 - SQLAlchemy need not 
 
 
 def _open_beside(engine: Any) -> Any:  # noqa: ANN401 - SQLAlchemy need not be installed
-    """Return a driver's connection to the engine's database. Raises ConfigurationError if each has one of its own."""
+    """Return a raw connection to the engine's database. Raises ConfigurationError for an in-memory database."""
     pooled = engine.pool.recreate().connect()
     if engine.dialect.name == "sqlite" and engine.url.database in {None, "", MEMORY}:
-        # Asked, for an engine with a creator= has such an address whatever it opens.
+        # Ask SQLite: an engine with creator= has such a URL even when it opens a file.
         cursor = pooled.cursor()
         cursor.execute("PRAGMA database_list")
         file = next(row[2] for row in cursor.fetchall() if row[1] == "main")
@@ -310,7 +312,7 @@ def _in_memory() -> ConfigurationError:
 
 
 def _beside(engine: Any) -> Source:  # noqa: ANN401 - SQLAlchemy need not be installed
-    """Return a source of SQLAlchemy's connections, over whatever driver, each of which has a pool of its own."""
+    """Return a source of SQLAlchemy connections for any driver, each from a private pool."""
     from sqlalchemy import Engine
 
     def connect() -> Any:  # noqa: ANN401 - a connection or an awaitable of one
@@ -408,7 +410,7 @@ def _sqlite_url(url: str) -> Source:
 def _libpq_defaults() -> dict[str, Any]:
     """Return the settings that a PostgreSQL URL may override."""
     keepalives = {"keepalives_idle": SILENT_S, "keepalives_interval": 5, "keepalives_count": 3}
-    # Of a database without an encoding handlers would get bytes.
+    # Without client_encoding, handlers would get bytes from an SQL_ASCII database.
     return {**keepalives, "client_encoding": "utf8", "connect_timeout": CONNECT_TIMEOUT_S}
 
 
@@ -417,12 +419,12 @@ def _postgresql_url(url: str) -> Source:
         import psycopg
 
         def settings(**own: int) -> dict[str, Any]:
-            # Nothing prepared by name, but where `preparing` allows it.
+            # No named prepared statements, unless `preparing` enables them.
             return {**_libpq_defaults(), **own, **psycopg.conninfo.conninfo_to_dict(url), "prepare_threshold": None}
 
         source = Source(lambda: preparing.preparing(psycopg.connect(**settings())))
-        # Not for handlers: it also ends a connection whose server is alive and takes no more for so long, as one does
-        # that waits for a lock while many statements, or much data, are sent to it.
+        # Not for handlers: tcp_user_timeout also closes a connection to a live server that stops reading, as one does
+        # that waits for a lock while many statements or much data are being sent.
         source.open_own = lambda: psycopg.connect(**settings(tcp_user_timeout=SILENT_S * 1000))
         source.open_for_async = lambda: preparing.preparing_async(psycopg.AsyncConnection.connect(**settings()))
         return source
@@ -433,7 +435,7 @@ def _postgresql_url(url: str) -> Source:
         open_for_async = partial(preparing.preparing_asyncpg, connect)
         source = _psycopg2_url(url) if _installed("psycopg2") else Source(open_for_async)
         source.open_for_async = open_for_async
-        # Without a cache it prepares nothing by name either.
+        # Without a statement cache, asyncpg uses no named prepared statements.
         source.open_own = partial(connect, statement_cache_size=0)
         return source
     if _installed("psycopg2"):
@@ -475,7 +477,7 @@ def _mysql_url(url: str) -> Source:
     else:
         raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql")
     source = Source(connect)
-    # Not for handlers: a statement of theirs may take as long as it likes.
+    # Not for handlers, whose statements may take any length of time.
     source.open_own = lambda: connect(read_timeout=SILENT_S)
     # Not with TLS: aiomysql falls back to plain text if the server offers none.
     if _installed("aiomysql") and not any(name.startswith("ssl_") for name in options):

@@ -1,4 +1,4 @@
-"""SQLAlchemy 2: connections and sessions, blocking and async, over whatever driver they use."""
+"""The adapters for SQLAlchemy 2: connections and sessions, blocking and async, with any driver."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ from tallymq.exceptions import ConfigurationError
 _SERIALIZATION = {"40001", "40P01"}
 
 _UNDOING = {"sqlite", "mysql", "mariadb"}
-"""Dialects of databases that may undo a transaction with an error. Those of others are none of our business."""
+"""The supported dialects in which an error can roll back the whole transaction."""
 _undone: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Those that the database undid with an error, and that SQLAlchemy takes for open: the program may have caught it."""
+"""Transactions that the database rolled back with an error, but that SQLAlchemy still considers open."""
 _marked: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Those whose markers are written: nothing of ours looks at them again before COMMIT."""
+"""Transactions whose markers are written. The client does not inspect them again before COMMIT."""
 _changing: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Those that changed something, of the connections that `note_changes` was told of."""
+"""Transactions that have changed data, on the connections passed to `note_changes`."""
 
 
 def execute_on(connection: Connection, statement: Statement) -> Rows:
-    """Run one statement by the driver's own parameters, past SQLAlchemy's compiler: it knows every style."""
+    """Run one statement in the driver's parameter style, bypassing SQLAlchemy's compiler."""
     if connection.dialect.driver == "aiomysql":
         statement = _without_bytes(statement)
     # sqlite3 accepts `?` whatever style the engine was given.
@@ -57,10 +57,10 @@ def _without_bytes(statement: Statement) -> Statement:
 
 
 def need_transactions(connection: Connection) -> None:
-    """After begin(): raise ConfigurationError where each statement would commit by itself, and rollback do nothing.
+    """After begin(), raise ConfigurationError if the connection is in autocommit mode and so cannot roll back.
 
-    The driver is asked, for it may have been told so past SQLAlchemy. SQLite's begins nothing either where a listener
-    of the engine has sent BEGIN, which is SQLAlchemy's own recipe for savepoints: then there is a transaction.
+    This asks the driver, which may have been configured without SQLAlchemy's knowledge. SQLAlchemy's recipe for SQLite
+    savepoints is allowed: it puts the driver in autocommit mode, but an engine listener sends BEGIN.
     """
     driver: Any = connection.connection.driver_connection
     if connection.dialect.name == "sqlite":
@@ -75,7 +75,7 @@ def need_transactions(connection: Connection) -> None:
     elif hasattr(driver, "get_autocommit"):
         autocommit = driver.get_autocommit()
     else:
-        # SQLAlchemy's own wrapper, where it has one: asyncpg itself has no such setting.
+        # Ask SQLAlchemy's wrapper, if there is one: asyncpg itself has no such setting.
         autocommit = getattr(connection.connection.dbapi_connection, "autocommit", False)
     if autocommit:
         raise ConfigurationError(
@@ -96,10 +96,10 @@ _handle_error: Any = DefaultExecutionContext.handle_dbapi_exception
 
 
 def _note_undone(context: DefaultExecutionContext, error: BaseException) -> None:
-    """Note a transaction that the database undid, on any connection: a session may join it after the error.
+    """Record an implicit rollback on any connection, since a session may join it after the error.
 
-    Replaces SQLAlchemy's own method, for the whole process, and calls it first. Not a listener of `handle_error`: one
-    of the program's that raises keeps the error from all that come behind it.
+    This replaces SQLAlchemy's method for the whole process and calls it first. A `handle_error` listener would not do:
+    an application listener that raises hides the error from those after it.
     """
     _handle_error(context, error)
     connection = context.root_connection
@@ -120,14 +120,14 @@ DefaultExecutionContext.handle_dbapi_exception = _note_undone  # type: ignore[me
 
 
 def _need_alive(connection: Connection) -> None:
-    """Before COMMIT, after an error: fail where PostgreSQL would answer by rolling back, which is no error."""
+    """Before COMMIT, raise if the transaction is aborted. PostgreSQL would otherwise roll it back silently."""
     with rolled_back(connection):
         connection.exec_driver_sql("SELECT 1")
 
 
 @contextlib.contextmanager
 def rolled_back(connection: Connection) -> Iterator[None]:
-    """Before COMMIT: roll back where this raises. SQLAlchemy does not, and the pool's next user would commit it."""
+    """Roll back if a pre-commit check raises. SQLAlchemy does not, and the pool's next user would commit the work."""
     try:
         yield
     except BaseException:
@@ -137,14 +137,14 @@ def rolled_back(connection: Connection) -> Iterator[None]:
 
 
 def note_markers(connection: Connection) -> None:
-    """Say that the markers of the transaction that is open are written."""
+    """Record that the open transaction's markers are written."""
     transaction = connection.get_transaction()
     if transaction is not None:
         _marked.add(transaction)
 
 
 def note_changes(connection: Connection) -> None:
-    """Note from now on whether the connection's transactions change anything."""
+    """Start tracking whether the connection's transactions change data."""
     event.listen(connection, "after_cursor_execute", _note_change)
 
 
@@ -157,7 +157,7 @@ def _note_change(
 
 
 def has_changes(transaction: RootTransaction | None) -> bool:
-    """Tell whether it changed anything."""
+    """Return whether a tracked transaction has changed data."""
     return transaction in _changing
 
 
@@ -166,7 +166,7 @@ def _is_undone(connection: Connection) -> bool:
 
 
 def _refuse_session(connection: object) -> None:
-    """Raise ConfigurationError where a function for checks gave a session: its listeners may begin transactions."""
+    """Raise ConfigurationError if a checker function returned a session, whose listeners may begin transactions."""
     if isinstance(connection, Session | AsyncSession):
         raise ConfigurationError("Checks need a connection, not a session.", hint="Give checker= the engine.")
 
@@ -179,10 +179,10 @@ class SqlAlchemyStack:
     def __init__(self, dialect: str) -> None:
         self.dialect = dialect
         self._begun: object = None
-        """The transaction of `begin`: after a rollback by hand SQLAlchemy begins another."""
+        """The transaction that `begin` opened. After a manual rollback, SQLAlchemy begins another."""
 
     def own(self, connection: Connection) -> None:
-        """Leave BEGIN and COMMIT to the steps; the pool gets the connection back never, its settings were changed."""
+        """Leave BEGIN and COMMIT to the steps. The connection is detached from its pool, since its settings change."""
         _refuse_session(connection)
         connection.execution_options(isolation_level="AUTOCOMMIT")
         connection.detach()
@@ -192,11 +192,11 @@ class SqlAlchemyStack:
         return execute_on(connection.connection() if isinstance(connection, Session) else connection, statement)
 
     def in_transaction(self, connection: Connection | Session) -> bool:
-        """Tell whether a transaction is open already; SQLAlchemy opens one with the first statement."""
+        """Return whether a transaction is already open. SQLAlchemy opens one with the first statement."""
         return connection.in_transaction()
 
     def begin(self, connection: Connection | Session) -> None:
-        """Open one. Raises ConfigurationError if the connection knows none."""
+        """Begin a transaction. Raises ConfigurationError in autocommit mode."""
         connection.begin()
         self._begun = connection.get_transaction()
         try:
@@ -207,7 +207,7 @@ class SqlAlchemyStack:
             raise
 
     def is_undone(self, connection: Connection | Session) -> bool:
-        """See Noticing."""
+        """See DetectsRollback."""
         if self._begun is not None and connection.get_transaction() is not self._begun:
             return True
         return _is_undone(connection.connection() if isinstance(connection, Session) else connection)
@@ -221,11 +221,11 @@ class SqlAlchemyStack:
         connection.rollback()
 
     def close(self, connection: Connection | Session) -> None:
-        """Close, or give back to the pool."""
+        """Close, or return to the pool."""
         connection.close()
 
     def is_ambiguous(self, error: BaseException) -> bool:
-        """Constraint violations and serialization failures are certain; a lost connection is not."""
+        """Constraint violations and serialization failures are definite; a lost connection is not."""
         if isinstance(error, IntegrityError):
             return False
         original = error.orig if isinstance(error, DBAPIError) else error
@@ -234,7 +234,7 @@ class SqlAlchemyStack:
 
 
 def _blocking(connection: AsyncConnection | AsyncSession) -> Connection | Session:
-    """Return what is behind it: an async one makes up its transaction anew each time."""
+    """Return the underlying blocking object. The async wrapper may return a new transaction proxy on each call."""
     found = connection.sync_session if isinstance(connection, AsyncSession) else connection.sync_connection
     assert found is not None
     return found
@@ -263,11 +263,11 @@ class AsyncSqlAlchemyStack:
         return await connection.run_sync(execute_on, statement)
 
     def in_transaction(self, connection: AsyncConnection | AsyncSession) -> bool:
-        """Tell whether a transaction is open already."""
+        """Return whether a transaction is already open."""
         return connection.in_transaction()
 
     async def begin(self, connection: AsyncConnection | AsyncSession) -> None:
-        """Open one. Raises ConfigurationError if the connection knows none."""
+        """Begin a transaction. Raises ConfigurationError in autocommit mode."""
         await connection.begin()
         self._begun = _blocking(connection).get_transaction()
         try:
@@ -278,7 +278,7 @@ class AsyncSqlAlchemyStack:
             raise
 
     async def is_undone(self, connection: AsyncConnection | AsyncSession) -> bool:
-        """See Noticing."""
+        """See DetectsRollback."""
         if self._begun is not None and _blocking(connection).get_transaction() is not self._begun:
             return True
         opened = await connection.connection() if isinstance(connection, AsyncSession) else connection
@@ -293,7 +293,7 @@ class AsyncSqlAlchemyStack:
         await connection.rollback()
 
     async def close(self, connection: AsyncConnection | AsyncSession) -> None:
-        """Close, or give back to the pool."""
+        """Close, or return to the pool."""
         await connection.close()
 
 
@@ -304,7 +304,7 @@ def _dialect_of(connection: Any) -> str:  # noqa: ANN401 - one of the four kinds
 
 
 def stack_for(connection: object) -> Stack:
-    """Return the stack of this kind of connection or session."""
+    """Return the adapter for this connection or session."""
     if isinstance(connection, AsyncConnection | AsyncSession):
         return AsyncSqlAlchemyStack(_dialect_of(connection))
     return SqlAlchemyStack(_dialect_of(connection))

@@ -1,4 +1,4 @@
-"""sqlite3."""
+"""The adapter for sqlite3."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ class SqliteStack:
         return Rows(cursor.rowcount, cursor.fetchall())
 
     def in_transaction(self, connection: sqlite3.Connection) -> bool:
-        """With autocommit=False (Python 3.12) one is always open, and taken over."""
+        """Return whether a transaction is open, ignoring the one that autocommit=False always keeps open."""
         return connection.in_transaction and autocommit_of(connection) is not False
 
     def begin(self, connection: sqlite3.Connection) -> None:
-        """Take the write lock at once: one that reads first and then writes could be refused half-way."""
+        """Take the write lock at once. A transaction that reads first could fail later, when it writes."""
         if autocommit_of(connection) is not False or not connection.in_transaction:
             connection.execute("BEGIN IMMEDIATE")
 
@@ -67,7 +67,7 @@ class SqliteStack:
         connection.close()
 
     def is_ambiguous(self, error: BaseException) -> bool:
-        """Only a lock not had, a constraint or a full disk leave the transaction certainly not committed."""
+        """Only a lock timeout, a constraint violation or a full disk means that it certainly did not commit."""
         code = getattr(error, "sqlite_errorcode", None)
         return not (isinstance(code, int) and code & 0xFF in _NOT_DONE)
 
@@ -76,5 +76,5 @@ _STACK = SqliteStack()
 
 
 def stack_for(connection: object) -> Stack:
-    """Return the stack."""
+    """Return the adapter."""
     return _STACK

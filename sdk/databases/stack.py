@@ -1,4 +1,4 @@
-"""What a stack must offer, how one is found, and the two drivers of the steps: blocking and async."""
+"""The database adapter interface, the lookup of adapters, and the blocking and async runners of SQL steps."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tallymq.exceptions import ConfigurationError
 Result = TypeVar("Result")
 
 BEGIN_S_MAX = 5.0
-"""How long whoever is cancelled waits for the database's answer to BEGIN, before the driver breaks off as it can."""
+"""How long a cancelled caller waits for the reply to BEGIN before the driver call is cancelled too."""
 
 _MODULES = {
     "sqlite3": "sqlite",
@@ -30,26 +30,28 @@ _MODULES = {
 }
 
 _OF_CONNECTIONS = {"asyncpg": "is_in_transaction", "sqlalchemy": "in_transaction"}
-"""What connections and sessions have, and no engine, pool, session maker or cursor; of all others it is `commit`."""
+"""An attribute that connections and sessions have, but engines, pools, session makers and cursors lack. For other
+packages it is `commit`.
+"""
 
 
 class Stack(Protocol):
-    """One way to talk to a database. Connections are the driver's own; with `is_async`, every answer is awaitable."""
+    """The adapter for one database driver. With `is_async`, the methods return awaitables."""
 
     dialect: str
     is_async: bool
 
     def own(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection, or an awaitable of None
-        """Make a connection of ours ready for steps that begin and commit by statements."""
+        """Set up one of the client's own connections for steps that send BEGIN and COMMIT as statements."""
 
     def execute(self, connection: Any, statement: Statement) -> Any:  # noqa: ANN401 - Rows or an awaitable of Rows
-        """Run one statement in whatever transaction is open."""
+        """Run one statement, in the open transaction if there is one."""
 
     def in_transaction(self, connection: Any) -> Any:  # noqa: ANN401 - a bool or an awaitable of one
-        """Tell whether a transaction is open already."""
+        """Return whether a transaction is already open."""
 
     def begin(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
-        """Open a transaction for the user."""
+        """Begin a transaction for the application."""
 
     def commit(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
         """Commit it."""
@@ -58,22 +60,22 @@ class Stack(Protocol):
         """Roll it back."""
 
     def close(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
-        """Close a connection of ours."""
+        """Close one of the client's own connections."""
 
     def is_ambiguous(self, error: BaseException) -> bool:
-        """Tell whether a commit that failed so may have happened all the same."""
+        """Return whether a commit that raised this error may still have taken effect."""
 
 
 @runtime_checkable
 class Noticing(Protocol):
-    """A stack that knows by itself of a transaction that was undone, with an error or by hand."""
+    """An adapter that can itself detect that a transaction was rolled back, by an error or manually."""
 
     def is_undone(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection; a bool or an awaitable of one
-        """Tell whether what was done since `begin` is undone, or was committed meanwhile."""
+        """Return whether the transaction of `begin` has already been rolled back or committed."""
 
 
 def stack_of(connection: object) -> Stack:
-    """Return the stack of a connection (or session). Raises ConfigurationError for one we do not know."""
+    """Return the adapter for a connection or session. Raises ConfigurationError for an unsupported one."""
     for each in type(connection).__mro__:
         package = each.__module__.partition(".")[0]
         if package in _MODULES and hasattr(connection, _OF_CONNECTIONS.get(package, "commit")):
@@ -94,7 +96,7 @@ def drive(stack: Stack, connection: object, steps: Generator[Statement, Rows, Re
         while True:
             try:
                 rows = stack.execute(connection, statement)
-            except BaseException as error:  # noqa: BLE001 - the steps say what becomes of it
+            except BaseException as error:  # noqa: BLE001 - the steps handle it
                 statement = steps.throw(error)
             else:
                 statement = steps.send(rows)
@@ -109,7 +111,7 @@ async def drive_async(stack: Stack, connection: object, steps: Generator[Stateme
         while True:
             try:
                 rows = await stack.execute(connection, statement)
-            except BaseException as error:  # noqa: BLE001 - the steps say what becomes of it
+            except BaseException as error:  # noqa: BLE001 - the steps handle it
                 statement = steps.throw(error)
             else:
                 statement = steps.send(rows)
@@ -118,16 +120,16 @@ async def drive_async(stack: Stack, connection: object, steps: Generator[Stateme
 
 
 async def begin_async(stack: Stack, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
-    """Open a transaction, with these first steps, on an async connection; if the caller is cancelled none stays open.
+    """Begin a transaction on an async connection and run the `first` steps. Cancellation leaves none open.
 
-    BEGIN is not broken off: the database may begin all the same, and then some drivers know nothing of it and others
-    close the connection.
+    BEGIN itself is not interrupted. The database might still begin, and some drivers would then not know of the
+    transaction, while others close the connection.
     """
     opening = asyncio.ensure_future(_begin(stack, connection, first))
     try:
         await asyncio.shield(opening)
     except asyncio.CancelledError:
-        # Shielded too: nobody else would end the transaction, however often its opener is cancelled.
+        # Shield the rollback too: nothing else would end the transaction if the caller is cancelled again.
         await asyncio.shield(asyncio.ensure_future(_undo_begin(stack, connection, opening)))
         raise
 
@@ -148,6 +150,6 @@ async def _undo_begin(stack: Stack, connection: object, opening: asyncio.Future[
     opening.cancel()
     (error,) = await asyncio.gather(opening, return_exceptions=True)
     if error is None or isinstance(error, asyncio.CancelledError):
-        # After any other error there is none, or it is another task's.
+        # After any other error there is no transaction, or it belongs to another task.
         with contextlib.suppress(Exception):
             await stack.rollback(connection)

@@ -1,11 +1,10 @@
-"""PostgreSQL's own answer, pg_xact_status, in place of a marker row. Opt-in, for it must say "not known" where a marker
-would know.
+"""Answers checks with PostgreSQL's pg_xact_status instead of marker rows. Opt-in, since it cannot always decide.
 
-A transaction's number is durable only with its first synced record. A server that was killed, or a replica promoted
-while it lagged, gives the number of a lost transaction to another one (tried: after kill -9 the next had the
-same number, and committed). So the half carries beside the number whose it is: the system, its timeline, and since when
-the server's statistics go, for those begin anew after a crash. "Aborted" is true in any case, since a commit that
-survives keeps its number; "committed" is believed only while all three are what they were.
+A transaction id is durable only once its first WAL record is synced. After a crash, or the promotion of a lagging
+replica, the id of a lost transaction is reused (observed: after kill -9 the next transaction had the same id, and
+committed). So the half message carries the id together with the server's incarnation: its system identifier, its
+timeline, and its statistics reset time, which changes after a crash. "Aborted" is always reliable, since a commit that
+survives keeps its id. "Committed" is trusted only if all three are unchanged.
 """
 
 from __future__ import annotations
@@ -21,26 +20,26 @@ log = logging.getLogger("tallymq")
 
 PG_XACT_STATUS = "pg_xact_status"
 GROUP_ENDING = ".pg-xact-status"
-"""Clients that look for markers must never be asked about halves that have none: they are of another producer group."""
+"""Appended to the producer group, so that clients that check markers are never asked about messages that have none."""
 
 _WHOSE = (
     "(SELECT system_identifier FROM pg_control_system())::text, "
-    # Refused by a replica, which is behind and must not answer.
+    # This fails on a replica, which may lag and so must not answer.
     "substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8), "
     "coalesce((SELECT extract(epoch FROM stats_reset)::text FROM pg_stat_bgwriter), '')"
 )
 
 
 def current() -> Generator[Statement, Rows, str]:
-    """In the user's transaction: its number, and whose it is."""
+    """In the application's transaction, return the server's incarnation and the transaction id."""
     found = yield Statement(f"SELECT {_WHOSE}, pg_current_xact_id()::text")
     return "/".join(text(each) for each in found.rows[0])
 
 
 def statuses(told: Mapping[str, str]) -> Generator[Statement, Rows, dict[str, bool]]:
-    """Return True or False for each transaction whose end is known, by what its half carries.
+    """Return True or False for each transaction whose outcome is known, given each half message's header.
 
-    A half that carries nothing was prepared by hand, by somebody who is gone: nobody can commit it any more.
+    A half message without the header came from prepare(). Its owner is gone and cannot commit it any more.
     """
     found = yield Statement(f"SELECT {_WHOSE}")
     system, timeline, since = (text(each) for each in found.rows[0])
@@ -51,7 +50,7 @@ def statuses(told: Mapping[str, str]) -> Generator[Statement, Rows, dict[str, bo
             continue
         try:
             answer = yield Statement("SELECT pg_xact_status(CAST(CAST(? AS text) AS xid8))", [parts[3]])
-        except Exception as error:  # noqa: BLE001 - a number of the future, for one; each driver has its own
+        except Exception as error:  # noqa: BLE001 - such as an id from the future; each driver has its own class
             log.info("pg_xact_status of transaction %s: %s: %s", identity, type(error).__name__, error)
             continue
         status = text(answer.rows[0][0])
@@ -65,37 +64,37 @@ def statuses(told: Mapping[str, str]) -> Generator[Statement, Rows, dict[str, bo
 
 
 def probe(dialect: str) -> Generator[Statement, Rows, None]:
-    """Ask what will be asked. Raises ConfigurationError where the database is no PostgreSQL."""
+    """Run the status query once. Raises ConfigurationError unless the database is PostgreSQL."""
     need_postgresql(dialect)
     yield from statuses({})
 
 
 def need_postgresql(dialect: str) -> None:
-    """Raise ConfigurationError for another database."""
+    """Raise ConfigurationError unless the dialect is PostgreSQL."""
     if dialect != "postgresql":
         raise ConfigurationError(f'check_by="{PG_XACT_STATUS}" is for PostgreSQL, not for {dialect}.')
 
 
 class StatusChecker(Checker):
-    """Answers checks by what halves carry; there is no table."""
+    """Answers checks from the half messages' headers, without a table."""
 
     async def outcomes_of(self, told: Mapping[str, str]) -> dict[str, bool]:
-        """As Checker.outcomes, by id and what its half carries."""
+        """Like Checker.outcomes, given the header of each id."""
         known: dict[str, bool] = {}
 
         async def find_out() -> None:
             try:
                 known.update(await self.run(lambda _dialect: statuses(told)))
-            except Exception as error:  # noqa: BLE001 - whatever a driver raises, the answer is: not known
-                log.warning("The status of transactions cannot be asked: %s: %s", type(error).__name__, error)
+            except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
+                log.warning("The status of transactions cannot be read: %s: %s", type(error).__name__, error)
 
         await self.in_time(find_out())
         return known
 
     async def probe(self) -> None:
-        """Look whether it can be asked. Raises ConfigurationError, and the driver's error."""
+        """Try the status query. Raises ConfigurationError or a driver error."""
         await self.run(probe)
 
     async def probe_all(self) -> None:
-        """Do the same: it writes nothing."""
+        """The same as `probe`, since these checks write nothing."""
         await self.probe()

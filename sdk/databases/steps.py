@@ -1,8 +1,8 @@
-"""What is done to a database, as generators of statements: written once, driven by blocking and by async drivers.
+"""Database operations as generators of statements ("steps"), shared by blocking and async adapters.
 
-Rules of the fence, each found by trying to break it: a connection of our own and a fresh transaction, READ COMMITTED,
-INSERT first, then a locking SELECT, and no answer before COMMIT has returned. A lock that is not had in time, a row
-that is not there, any warning: not known. The isolation matters on MySQL: its REPEATABLE READ sees an old picture.
+A fence is correct only with all of these: a separate connection, a fresh READ COMMITTED transaction, the INSERT first,
+then a locking SELECT, and no answer before COMMIT has returned. A lock timeout, a missing row or any warning means
+UNKNOWN. The isolation level matters on MySQL, where REPEATABLE READ sees an old snapshot.
 """
 
 from __future__ import annotations
@@ -19,14 +19,15 @@ from tallymq.databases.tables import MYSQL_READ_ONLY, is_refusal
 log = logging.getLogger("tallymq")
 
 LOCK_TIMEOUT_S = 1
-"""How long a fence waits for a transaction that is still running; whole seconds, as MySQL has it."""
+"""How long a fence waits for a running transaction. MySQL accepts only whole seconds."""
 
 ASKED_MS = 86_400_000
-"""How old markers may be that the service is asked about. It forgets a transaction an hour after its decision, and asks
-about those in doubt itself: so older ones stay, and would keep the others from being seen in time."""
+"""The age range of the markers that a sweep looks up. The service forgets a transaction an hour after its decision and
+checks those in doubt itself. So older markers stay, and would only delay the sweep of newer ones.
+"""
 
 DUPLICATE_ENTRY = 1062
-"""MySQL's note that INSERT IGNORE found the row there; that is an answer, not a warning."""
+"""MySQL's warning that INSERT IGNORE found an existing row, which is an expected result here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +40,7 @@ class Statement:
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """What a statement brought: rows changed, rows read, and whether a check found the stack's own warning."""
+    """The result of a statement: the number of rows changed, and the rows read."""
 
     count: int
     rows: Sequence[Sequence[object]] = ()
@@ -50,12 +51,12 @@ Plain = Generator[Statement, Rows, None]
 
 
 def now_ms() -> int:
-    """Return the time by this machine's clock; used for cleaning up only."""
+    """Return the local time in Unix milliseconds. It never decides a transaction."""
     return time.time_ns() // 1_000_000
 
 
 def text(value: object) -> str:
-    """Return a text that was read. Where no encoding is known psycopg returns bytes, and so sqlite3 does if told to."""
+    """Convert a column to text. psycopg returns bytes if the encoding is unknown, and sqlite3 if configured to."""
     return value.decode() if isinstance(value, bytes) else str(value)
 
 
@@ -69,7 +70,7 @@ class ReadOnlyServer(Exception):
 
 
 def begin(dialect: str) -> Generator[Statement, Rows, None]:
-    """Open a fresh transaction of our own with a short lock time-out. Raises ReadOnlyServer."""
+    """Begin one of the client's own transactions, with a short lock timeout. Raises ReadOnlyServer."""
     if dialect == "sqlite":
         yield Statement(f"PRAGMA busy_timeout = {LOCK_TIMEOUT_S * 1000}")
         yield Statement("BEGIN IMMEDIATE")
@@ -77,7 +78,7 @@ def begin(dialect: str) -> Generator[Statement, Rows, None]:
         yield Statement("BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE")
         yield Statement(f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_S}s'")
     else:
-        # The second is for locks of whole tables and of the server, as a backup takes them: a day or more by default.
+        # lock_wait_timeout covers table and server locks, such as a backup's. Its default is a day or more.
         seconds = LOCK_TIMEOUT_S
         yield Statement(f"SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {seconds}")
         yield Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
@@ -91,15 +92,15 @@ def begin(dialect: str) -> Generator[Statement, Rows, None]:
 
 
 def _read_committed(dialect: str) -> Plain:
-    """Let the next statement, in no transaction, see what is committed alone, though the server's default be less."""
+    """Make the next autocommit statement see only committed rows, even if the server's default level is lower."""
     if dialect == "mysql":
         yield Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
 
 def committed(dialect: str, ids: Sequence[str], *, locking: bool = False) -> Steps:
-    """Return True for those whose marker says committed; it is final, so no fence is needed. Others are left out.
+    """Return True for each id that has a commit marker, and omit the others. A marker is final and needs no fence.
 
-    With `locking` proxies that split reads from writes ask the primary: right after a commit a replica is behind.
+    `locking` makes proxies that split reads from writes use the primary. A replica lags right after a commit.
     """
     if not locking:
         yield from _read_committed(dialect)
@@ -109,7 +110,7 @@ def committed(dialect: str, ids: Sequence[str], *, locking: bool = False) -> Ste
 
 
 def fence(dialect: str, ids: Sequence[str]) -> Steps:
-    """Decide: True where the user's transaction committed, False where it never can any more, left out if not known."""
+    """Fence the ids. Return True for those that committed and False for those that never can; omit unknown ones."""
     yield from begin(dialect)
     sql, parameters = schema.insert_fences(dialect, ids)
     yield Statement(sql, parameters)
@@ -129,17 +130,17 @@ def fence(dialect: str, ids: Sequence[str]) -> Steps:
 
 
 def clean_markers(dialect: str, ids: Sequence[str]) -> Plain:
-    """Take away markers of commits the service confirmed; at most IDS_MAX."""
+    """Delete the markers of up to IDS_MAX commits that the service has confirmed."""
     yield from _clean(dialect, schema.COMMITTED, ids)
 
 
 def clean_fences(dialect: str, kept_ms: int) -> Plain:
-    """Take away fences that are older than this, by the database's clock, which has dated them too.
+    """Delete fences older than `kept_ms` by the database's clock, which also dated them.
 
-    By that of a client which is days ahead a fence would go whose transaction may yet come, and commit.
+    A client clock that is days ahead would delete a fence whose transaction can still commit.
 
-    They are looked for without a lock and deleted by their ids: a DELETE that looks for them itself locks, on MySQL,
-    all it has seen and the gaps between, and waits so at the marker of a transaction under way: nobody could commit.
+    The fences are found without locks and then deleted by id. On MySQL a searching DELETE locks every row and gap that
+    it scans. It would wait at the marker of an open transaction and meanwhile block all other commits.
     """
     clock = yield Statement(f"SELECT {schema.CLOCK_MS[dialect]}")
     before_ms = number(clock.rows[0][0]) - kept_ms
@@ -157,7 +158,7 @@ def _clean(dialect: str, state: int, ids: Sequence[str]) -> Plain:
 
 
 def old_markers(dialect: str, after: str, before_ms: int) -> Generator[Statement, Rows, list[str]]:
-    """Return a page of the ids of commits whose marker is older than this and still there, but for the oldest."""
+    """Return a page of the ids whose commit marker predates `before_ms` by at most ASKED_MS."""
     return (yield from _old(dialect, schema.COMMITTED, after, before_ms - ASKED_MS, before_ms))
 
 
@@ -169,17 +170,17 @@ def _old(dialect: str, state: int, after: str, since_ms: int, before_ms: int) ->
 
 
 def probe() -> Plain:
-    """Touch the marker table; the driver's error says if it is not there."""
+    """Query the marker table, so that the driver raises if it is missing."""
     yield Statement("SELECT txn_id, state, created_ms FROM tallymq_txn WHERE txn_id = ?", ["0" * 32])
 
 
 def probe_fence(dialect: str) -> Plain:
-    """Do what checks and cleaning up do, and take it back; the driver's error says what is not there or not allowed.
+    """Run the statements of a check and of cleanup, then roll back. The driver raises for a missing table or right.
 
-    Where only DELETE is not, checks can be answered all the same, and the log says what that leaves.
+    A missing DELETE right is only logged, because checks still work without it.
     """
     if dialect == "sqlite":
-        # It has no rights, and the lock may be that of the transaction that waits for this.
+        # SQLite has no privileges, and the transaction that waits for this probe may hold the write lock.
         yield from probe()
         return
     nobody = [secrets.token_hex(16)]
@@ -194,26 +195,26 @@ def probe_fence(dialect: str) -> Plain:
     except Exception as error:
         if not is_refusal(error):
             raise
-        log.warning("Markers stay in tallymq_txn for ever, for the role of checker= may not delete them: %s", error)
+        log.warning("Markers stay in tallymq_txn for ever because the role of checker= may not delete them: %s", error)
     yield Statement("ROLLBACK")
 
 
 def probe_inbox() -> Plain:
-    """Touch the inbox; the driver's error says if it is not there."""
+    """Query the inbox table, so that the driver raises if it is missing."""
     yield from is_claimed("", "0" * 32, 0)
 
 
 def write_markers(ids: Sequence[str]) -> Plain:
-    """In the user's transaction, as its last statement: these transactions commit with it."""
+    """Write commit markers, as the last statements of the application's transaction."""
     for start in range(0, len(ids), schema.IDS_MAX // 3):
         sql, parameters = schema.insert_markers(sorted(ids)[start : start + schema.IDS_MAX // 3], now_ms())
         yield Statement(sql, parameters)
 
 
 def claim(dialect: str, rows: Sequence[Sequence[object]], claimed_ms: int) -> Generator[Statement, Rows, int]:
-    """First in the handler's transaction: how many of these messages, all different, were not done before."""
+    """Insert inbox rows for distinct messages, first in the handler's transaction. Return how many were new."""
     claimed = 0
-    # In order, so that two who claim several of the same messages wait for one another and never in a circle.
+    # Sorted, so that concurrent claims of overlapping messages cannot deadlock.
     ordered = sorted(rows, key=lambda row: str(row[1]))
     for start in range(0, len(ordered), schema.IDS_MAX // 6):
         chunk = ordered[start : start + schema.IDS_MAX // 6]
@@ -226,7 +227,7 @@ def claim(dialect: str, rows: Sequence[Sequence[object]], claimed_ms: int) -> Ge
 
 
 def is_in_claiming_transaction(dialect: str, claimed_ms: int) -> Generator[Statement, Rows, bool]:
-    """Tell whether the transaction of that `claim` is known to be still open. Only PostgreSQL is asked.
+    """Return whether the transaction of that `claim` is known to be still open. Only PostgreSQL is asked.
 
     It reads a setting and no table. At SERIALIZABLE, a read of the inbox would conflict with other workers' claims.
     """
@@ -237,14 +238,14 @@ def is_in_claiming_transaction(dialect: str, claimed_ms: int) -> Generator[State
 
 
 def is_claimed(group: str, message_id: str, claimed_ms: int) -> Generator[Statement, Rows, bool]:
-    """Tell whether the inbox has this message from the claim of this time: another consumer's is of a later one."""
+    """Return whether the inbox has this message from the claim at `claimed_ms`. Another consumer's claim is later."""
     sql = "SELECT message_id FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
     found = yield Statement(sql, [group, message_id, claimed_ms])
     return bool(found.rows)
 
 
 def with_style(sql: str, style: str) -> str:
-    """Return the statement with the driver's own parameters: qmark, format or numeric_dollar."""
+    """Convert `?` placeholders to a driver's style: qmark, format or numeric_dollar."""
     if style == "qmark":
         return sql
     if style in {"format", "pyformat"}:

@@ -1,4 +1,4 @@
-"""Whether a table of ours is there, and may be used as it has to be, said once, when a program starts."""
+"""Checks at startup that the client's tables exist and that it has the rights that it needs."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ _NOT_ALLOWED = {
     "42501": _GRANT,
     1142: _GRANT,
     1143: _GRANT,
-    # InnoDB refuses each write at READ COMMITTED then, which is what a check needs.
+    # With statement-based logging, InnoDB rejects writes at READ COMMITTED, which checks need.
     1665: "Set binlog_format = ROW on the server.",
 }
-"""What to do about these answers of PostgreSQL and of MySQL."""
+"""The hint for each PostgreSQL SQLSTATE or MySQL error number."""
 MYSQL_READ_ONLY = 1290
 _READ_ONLY = {"25006", "0A000", MYSQL_READ_ONLY, 1836}
-"""Those of a server that may only be read: a replica, or one that is about to be the primary."""
+"""The errors of a read-only server: a replica, or one that is being promoted."""
 
 
 async def probe(question: Awaitable[None], table: str) -> None:
-    """Ask for a table. Raises ConfigurationError if it is missing; a database that cannot be asked now may have it."""
+    """Await a probe. Raise ConfigurationError for a missing table or right; only log an unavailable database."""
     try:
         await question
     except ConfigurationError:
@@ -35,21 +35,23 @@ async def probe(question: Awaitable[None], table: str) -> None:
     except Exception as error:
         if not _is_missing_table(error):
             if hint := next((_NOT_ALLOWED[code] for code in codes(error) if code in _NOT_ALLOWED), ""):
-                raise ConfigurationError(f"The database refuses what {table} is for: {error}", hint=hint) from error
-            log.warning("The database of %s cannot be asked now: %s: %s", table, type(error).__name__, error)
+                raise ConfigurationError(
+                    f"The database refuses the statements that {table} needs: {error}", hint=hint
+                ) from error
+            log.warning("The database of %s is unavailable now: %s: %s", table, type(error).__name__, error)
             return
         raise ConfigurationError(
-            f"There is no table {table} in the database.", hint="Make it with the SQL that `tallymq migrate` prints."
+            f"There is no table {table} in the database.", hint="Create it with the SQL that `tallymq migrate` prints."
         ) from error
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Tell whether the database takes no such statement, now or ever; not where it only takes too long."""
+    """Return whether the database rejected a statement for lack of rights or because it is read-only."""
     return not codes(error).isdisjoint(_NOT_ALLOWED.keys() | _READ_ONLY)
 
 
 def _is_missing_table(error: BaseException) -> bool:
     if not codes(error).isdisjoint((UNDEFINED_TABLE_STATE, NO_SUCH_TABLE)):
         return True
-    # SQLite has words alone.
+    # SQLite reports this only in the message.
     return any("no such table" in str(each) for each in original(error).args[:1])

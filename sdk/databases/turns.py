@@ -1,11 +1,12 @@
-"""Turns of keys in the consumer's database: the highest attempt token that an effect was committed with, for each key.
+"""The SQL of key locks (table `tallymq_turn`): the highest committed fencing token of each key.
 
-Rule 1. A delivery of a topic that is ordered by key has a token that grows with every delivery of its key to the group.
-    It is noted in the handler's transaction, before the handler; one that is lower than what is noted changes nothing.
-Rule 2. Whoever has noted a token holds the key's row until its transaction ends. So of two handlers of a key the second
-    waits, and then finds what the first committed.
-Rule 3. A key's row may go when it is old, with its token left in the floor of its queue: tokens are of a whole queue,
-    so whatever comes of the key again, and in time, is above that floor, and what was late for the key is not.
+Invariants:
+    - Each delivery of a key-ordered topic has a token that grows with every delivery of its key to the group. It is
+        recorded in the handler's transaction, before the handler runs. A delivery with a lower token changes nothing.
+    - Recording a token locks the key's row until the transaction ends. A second handler of the key waits, and then sees
+        what the first committed.
+    - An old row may be deleted once its token is merged into its queue's watermark. Tokens grow across the whole queue,
+        so a timely delivery of the key is above the watermark, and a stale one is not.
 """
 
 from __future__ import annotations
@@ -17,18 +18,19 @@ from tallymq.databases.schema import IDS_MAX
 from tallymq.databases.steps import Rows, Statement, now_ms, number, text
 
 KEPT_MS = 7 * 86_400_000
-"""For how long the row of a key is kept that nothing comes of. A longer pause is found by the floor of its queue."""
+"""How long the row of an idle key is kept. After that, its queue's watermark detects stale deliveries."""
 PAGE = 500
-"""Rows looked at in one transaction, and turns taken by a worker between two of them: the table stays in proportion."""
+"""The rows scanned per cleanup, and the tokens that a worker records between cleanups. This bounds the table's growth.
+"""
 
 _PARAMETERS = 6
 _FLOOR = "queue "
-"""Floors are rows like those of keys: none is made of hexadecimal digits."""
+"""The name prefix of watermark rows. It cannot collide with key rows, whose names are hexadecimal."""
 
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """That a message has come, of a key (by its hash) and with a token."""
+    """The fencing token of one delivery, with its key's hash and its queue."""
 
     queue: int
     key_hash: int
@@ -36,7 +38,7 @@ class Turn:
 
     @property
     def name(self) -> str:
-        """By which the key's row is found."""
+        """The name of the key's row."""
         return f"{self.key_hash:016x}"
 
 
@@ -45,14 +47,14 @@ def _floor(queue: int) -> str:
 
 
 def _note(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]) -> Statement:
-    """Return the statement that notes tokens by row names and queues, and keeps what is higher."""
+    """Return the upsert of (name, queue, token) rows that keeps the higher token."""
     values: list[object] = []
     for name, queue, token in rows:
         values += [*place, name, queue, token, now_ms()]
     marks = ", ".join(["(" + ", ".join("?" * _PARAMETERS) + ")"] * len(rows))
     columns = "consumer_group, topic, turn, queue, token, changed_ms"
     if dialect == "mysql":
-        # From left to right: the time is set by the token that was there before.
+        # MySQL assigns from left to right, so the time is set while `token` is still the old value.
         new = "IF(VALUES(token) > token, VALUES(changed_ms), changed_ms)"
         ending = f"ON DUPLICATE KEY UPDATE changed_ms = {new}, token = GREATEST(token, VALUES(token))"
     elif dialect == "postgresql":
@@ -64,7 +66,7 @@ def _note(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]) 
             "RETURNING turn, token, current_setting('transaction_isolation')"
         )
     else:
-        # What is not higher leaves the row as it is, but locks it all the same.
+        # A token that is not higher leaves the row unchanged, but still locks it.
         ending = (
             "ON CONFLICT (consumer_group, topic, turn) DO UPDATE SET token = excluded.token, "
             "changed_ms = excluded.changed_ms WHERE excluded.token > tallymq_turn.token"
@@ -73,16 +75,16 @@ def _note(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]) 
 
 
 def _noted(dialect: str, place: Sequence[str], queue: int, names: Sequence[str]) -> Statement:
-    """Return the read of what is noted of these keys of a queue, and of its floor, whatever the isolation.
+    """Return the query for the latest tokens of these keys of one queue, and for the queue's watermark.
 
-    The rows are locked by what was noted before, so FOR UPDATE waits for nobody: it reads what is newest. The floor is
-    read without a lock, for all handlers of the queue would wait for one another.
+    The upsert has already locked the rows, so FOR UPDATE never waits; it only bypasses the snapshot. The watermark is
+    read without a lock, which would serialize all handlers of the queue.
     """
     ending = "" if dialect == "sqlite" else " FOR UPDATE"
     floor = "SELECT f.token FROM tallymq_turn f WHERE f.consumer_group = ? AND f.topic = ? AND f.turn = ?"
     select = f"SELECT turn, token, ({floor}) FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn"  # noqa: S608
     if dialect == "mysql":
-        # Of a list of them it may look through all keys of the topic, and lock each: so one after the other.
+        # With an IN list, MySQL may scan and lock all keys of the topic. So query each key separately.
         sql = " UNION ALL ".join([f"({select} = ?{ending})"] * len(names))
         return Statement(sql, [value for name in names for value in (*place, _floor(queue), *place, name)])
     sql = f"{select} IN ({', '.join('?' * len(names))}){ending}"
@@ -90,9 +92,9 @@ def _noted(dialect: str, place: Sequence[str], queue: int, names: Sequence[str])
 
 
 def take(dialect: str, group: str, topic: str, turns: Sequence[Turn]) -> Generator[Statement, Rows, list[Turn]]:
-    """In the handler's transaction, before the handler: note these turns, of different keys. Return those too late."""
+    """Record the tokens of distinct keys, in the handler's transaction and before it runs. Return the stale ones."""
     place = (group, topic)
-    # In order, so that two who note several of the same keys wait for one another and never in a circle.
+    # Sorted, so that concurrent handlers of overlapping keys cannot deadlock.
     ordered = sorted(turns, key=lambda turn: turn.name)
     late: list[Turn] = []
     for start in range(0, len(ordered), IDS_MAX // _PARAMETERS):
@@ -111,10 +113,10 @@ def take(dialect: str, group: str, topic: str, turns: Sequence[Turn]) -> Generat
 def _late_at_serializable(
     place: Sequence[str], turns: Sequence[Turn], noted: Rows
 ) -> Generator[Statement, Rows, list[Turn]]:
-    """Return the late turns without a SELECT, for PostgreSQL at SERIALIZABLE.
+    """Return the stale tokens without a SELECT, for PostgreSQL at SERIALIZABLE.
 
     There a SELECT takes a predicate lock on a whole index page, so handlers of unrelated keys would abort one another.
-    An upsert takes none. The floors are read by one that is rolled back at once, which releases their row locks.
+    An upsert takes none. The watermarks are read by one that is rolled back at once, which releases their row locks.
     """
     yield Statement("SAVEPOINT tallymq_floor")
     floors = yield _note("postgresql", place, [(_floor(queue), queue, 0) for queue in sorted(_by_queue(turns))])
@@ -136,9 +138,10 @@ def _number(value: object) -> int:
 
 
 def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> Generator[Statement, Rows, str]:
-    """In a transaction: look at a page of rows behind `after`, and let those go that nothing came of since `before_ms`.
+    """In a transaction, scan a page of rows after `after` and delete those unchanged since `before_ms`.
 
-    Return where the next page begins, "" behind the last. Floors first: whoever waits for a row that goes finds them.
+    Return the start of the next page, or "" after the last. The watermarks are raised first, so that a handler that
+    waits for a deleted row sees them.
     """
     place = (group, topic)
     page = yield Statement(
@@ -149,7 +152,7 @@ def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> G
     old = [row for row in page.rows if _number(row[3]) < before_ms]
     delete = "DELETE FROM tallymq_turn"
     if dialect == "mysql":
-        # As `schema` does it: without the hint it may wait at the rows of all that is being handled.
+        # Without the hint, MySQL may scan the table and wait for the rows of running handlers.
         delete = "DELETE gone FROM tallymq_turn AS gone FORCE INDEX (PRIMARY)"
     if old:
         floors: dict[int, int] = {}
@@ -158,7 +161,7 @@ def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> G
         yield from _raise_floors(dialect, place, floors)
         for start in range(0, len(old), IDS_MAX // 2):
             names = [text(row[0]) for row in old[start : start + IDS_MAX // 2]]
-            # One that was noted anew meanwhile is not old any more.
+            # Test the age again: the row may have been updated since the scan.
             where = f"consumer_group = ? AND topic = ? AND changed_ms < ? AND turn IN ({', '.join('?' * len(names))})"
             yield Statement(f"{delete} WHERE {where}", [*place, before_ms, *names])
     return text(page.rows[-1][0]) if len(page.rows) == PAGE else ""
@@ -171,5 +174,5 @@ def _raise_floors(dialect: str, place: Sequence[str], floors: dict[int, int]) ->
 
 
 def probe_turns() -> Generator[Statement, Rows, None]:
-    """Touch the table; the driver's error says if it is not there."""
+    """Query the table, so that the driver raises if it is missing."""
     yield Statement("SELECT token FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn = ?", ["", "", ""])

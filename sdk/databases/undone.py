@@ -1,12 +1,12 @@
-"""Whether the database undid a transaction, and the program went on: a message of that must not go out.
+"""Detects that the database rolled a transaction back while the program went on. Its messages must not be sent.
 
-MySQL gives up a whole transaction with a deadlock, SQLite with ON CONFLICT ROLLBACK. Whoever catches the error goes on
-in another transaction, and COMMIT says nothing of it. PostgreSQL takes nothing but ROLLBACK then; but that may be the
-program's own, and the same holds for what comes behind it.
+MySQL rolls back the whole transaction on a deadlock, and SQLite with ON CONFLICT ROLLBACK. A program that catches the
+error continues in a new transaction, and COMMIT reports nothing. PostgreSQL accepts only ROLLBACK after an error, but
+the program may send that itself, with the same result.
 
-On a driver's own connection a savepoint tells: it is set first, and gone with the transaction. On PostgreSQL it is a
-setting, for behind a savepoint nobody may choose the isolation. SQLAlchemy and Django show us each error instead, and
-that costs no statement.
+On a raw driver connection, a savepoint set at the start reveals this, since it ends with the transaction. PostgreSQL
+uses a setting instead, because the isolation level cannot be chosen after a savepoint. With SQLAlchemy and Django the
+client sees each error, which costs no statement.
 """
 
 from __future__ import annotations
@@ -24,34 +24,34 @@ POSTGRESQL_IS_MARKED = "SELECT current_setting('tallymq.block', true) = 'open'"
 
 _SAVEPOINT = "tallymq_whole"
 _MYSQL_GIVES_UP = {1020, 1206, 1213}
-"""A row that changed since the snapshot (MariaDB), no room for locks, a deadlock."""
+"""The errors that roll back a transaction: row changed since the snapshot (MariaDB), lock table full, deadlock."""
 _MYSQL_LOCK_TIMEOUT = 1205
 _SQLITE_MAY_GIVE_UP = {7, 9, 10, 13, 19}
 """NOMEM, INTERRUPT, IOERR, FULL and CONSTRAINT, by number: Python may be built without sqlite3."""
 
 
 def mark() -> Plain:
-    """First in the user's transaction."""
+    """Set the savepoint, as the first statement of the application's transaction."""
     yield Statement(f"SAVEPOINT {_SAVEPOINT}")
 
 
 def need_mark() -> Plain:
-    """After the user's last statement. Raises ConfigurationError if this is no longer the transaction of `mark`."""
+    """After the application's last statement, raise ConfigurationError if the savepoint of `mark` is gone."""
     try:
         yield Statement(f"RELEASE SAVEPOINT {_SAVEPOINT}")
     except Exception as error:
-        # Whatever the server's language, it names what it does not find.
+        # The error names the missing savepoint, whatever the server's language.
         if _SAVEPOINT in str(error):
             raise undone() from error
         raise
 
 
 def undone() -> ConfigurationError:
-    """Return the error of a program that went on."""
+    """Return the error for a block whose transaction ended early."""
     return ConfigurationError(
         "The database transaction ended before its block: the database undid it with an error that was caught, or a "
         "statement ended it. Nothing was sent.",
-        hint="Let errors like a deadlock out of the block and begin it again; leave commit and rollback to the client.",
+        hint="Let errors such as a deadlock leave the block, then retry it. Leave commit and rollback to the client.",
     )
 
 
@@ -61,13 +61,13 @@ def has_undone(
     is_open: Callable[[], bool],
     connection: Any,  # noqa: ANN401 - a driver's
 ) -> bool:
-    """Tell whether the database undid the whole transaction with this error of a driver.
+    """Return whether this driver error rolled back the whole transaction.
 
-    `is_open` says whether SQLite has one open right after it.
+    `is_open` returns whether SQLite still has a transaction open right after the error.
     """
     if dialect == "sqlite":
         return getattr(error, "sqlite_errorcode", 0) & 0xFF in _SQLITE_MAY_GIVE_UP and not is_open()
-    # MariaDB's own connector has the number beside its words.
+    # MariaDB's own connector has the number in `errno`.
     code = getattr(error, "errno", None) or (error.args[0] if error.args else None)
     if dialect == "mysql" and code == _MYSQL_LOCK_TIMEOUT:
         with closing(connection.cursor()) as cursor:

@@ -1,11 +1,12 @@
-"""TallyMQ in a Django project: `INSTALLED_APPS = [..., "tallymq.django"]`, `TALLYMQ = {...}` in its settings.
+"""TallyMQ for Django. Add "tallymq.django" to INSTALLED_APPS and a TALLYMQ dict to the settings (see `tally`).
 
-with atomic():                                        # as django.db.transaction.atomic
-    Account.objects.filter(pk="lilei").update(balance=F("balance") - 100)
-    publish("transfers", {"to": "hanmeimei", "amount": 100}, key="hanmeimei")
+Example:
+    with atomic():  # in place of django.db.transaction.atomic
+        Account.objects.filter(pk="lilei").update(balance=F("balance") - 100)
+        publish("transfers", {"to": "hanmeimei", "amount": 100}, key="hanmeimei")
 
-@consumer("transfers", group="bank-b")                # in an app's consumers.py; `manage.py tallymq_worker` runs it
-def credit(message: Message, db: BaseDatabaseWrapper) -> None: ...
+    @consumer("transfers", group="bank-b")  # in an app's consumers.py; `manage.py tallymq_worker` runs it
+    def credit(message: Message, db: BaseDatabaseWrapper) -> None: ...
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The app: a migration for the tables, the worker command, a check of the settings."""
+"""The Django app: migrations for the tables, the worker command, and a system check of the settings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class TallyConfig(AppConfig):
     verbose_name = "TallyMQ"
 
     def ready(self) -> None:
-        """Have `manage.py check` look at the settings, and connections tell of transactions that were undone."""
+        """Register the settings check, and watch connections for implicit rollbacks."""
         from tallymq.django.undone import watch
 
         checks.register(check_settings)
@@ -27,7 +27,7 @@ class TallyConfig(AppConfig):
 
 
 def check_settings(**_options: Any) -> list[checks.CheckMessage]:  # noqa: ANN401 - Django's own
-    """Return what is wrong with settings.TALLYMQ."""
+    """Return the errors in settings.TALLYMQ."""
     from tallymq.django.client import tally
 
     try:

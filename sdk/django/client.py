@@ -1,4 +1,4 @@
-"""The client of a Django process, made of settings.TALLYMQ when it is first asked for. Nothing is connected by that."""
+"""The client of a Django process. It is created from settings.TALLYMQ on first use, without connecting."""
 
 from __future__ import annotations
 
@@ -38,12 +38,20 @@ _client: Tally | None = None
 
 
 def tally() -> Tally:
-    """Return the client of this process. Raises ConfigurationError if settings.TALLYMQ is wrong.
+    """Return this process's client, configured by the dict settings.TALLYMQ.
 
-    `URL`; `GROUP`, the producer group; `DATABASE`, the alias whose transactions messages go out with and in which the
-    tables are ("default"); `TIMEOUT_S`, `SHUTDOWN_TIMEOUT_S`, `CHECK_AFTER_S`, `CHECK_BY`, `FALLBACK`,
-    `FALLBACK_AFTER_S`, `COMPRESSION`, `CLUSTER` and `ENCODER` (also as a dotted path) as of Tally; `TLS` with `CA`,
-    `CERTIFICATE` and `KEY`.
+    Its keys:
+        URL, GROUP: The address and the producer group.
+        DATABASE: The alias that holds the tables and whose transactions carry the messages. "default" if not set.
+        TLS: A dict with CA, CERTIFICATE and KEY.
+        TIMEOUT_S, SHUTDOWN_TIMEOUT_S, CHECK_AFTER_S, CHECK_BY, FALLBACK, FALLBACK_AFTER_S, COMPRESSION, CLUSTER,
+            ENCODER: The arguments of `Tally` with these names. ENCODER may be a dotted path.
+
+    Raises:
+        ConfigurationError: The setting is invalid.
+
+    Example:
+        TALLYMQ = {"URL": "tally://localhost:7070", "GROUP": "bank-a"}
     """
     global _client
     with _lock:
@@ -53,7 +61,7 @@ def tally() -> Tally:
 
 
 def alias() -> str:
-    """Return the alias of the database that the tables are in."""
+    """Return the alias of the database that holds the tables."""
     return str(_told().get("DATABASE", "default"))
 
 
@@ -72,7 +80,7 @@ def _told() -> Mapping[str, Any]:
 def _made() -> Tally:
     told = _told()
     if alias() not in settings.DATABASES:
-        raise ConfigurationError(f"settings.TALLYMQ names database {alias()!r}, which settings.DATABASES has not.")
+        raise ConfigurationError(f"settings.TALLYMQ names database {alias()!r}, which is not in settings.DATABASES.")
     options: dict[str, Any] = {name.lower(): told[name] for name in OPTIONS if name in told}
     if isinstance(options.get("encoder"), str):
         try:
@@ -93,7 +101,7 @@ def _made() -> Tally:
 
 
 def _changed(*, setting: str, **_others: object) -> None:
-    """In tests, override_settings(TALLYMQ=...): another client, of the same consumers and checks."""
+    """On override_settings(TALLYMQ=...) in tests, replace the client and keep its consumers and checks."""
     global _client
     if setting != "TALLYMQ":
         return
@@ -122,10 +130,18 @@ def consumer(
     prefetch: int | None = None,
     handler_timeout_s: float | None = None,
 ) -> Callable[[AnyHandler], AnyHandler]:
-    """Register a handler of (message) or (message, db), which `manage.py tallymq_worker` runs; see Tally.consumer.
+    """Return a decorator that registers a handler of `(message)` or `(message, db)` for `manage.py tallymq_worker`.
 
-    `db` is the connection of the alias `DATABASE`: the ORM uses the same one in the handler's thread, so what it does
-    there commits together with the proof that the message was done.
+    The arguments are those of `Tally.consumer`. `db` is the connection of the alias `DATABASE`. The ORM uses the same
+    connection in the handler's thread, so its changes commit together with the message's inbox row.
+
+    Raises:
+        ConfigurationError: An option is out of range, or the handler cannot be run.
+
+    Example:
+        @consumer("transfers", group="bank-b")
+        def credit(message, db):
+            Account.objects.filter(pk=message.key).update(balance=F("balance") + message.json()["amount"])
     """
 
     def register(handler: AnyHandler) -> AnyHandler:
@@ -147,7 +163,7 @@ def consumer(
 
 
 def _with_fresh_connections(handler: AnyHandler) -> AnyHandler:
-    """As Django does around a request, where no inbox looks after the connection."""
+    """Close stale connections around a handler without an inbox, as Django does around a request."""
     check_function(handler, "handler")
     if is_async(handler) or wants_database(handler):
         return handler

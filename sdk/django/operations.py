@@ -1,4 +1,4 @@
-"""What our migrations do: our own SQL, for no model describes these tables; the client reads and writes them."""
+"""The migration operation. It runs raw SQL, because no model describes the client's tables."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class MakeTables(Operation):
-    """All tables of ours that are not there. Backwards it drops those it is told. `sqlmigrate` shows both."""
+    """Creates all missing tables and indexes. Reversing drops the given `tables`. `sqlmigrate` shows both."""
 
     reversible = True
     reduces_to_sql = True
@@ -34,7 +34,7 @@ class MakeTables(Operation):
         from_state: ProjectState,
         to_state: ProjectState,
     ) -> None:
-        """Make them, where the project's routers allow it."""
+        """Create the tables, if the project's routers allow it."""
         if router.allow_migrate(schema_editor.connection.alias, app_label):
             for sql in statements(schema_editor.connection.vendor):
                 schema_editor.execute(sql, params=None)
@@ -46,11 +46,11 @@ class MakeTables(Operation):
         from_state: ProjectState,
         to_state: ProjectState,
     ) -> None:
-        """Drop them, with whatever is in them."""
+        """Drop the tables with their rows."""
         if router.allow_migrate(schema_editor.connection.alias, app_label):
             for table in reversed(self.tables):
                 schema_editor.execute(f"DROP TABLE IF EXISTS {table}", params=None)
 
     def describe(self) -> str:
-        """Say what it does."""
-        return "Make what is not there yet of TallyMQ's tables and their indexes"
+        """Return the description that `migrate --plan` shows."""
+        return "Create TallyMQ's missing tables and indexes"

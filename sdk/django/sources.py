@@ -11,7 +11,7 @@ from tallymq.databases.stack import Stack
 
 
 def source_of_alias(alias: str) -> Source:
-    """Return the source of an alias: for handlers each thread's own connection, for checks one that nobody shares."""
+    """Return an alias's connection source: the thread's connection for handlers, and a private one for checks."""
 
     def give_back(stack: Stack, connection: BaseDatabaseWrapper) -> None:
         if connection is not connections[alias]:
@@ -37,7 +37,7 @@ def _release_connections() -> None:
 
 
 def _connection_beside(alias: str) -> BaseDatabaseWrapper:
-    """Return a connection that is no thread's and in no pool: transactions that wait for it may hold all of that."""
+    """Return a private connection outside the pool, which the transactions that wait for it may have exhausted."""
     told = connections.settings[alias]
     options = {name: value for name, value in told["OPTIONS"].items() if name != "pool"}
     made: BaseDatabaseWrapper = load_backend(told["ENGINE"]).DatabaseWrapper({**told, "OPTIONS": options}, alias)

@@ -1,12 +1,12 @@
-"""Messages that go out with Django's transactions.
+"""Sends messages with Django's transactions.
 
-Django has no hook before COMMIT, only on_commit. So our `atomic()`, where it is the outermost block, stores the halves
-and writes the markers itself before it lets Django commit. A message is kept as a function of on_commit: Django throws
-those away whose savepoint, or whole transaction, was rolled back, so what is still there at the end is what goes out.
+Django has on_commit but no hook before COMMIT. So when our `atomic()` is the outermost block, it stores the half
+messages and writes the markers itself before Django commits. Until then each message is kept as an on_commit callback:
+Django discards the callbacks of a rolled-back savepoint or transaction, so those that remain are the ones to send.
 
-Under Django's own `transaction.atomic()` nobody calls us before COMMIT: `publish` stores half and marker at once, or a
-row of the outbox. A commit is told by on_commit, and believed once the marker is seen behind it. A rollback is told by
-nobody; the check finds no marker.
+Under Django's own `transaction.atomic()`, `publish` stores the half message and its marker, or an outbox row, at once.
+on_commit reports the commit, which is trusted only once the marker is visible. Nothing reports a rollback: the check
+finds no marker.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from tallymq.databases.undone import undone
 from tallymq.django.client import alias, tally
 from tallymq.django.undone import Stored, is_undone
 from tallymq.exceptions import ConfigurationError
-from tallymq.types import Body, MessageOptions, Way
+from tallymq.types import Body, DeliveryPath, MessageOptions
 
 if TYPE_CHECKING:
     from tallymq.client import Tally
@@ -44,16 +44,25 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class Sent:
-    """What became of the messages of an outermost block, known once that has committed."""
+    """The result of an outermost `atomic()` block, set once it has committed."""
 
     def __init__(self) -> None:
-        self.way: Way | None = None
-        """Which way they went; None if there were none, if it did not commit, or where Django's own block is around."""
+        self.delivery_path: DeliveryPath | None = None
+        """How the messages were sent. None without messages, without a commit, or inside Django's own block."""
+
+    @property
+    def way(self) -> DeliveryPath | None:
+        """The earlier name of `delivery_path`."""
+        return self.delivery_path
+
+    @way.setter
+    def way(self, value: DeliveryPath | None) -> None:
+        self.delivery_path = value
 
 
 @dataclass(slots=True)
 class _Block:
-    """One of our blocks that is open: Django's inside of it, and whether the transaction began with it."""
+    """An open `atomic()` block: the Django block that it wraps, and whether it began the transaction."""
 
     inner: Any
     outermost: bool
@@ -61,18 +70,18 @@ class _Block:
 
 
 class _Noted:
-    """A message of our outermost block: kept by on_commit, taken out before COMMIT."""
+    """A message of our outermost block. It is kept as an on_commit callback and removed before COMMIT."""
 
     def __init__(self, sent: Outgoing, timeout_s: float) -> None:
         self.sent = sent
         self.timeout_s = timeout_s
 
     def __call__(self) -> None:
-        """Nothing is left to do: taken out where it went out."""
+        """Do nothing: this object only holds the message."""
 
 
 class _Committed:
-    """Called first of all functions of on_commit."""
+    """The first on_commit callback. It sends the commits."""
 
     def __init__(self, client: Tally, work: Work, sent: Sent) -> None:
         self._client = client
@@ -82,14 +91,14 @@ class _Committed:
 
     def __call__(self) -> None:
         self.told = True
-        self._sent.way = self._work.way
+        self._sent.delivery_path = self._work.delivery_path
         self._client._drive(flows.committed(self._work))
 
 
 class _Written(Stored):
-    """A message under Django's own block that is a half, or in the outbox, already.
+    """The on_commit callback of a message that was stored, or written to the outbox, under Django's own block.
 
-    Django throws this away with the savepoint: then the claim of a half goes, and its check decides.
+    If its savepoint rolls back, Django discards the callback. That releases the claim, and the check decides.
     """
 
     def __init__(self, client: Tally, work: Work, claim: Claim | None = None, told: str = "") -> None:
@@ -97,7 +106,7 @@ class _Written(Stored):
         self._work = work
         self._claim = claim
         self._told = told
-        """By what PostgreSQL knows the transaction, where that stands for a marker."""
+        """The PostgreSQL transaction id, when checks use pg_xact_status."""
         self.is_in_outbox = claim is None
 
     def __call__(self) -> None:
@@ -106,19 +115,19 @@ class _Written(Stored):
         self._client._drive((flows.committed if has_committed else flows.left_to_check)(self._work))
 
     def _has_committed(self) -> bool:
-        """Ask the database: Django takes for a commit what was none.
+        """Verify the commit in the database, because Django can report one that did not happen.
 
-        PostgreSQL answers COMMIT by rolling back, and by no error, where the program caught one. And on_commit hears of
-        no savepoint that was made by hand.
+        After an error that the program caught, PostgreSQL answers COMMIT with a silent rollback. And on_commit knows
+        nothing of savepoints made with raw SQL.
         """
         connection, identity = self._work.connection, self._work.opened[0].id
         if connection.in_atomic_block:
-            # Only tests call it before the end, and they want to see what a commit would do.
+            # Only tests run the callbacks before the block ends, and they expect the effect of a commit.
             return True
         stack = self._work.stack
         looks = [
             steps.committed(stack.dialect, [identity]),
-            # Which proxies send to the primary. It costs a write, and may have to wait.
+            # Proxies send a locking read to the primary. It comes second because it writes and may wait.
             steps.committed(stack.dialect, [identity], locking=True),
         ]
         if self._told:
@@ -127,8 +136,8 @@ class _Written(Stored):
             if any(drive(stack, connection, look).get(identity) for look in looks):
                 return True
             log.warning("Transaction %s did not commit in the database, though Django says so", identity)
-        except Exception as error:  # noqa: BLE001 - whatever a driver raises, the check will find out
-            log.warning("Whether %s committed cannot be asked: %s: %s", identity, type(error).__name__, error)
+        except Exception as error:  # noqa: BLE001 - after any driver error the check decides
+            log.warning("The commit of %s cannot be verified: %s: %s", identity, type(error).__name__, error)
         return False
 
 
@@ -138,18 +147,18 @@ def _prepared(sent: Outgoing, timeout_s: float, claim: Claim) -> Flow[HalfHandle
 
 
 def _blocks(connection: BaseDatabaseWrapper) -> list[_Block]:
-    """Our open blocks. On the connection, which is its thread's own, as Django keeps its own."""
+    """Return our open blocks. Like Django's, they are stored on the connection, which is thread-local."""
     blocks: list[_Block] = connection.__dict__.setdefault("_tallymq_blocks", [])
     return blocks
 
 
 def is_inside(connection: BaseDatabaseWrapper) -> bool:
-    """Tell whether a block of ours is open on this connection."""
+    """Return whether one of our blocks is open on this connection."""
     return bool(_blocks(connection))
 
 
 class Atomic(ContextDecorator):
-    """As Django's, of one alias; keeps nothing itself, so one may be entered twice and by several threads."""
+    """Django's Atomic for one alias, with messages. It holds no state, so it is reentrant and thread-safe."""
 
     def __init__(self, using: str, savepoint: bool = True, durable: bool = False) -> None:
         self._using = using
@@ -162,7 +171,7 @@ class Atomic(ContextDecorator):
         outermost = not connection.in_atomic_block and connection.get_autocommit()
         inner.__enter__()
         blocks = _blocks(connection)
-        # A block inside of another sends nothing: it has the other's.
+        # A nested block sends nothing itself, and shares the outer block's result.
         sent = Sent() if outermost or not blocks else blocks[-1].sent
         blocks.append(_Block(inner, outermost, sent))
         return sent
@@ -186,7 +195,7 @@ def _work(client: Tally, connection: BaseDatabaseWrapper, timeout_s: float) -> W
 
 
 def _commit(connection: BaseDatabaseWrapper, block: _Block, noted: list[_Noted]) -> None:
-    """Store the halves and the markers, and let Django commit."""
+    """Store the half messages, write the markers, and let Django commit."""
     client = tally()
     work = _work(client, connection, min(each.timeout_s for each in noted))
     work.outgoing.extend(each.sent for each in noted)
@@ -194,7 +203,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, noted: list[_Noted])
     try:
         client._drive(flows.store(work))
         others = [each for each in connection.run_on_commit if not isinstance(each[1], _Noted)]
-        # First of all: one of the user's that raises keeps those behind it from being called.
+        # Run first: an application callback that raises stops those after it.
         connection.run_on_commit[:] = [(set(), committed, True), *others]
     except BaseException as error:
         block.inner.__exit__(type(error), error, error.__traceback__)
@@ -216,11 +225,28 @@ def atomic(*, savepoint: bool = True, durable: bool = False) -> Atomic: ...
 
 
 def atomic(function: Any = None, /, *, savepoint: bool = True, durable: bool = False) -> Any:
-    """Be django.db.transaction.atomic for the alias `DATABASE`, whose COMMIT sends what was published inside.
+    """Like django.db.transaction.atomic on the alias `DATABASE`, but its COMMIT also sends the published messages.
 
-    A context manager or a decorator. Halves are stored right before COMMIT, so a rollback never speaks to the service,
-    and one that cannot be stored rolls the transaction back. Nested blocks are savepoints, of Django's own kind too.
-    `with atomic() as sent: ...` gives what became of the messages: `sent.way`, after the outermost block.
+    Use it as a context manager or a decorator. Half messages are stored just before COMMIT, so a rollback never
+    contacts the service, and a message that cannot be stored rolls the transaction back. Nested blocks, including
+    Django's own, are savepoints.
+
+    Args:
+        function: The function to wrap, in the form `@atomic`.
+        savepoint: As in Django.
+        durable: As in Django.
+
+    Returns:
+        The wrapped function, or a context manager that gives a `Sent`.
+
+    Raises:
+        TallyError: On leaving the block, if its messages could not be stored.
+
+    Example:
+        with atomic() as sent:
+            order.save()
+            publish("orders", {"id": order.pk})
+        print(sent.delivery_path)
     """
     if function is not None:
         return Atomic(alias())(function)
@@ -228,19 +254,31 @@ def atomic(function: Any = None, /, *, savepoint: bool = True, durable: bool = F
 
 
 def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]) -> None:
-    """Let a message go out with the transaction that is open on the alias `DATABASE`; store it at once if none is.
+    """Publish a message with the open transaction of the alias `DATABASE`, or at once if there is none.
 
-    Inside `atomic()` it is checked now and stored right before COMMIT. Inside Django's own `transaction.atomic()`, as
-    with ATOMIC_REQUESTS, its half is stored now: a commit makes it visible at once, a rollback is found by the check,
-    after `CHECK_AFTER_S`. With `FALLBACK` a message of either may go into the outbox; one of no transaction never does.
-    Storing takes `timeout_s` at most, or the client's; where a commit stores several, the shortest of theirs.
-    Raises TallyError, and ConfigurationError where a transaction is open on another alias alone.
+    Inside `atomic()` the message is validated now and stored just before COMMIT. Inside Django's own
+    `transaction.atomic()`, as with ATOMIC_REQUESTS, it is stored as a half message now: a commit makes it visible at
+    once, and the check finds a rollback after `CHECK_AFTER_S`. With `FALLBACK`, a message in either kind of block may
+    go to the outbox; one outside a transaction never does.
+
+    Args:
+        topic: The topic.
+        body: Bytes, a string, or a value to encode as JSON.
+        timeout_s: Overrides the client's timeout. A commit uses the shortest timeout of its messages.
+        **options: See `MessageOptions`.
+
+    Raises:
+        ConfigurationError: A transaction is open only on another alias, or autocommit is off.
+        TallyError: The message is invalid or could not be stored.
+
+    Example:
+        publish("orders", {"id": order.pk}, key=str(order.customer_id))
     """
     client = tally()
     connection = connections[alias()]
     if not connection.in_atomic_block:
         if not connection.get_autocommit():
-            raise ConfigurationError("publish() cannot tell when a transaction ends that is managed by hand.")
+            raise ConfigurationError("publish() cannot tell when a transaction that is managed by hand ends.")
         _need_no_other_block(connection)
         client.publish(topic, body, timeout_s=timeout_s, **options)
         return
@@ -256,20 +294,21 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
 
 
 def _need_no_other_block(connection: BaseDatabaseWrapper) -> None:
-    """Raise ConfigurationError where another alias has a block: the message would not wait for its end."""
+    """Raise ConfigurationError if a block is open on another alias: the message would not wait for its commit."""
     for other in connections.all(initialized_only=True):
         if _blocks_of_program(other):
             raise ConfigurationError(
                 f"A transaction is open on the database {other.alias!r}, but messages go out with those of "
-                f"{connection.alias!r}: this one would be visible now, whatever becomes of it.",
-                hint='Let settings.TALLYMQ["DATABASE"] name the database that it tells of, or call tally().publish().',
+                f"{connection.alias!r}: this one would be visible at once, even after a rollback.",
+                hint='Set settings.TALLYMQ["DATABASE"] to the database that the message is about, or call '
+                "tally().publish().",
             )
 
 
 def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float) -> None:
     work, claim, told = _work(client, connection, timeout_s), Claim(), ""
     if any(isinstance(each, _Written) and each.is_in_outbox for _savepoints, each, *_ in connection.run_on_commit):
-        # Nobody else sees the row of that one yet, so nobody can say that this one would overtake it.
+        # An earlier message is in the outbox, uncommitted, so the per-key order check cannot see it. Follow it.
         _defer(client, connection, sent)
         return
     if client.by_status:
@@ -297,12 +336,12 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
 
 
 def _is_in_savepoint(connection: BaseDatabaseWrapper) -> bool:
-    """Tell whether a savepoint is open that may be rolled back alone."""
+    """Return whether a savepoint is open that can be rolled back on its own."""
     return any(each.savepoint for each in _blocks_of_program(connection)[1:])
 
 
 def _blocks_of_program(connection: BaseDatabaseWrapper) -> list[Any]:
-    """Return the blocks that are open, without those in which TestCase runs a test."""
+    """Return the open blocks, except those in which TestCase wraps a test."""
     return [each for each in connection.atomic_blocks if not getattr(each, "_from_testcase", False)]
 
 

@@ -1,6 +1,6 @@
-"""Transactions of Django's that the database undid with an error which the program caught.
+"""Detects Django transactions that the database rolled back with an error that the program caught.
 
-Django itself knows of such an error where a model raised it, or a block inside; not where a cursor or a query did.
+Django notices such an error if a model or a nested block raised it, but not if a cursor or a query did.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from tallymq.databases.undone import has_undone
 
 
 class Stored:
-    """Kept by on_commit for a message whose marker was written before the end of the transaction."""
+    """The base of on_commit callbacks for messages whose marker was written before the end of the transaction."""
 
 
 class Undone:
-    """Kept by on_commit, so that it ends with the transaction: what that did before is undone."""
+    """Flags an implicit rollback. It is kept as an on_commit callback, so that it ends with the transaction."""
 
     def __call__(self) -> None:
-        """Nothing is left to do."""
+        """Do nothing: this object is only a flag."""
 
 
 def is_undone(connection: BaseDatabaseWrapper) -> bool:
-    """Tell whether the database undid what the transaction that is open did before."""
+    """Return whether the database has rolled back the earlier work of the open block."""
     return _keeps(connection, Undone)
 
 
@@ -35,15 +35,15 @@ def _keeps(connection: BaseDatabaseWrapper, kind: type) -> bool:
 
 
 def watch(connection: BaseDatabaseWrapper, **_signal: object) -> None:
-    """See each error of this connection; a receiver of connection_created."""
+    """Intercept this connection's errors. A receiver of connection_created."""
     if connection.vendor in {"sqlite", "mysql"} and not isinstance(connection.wrap_database_errors, _Noting):
         connection.wrap_database_errors = _Noting(connection)
 
 
 class _Noting(DatabaseErrorWrapper):
-    """Passed by each error of the driver before anybody else sees it.
+    """Sees each driver error before any other code does.
 
-    An execute_wrapper does not see all: one of the program's may translate an error, or try again, and hide it.
+    An execute_wrapper would miss some: one of the program's own may translate an error, or retry and hide it.
     """
 
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
@@ -65,6 +65,6 @@ def _note(connection: BaseDatabaseWrapper, error: BaseException) -> None:
     if not has_undone(connection.vendor, error, lambda: driver.in_transaction, driver):
         return
     if _keeps(connection, Stored):
-        # The marker is undone too, and we are not asked before Django commits and says so.
+        # The marker was rolled back too, and no hook runs before Django commits and reports success.
         connection.needs_rollback = True
     connection.run_on_commit.append((set(), Undone(), True))

@@ -1,9 +1,10 @@
-"""A broker inside the process, for tests: `Tally("memory://")`. The rules are the service's own, `tallymq.txn`.
+"""An in-process broker for tests: `Tally("memory://")`. It runs the service's own state machine, `tallymq.txn`.
 
+Frames, batching, retries, checks, leases, marker rows and the inbox are real. Durability, replication and TLS are
+absent. See docs/testing.md.
+
+Example:
     with Broker() as broker, Tally(broker.url, group="bank", checker=engine) as tally: ...
-
-What is real: frames, batching, retries, handles, checks, leases, the marker row, the inbox. What is not: durability,
-several nodes, TLS. docs/testing.md shows a test to copy.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The broker as a test holds it: its address, its clock, its faults, and what has become of everything."""
+"""The in-memory broker's API for tests: its address, clock, fault injection and inspection."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _numbers = itertools.count(1)
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A message given up, as its last attempt was, with the reason."""
+    """A message that a consumer group gave up on, with the number of attempts and the last reason."""
 
     message: Message
     attempts: int
@@ -55,10 +55,18 @@ class DeadLetter:
 
 @dataclass(frozen=True, slots=True)
 class KnownTransaction:
-    """What became of a half message. `decided_by` is "call" or "check", empty while in doubt; `checks` were asked.
+    """A transaction that the broker knows.
 
-    A transaction larger than a frame (1,024 messages, 256 KiB) has one for each further half batch too, as on a
-    service; these are decided by "coordinator".
+    A transaction larger than a frame (1,024 messages, 256 KiB) also has an entry for each further half batch, as on a
+    cluster.
+
+    Attributes:
+        id: The transaction id.
+        topic: The topic of its first message.
+        state: "in doubt", "committed" or "rolled back".
+        decided_by: "call", "check" followed by the producer that answered, or "coordinator" for a further half batch.
+            Empty while in doubt.
+        checks: How often it was checked.
     """
 
     id: str
@@ -69,11 +77,23 @@ class KnownTransaction:
 
 
 class Broker:
-    """A broker in this process. `url` is for Tally and AsyncTally; with a name other clients find it by that.
+    """An in-process broker for tests. Its clock runs in real time and can be advanced.
 
-    `bytes_max` bounds what it holds; more is refused with MemoryFull. A topic is made when first used, with `queues`
-    queues, unless `make_topics` is false: then as on a service, where one that was not made is unknown.
-    `check_after_s` and `orphan_after_s` are the service's settings. Its clock goes as fast as any and can be moved.
+    Args:
+        name: Clients find the broker as memory://NAME. By default a name is generated.
+        bytes_max: The storage limit. Further messages are rejected with `MemoryFull`.
+        queues: The number of queues of a topic that is created on first use.
+        make_topics: If false, topics must be created first, as on a cluster.
+        check_after_s: When an undecided transaction is first checked, as the service's setting.
+        orphan_after_s: How long after a producer disconnects its group is asked instead, as the service's setting.
+
+    Raises:
+        ConfigurationError: An argument is invalid, or the name is in use.
+
+    Example:
+        with Broker() as broker, Tally(broker.url) as tally:
+            tally.publish("greetings", "hello")
+            assert [message.text() for message in broker.messages("greetings")] == ["hello"]
     """
 
     def __init__(
@@ -107,17 +127,24 @@ class Broker:
 
     @property
     def url(self) -> str:
-        """What to give Tally or AsyncTally."""
+        """The address to pass to Tally or AsyncTally."""
         return MEMORY + self.name
 
     def channels(self) -> Channels:
-        """Return what a client of this broker speaks through."""
+        """Return the channels that connect one client to this broker. Internal."""
         return MemoryChannels(self._core)
 
     def create_topic(self, name: str, queues: int = QUEUES, *, order: Literal["key"] | None = None) -> None:
-        """Make a topic. One that exists with as many queues is left. Raises IllegalName, TopicExists.
+        """Create a topic. Creating an identical one again has no effect.
 
-        `order="key"`: as `tallymq topic create --order key`.
+        Args:
+            name: The topic.
+            queues: Its number of queues, 1 to 1,024.
+            order: "key" for a key-ordered topic, as with `tallymq topic create --order key`.
+
+        Raises:
+            ConfigurationError: `queues` or `order` is invalid.
+            Refused: IllegalName, or TopicExists if a different topic has this name.
         """
         _check_queues(queues)
         if order not in (None, "key"):
@@ -141,16 +168,29 @@ class Broker:
     # Time.
 
     def advance(self, seconds: float) -> None:
-        """Move the clock ahead and do what is due by then: checks, delayed messages, retries, ends of leases."""
+        """Advance the clock and run what becomes due: checks, delayed messages, retries and lease expiry.
+
+        Args:
+            seconds: How far to advance.
+
+        Raises:
+            ConfigurationError: `seconds` is negative.
+        """
         if seconds < 0:
             raise ConfigurationError("Time does not go back.")
         self._core.advance(seconds)
 
     def wait_until_idle(self, timeout_s: float = 10.0) -> None:
-        """Wait until nothing is under way: all that was sent is answered, all delivered is handled and acknowledged.
+        """Wait until every request is answered and every delivered message is handled and acknowledged.
 
-        What waits for its time (a delay, a retry, a check) is not under way; advance() is for that. Raises
-        TimeoutError, and ConfigurationError on a client's own loop: there, await until_idle().
+        It does not wait for delays, retries or checks that are not yet due. Use advance() for those.
+
+        Args:
+            timeout_s: The longest wait.
+
+        Raises:
+            TimeoutError: The broker did not become idle in time.
+            ConfigurationError: It was called on a client's event loop. Await until_idle() there.
         """
         if self._core.is_own_loop():
             raise ConfigurationError("The loop of a client would wait for itself.", hint="await broker.until_idle()")
@@ -161,7 +201,14 @@ class Broker:
             time.sleep(LOOK_S)
 
     async def until_idle(self, timeout_s: float = 10.0) -> None:
-        """Wait as wait_until_idle() does, on a loop."""
+        """The async form of `wait_until_idle`.
+
+        Args:
+            timeout_s: The longest wait.
+
+        Raises:
+            TimeoutError: The broker did not become idle in time.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         while not self._core.is_idle():
@@ -177,19 +224,47 @@ class Broker:
     # Faults.
 
     def crash_after(self, step: Literal["prepared", "database_commit"], *, times: int = 1) -> None:
-        """Let the next transaction raise SimulatedCrash behind this step, and nothing be sent for it any more.
+        """Make the next transaction raise `SimulatedCrash` after a step, and send nothing more for it.
 
-        "prepared": its half messages are stored, the database has not committed. "database_commit": it has, and the
-        service was not told. What became of it is found by the check, after `check_after_s`.
+        The check resolves the transaction after `check_after_s`.
+
+        Args:
+            step: "prepared": the half messages are stored, but the database has not committed. "database_commit": the
+                database has committed, but the broker was not told.
+            times: How many transactions crash.
+
+        Raises:
+            ConfigurationError: The step is unknown, or `times` is below 1.
+
+        Example:
+            broker.crash_after("database_commit")
+            with pytest.raises(SimulatedCrash):
+                transfer(tally)
+            broker.advance(10)
         """
         self._arm(step, faults.STEPS, times)
 
     def lose_reply(self, kind: Literal["publish", "prepare", "commit", "rollback"], *, times: int = 1) -> None:
-        """Let the connection break when the next frame of this kind was stored, and before it is answered."""
+        """Break the connection after the next request of a kind is stored, before it is answered.
+
+        Args:
+            kind: The kind of request.
+            times: How many replies are lost.
+
+        Raises:
+            ConfigurationError: The kind is unknown, or `times` is below 1.
+        """
         self._arm(kind, faults.REPLIES, times)
 
     def deliver_twice(self, *, times: int = 1) -> None:
-        """Let the next acknowledgement come too late: its message is delivered again, as the next attempt."""
+        """Drop the next acknowledgement, so that its message is delivered again as the next attempt.
+
+        Args:
+            times: How many acknowledgements are dropped.
+
+        Raises:
+            ConfigurationError: `times` is below 1.
+        """
         self._arm(faults.TWICE, (faults.TWICE,), times)
 
     def _arm(self, what: str, allowed: tuple[str, ...], times: int) -> None:
@@ -198,17 +273,29 @@ class Broker:
 
     @contextmanager
     def unreachable(self) -> Iterator[None]:
-        """Break all connections and take none within the block."""
+        """Break all connections, and refuse new ones until the block ends.
+
+        Example:
+            with broker.unreachable(), pytest.raises(Unavailable):
+                tally.publish("greetings", "hello", timeout_s=0.1)
+        """
         self._core.set_reachable(reachable=False)
         try:
             yield
         finally:
             self._core.set_reachable(reachable=True)
 
-    # What has become of everything.
+    # Inspection.
 
     def messages(self, topic: str) -> list[Message]:
-        """Return the visible messages of a topic, by queue and offset, whoever has had them; `attempt` is 0."""
+        """List a topic's visible messages, consumed or not.
+
+        Args:
+            topic: The topic.
+
+        Returns:
+            The messages by queue and offset, with an `attempt` of 0. Empty for an unknown topic.
+        """
         found: list[Message] = []
         with self._core.turn():
             for queue in range(self._core.state.queue_count(topic)):
@@ -220,23 +307,31 @@ class Broker:
         return found
 
     def transactions(self) -> list[KnownTransaction]:
-        """Return every transaction that is remembered (an hour after its decision), oldest first."""
+        """Return all known transactions, oldest first. Each is forgotten an hour after its decision."""
         found: list[KnownTransaction] = []
         after = (0, 0)
         with self._core.turn():
             while page := lookup.halves(self._core.state.shard.view, after, False, PAGE):
                 after = (page[-1].index, page[-1].batch)
                 for half in page:
-                    # Of one over several messages the first.
+                    # A transaction with several messages is listed under its first.
                     found += [_known(half, bit) for bit in numbers(half.transactions)]
         return found
 
     def in_doubt(self) -> list[str]:
-        """Return the ids of the transactions that nobody has decided, oldest first."""
+        """Return the ids of the undecided transactions, oldest first."""
         return [each.id for each in self.transactions() if each.state == "in doubt"]
 
     def dead_letters(self, topic: str, group: str) -> list[DeadLetter]:
-        """Return what a consumer group has given up of a topic, by queue and offset."""
+        """List a consumer group's dead letters.
+
+        Args:
+            topic: The topic.
+            group: The consumer group.
+
+        Returns:
+            The dead letters by queue and offset.
+        """
         found: list[DeadLetter] = []
         view = self._core.state.shard.view
         with self._core.turn():
@@ -250,7 +345,7 @@ class Broker:
         return found
 
     def close(self) -> None:
-        """Forget the name. Clients that are still open find nobody any more. Idempotent."""
+        """Release the name and disconnect all clients. Idempotent."""
         with _brokers_lock:
             if _brokers.get(self.name) is self:
                 del _brokers[self.name]
@@ -270,28 +365,42 @@ class _Client(Protocol):
 
 
 def broker(name: str) -> Broker:
-    """Return the broker of this name, made if there is none: the one of memory://NAME. It lives until closed."""
+    """Return the broker at memory://NAME, creating it if needed. It lives until it is closed.
+
+    Args:
+        name: The broker's name.
+
+    Raises:
+        ConfigurationError: The name is invalid.
+    """
     _check_broker_name(name)
     with _brokers_lock:
         return _brokers.get(name) or Broker(name)
 
 
 def broker_of(client: _Client) -> Broker:
-    """Return the broker of a Tally or AsyncTally, a private one too. Raises ConfigurationError if it has none."""
+    """Return a client's in-memory broker, including the private one of `Tally("memory://")`.
+
+    Args:
+        client: A Tally or AsyncTally.
+
+    Raises:
+        ConfigurationError: The client is connected to a cluster.
+    """
     found = client.settings.broker
     if not isinstance(found, Broker):
-        raise ConfigurationError("This client is of a service, not of a broker in memory.", hint=f"Use {MEMORY}.")
+        raise ConfigurationError("This client uses a service, not a broker in memory.", hint=f"Use {MEMORY}.")
     return found
 
 
 def broker_at(url: str) -> Broker:
-    """Return the broker of an address: of that name, or, where there is none, one that nobody else can find."""
+    """Return the broker named in an address, or a new private one if the address has no name."""
     name = url.removeprefix(MEMORY).rstrip("/")
     if name:
         return broker(name)
     private = Broker()
     with _brokers_lock:
-        # It lives as long as its client.
+        # Unregister it, so that it lives only as long as its client.
         del _brokers[private.name]
     return private
 
@@ -331,5 +440,5 @@ def _body(record: messaging_pb2.Record) -> bytes:
     try:
         return plain_body(record)
     except DecodeError:
-        # Perhaps why it is a dead letter: the test is to see it.
+        # This may be why it is a dead letter, so show the test the raw body.
         return record.body

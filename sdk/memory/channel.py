@@ -1,7 +1,4 @@
-"""What a client has in place of connections: the same calls and streams, answered by a broker in this process.
-
-The client's loop may be of another thread than whoever makes the broker speak, so what it says goes through a line.
-"""
+"""The client's channel interface, implemented by calls to an in-process broker."""
 
 from __future__ import annotations
 
@@ -31,11 +28,11 @@ class MemoryStream(OpenStream[Reply]):
         self._reply_type = reply_type
 
     async def write(self, message: bytes | Protobuf) -> None:
-        """Give the broker one message; what it says to it is said when this returns."""
+        """Pass one message to the broker. Its replies are queued when this returns."""
         self._core.received(self._party, message if isinstance(message, bytes) else message.SerializeToString())
 
     async def end(self) -> None:
-        """Leave, and find the end behind what was said."""
+        """Close the stream. Replies that are already queued can still be read."""
         self._core.leave(self._party)
         self._line.end()
 
@@ -51,7 +48,7 @@ class MemoryChannel(NodeChannel):
     def __init__(self, core: Core) -> None:
         self.address = core.address
         self.parties: set[Party] = set()
-        """The streams that are open."""
+        """The open streams."""
         self._core = core
 
     async def unary(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
@@ -61,7 +58,7 @@ class MemoryChannel(NodeChannel):
 
     @asynccontextmanager
     async def stream(self, path: str, reply_type: type[Reply]) -> AsyncIterator[OpenStream[Reply]]:
-        """Open a stream; leaving ends it. Raises one of BROKEN."""
+        """Open a stream for the duration of the block. Raises one of BROKEN."""
         line = Line()
         party = self._core.join(path, line)
         self.parties.add(party)
@@ -72,14 +69,14 @@ class MemoryChannel(NodeChannel):
             self._core.leave(party)
 
     def close(self) -> None:
-        """Nothing is open but streams, which their users end."""
+        """Do nothing: each stream is closed by its user."""
 
     def abandon(self) -> None:
-        """Nothing of the parent process is held."""
+        """Do nothing: there is no socket to drop."""
 
 
 class MemoryChannels(Channels):
-    """The channels of one client: all are the one broker. Its loop carries the broker's time on while it is open."""
+    """One client's channels, which all lead to the broker. The client's loop also runs the broker's timers."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -92,36 +89,36 @@ class MemoryChannels(Channels):
         core.attach(self)
 
     def of(self, address: str) -> NodeChannel:
-        """Return the channel; there is but one place."""
+        """Return the only channel."""
         return self._channel
 
     def watch(self, is_settled: Callable[[int], bool]) -> None:
-        """Let the broker ask whether the client still has something to do."""
+        """Register the client's idleness probe."""
         self._is_settled = is_settled
 
     def is_settled(self) -> bool:
-        """Return whether the client waits for nothing but what a test makes happen; from any thread."""
+        """Return whether the client has no work in progress. Thread-safe."""
         if self._loop.is_closed():
-            # It was never closed, and does nothing any more.
+            # The client was never closed, but can no longer run.
             return True
         try:
             return self._is_settled(sum(self._core.is_listening(party) for party in list(self._channel.parties)))
         except RuntimeError:
-            # Something was added while it was looked through: then it is not.
+            # A collection changed during iteration, so the client is busy.
             return False
 
     def passed(self, step: str) -> None:
-        """A transaction of this client has come so far. Raises SimulatedCrash if a test asked for that."""
+        """Raise SimulatedCrash if a test armed a crash after this step."""
         if self._core.crashes_after(step):
             raise SimulatedCrash(f"The program crashed here: {step}.")
 
     @property
     def is_mine(self) -> bool:
-        """Whether the caller is on this client's own loop, which must not be kept waiting."""
+        """Whether the caller runs on this client's event loop, which must not block."""
         return threading.get_ident() == self._thread and not self._loop.is_closed()
 
     def wake_in(self, delay_ms: int) -> None:
-        """Let the broker look at its timers then; from any thread."""
+        """Run the broker's timers after a delay. Thread-safe."""
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._set, min(delay_ms, QUIET_MS_MAX))
 
@@ -136,13 +133,13 @@ class MemoryChannels(Channels):
             self._timer = None
 
     def close(self) -> None:
-        """The client leaves."""
+        """Detach from the broker."""
         self._is_closed = True
         self._cancel()
         self._core.detach(self)
 
     def abandon(self) -> None:
-        """In a forked child: the broker is of the parent, whose memory this was."""
+        """Do nothing: the broker belongs to the parent process."""
 
 
 def _always(_streams: int) -> bool:

@@ -1,6 +1,7 @@
-"""Who is asked about transactions in doubt: as the service does it, with the waits of `txn.checking` and no jitter.
+"""Schedules the checks of transactions in doubt, with the service's backoff but without jitter.
 
-First the instance that prepared it, while it has a session; once it has had none for the grace, anybody of the group.
+The instance that prepared a transaction is asked while it has a session. Once it has had none for `orphan_after_ms`,
+any producer of the group is asked.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from tallymq.txn.queries import lookup
 
 AT_ONCE = 256
 BUDGET = 128
-"""Checks one session is asked before it has answered."""
+"""The most unanswered checks per session."""
 NO_ROOM_WAIT_MS = 1_000
 NO_JITTER = 1.0
 INSTANCES_MAX = 10_000
@@ -27,7 +28,7 @@ INSTANCES_MAX = 10_000
 
 @dataclass(frozen=True, slots=True)
 class _Asked:
-    """A check under way."""
+    """An unanswered check."""
 
     index: int
     batch: int
@@ -37,7 +38,7 @@ class _Asked:
 
 
 class Session:
-    """One producer's stream."""
+    """One producer's check session."""
 
     def __init__(self, state: State, checks: Checks, line: Line) -> None:
         self._state = state
@@ -49,32 +50,32 @@ class Session:
 
     @property
     def is_open(self) -> bool:
-        """Whether it has begun."""
+        """Whether the hello has arrived."""
         return self.hello is not None
 
     @property
     def asked(self) -> int:
-        """How many checks are unanswered."""
+        """The number of unanswered checks."""
         return len(self._open)
 
     @property
     def who(self) -> str:
-        """How it is told of, as the service tells it."""
+        """The producer's description, in the service's format."""
         assert self.hello is not None
         client = f" ({self.hello.client})" if self.hello.client else ""
         return f"instance {self.hello.instance:016x} at {self._state.node}{client}"
 
     def is_of(self, group: str, instance: int = 0) -> bool:
-        """Tell whether it is of this group, and of this instance if one is given."""
+        """Return whether the session belongs to this group and, if given, this instance."""
         hello = self.hello
         return hello is not None and hello.producer_group == group and instance in {0, hello.instance}
 
     def is_asked(self, half: HalfInfo) -> bool:
-        """Tell whether a check about this half batch is unanswered."""
+        """Return whether a check of this half batch is unanswered."""
         return any((asked.index, asked.batch) == (half.index, half.batch) for asked in self._open.values())
 
     def received(self, raw: bytes) -> None:
-        """Take the hello, then answers."""
+        """Handle the hello or an answer."""
         request = messaging_pb2.SessionRequest.FromString(raw)
         if request.HasField("hello"):
             self.hello = request.hello
@@ -90,7 +91,7 @@ class Session:
                 self._answered(asked, *words.answer_of(request.answer))
 
     def left(self) -> None:
-        """What it was asked is for others, after the grace."""
+        """Reschedule the unanswered checks for after the orphan delay."""
         self._checks.left(self)
         for asked in self._open.values():
             self._again(asked, self._state.orphan_after_ms)
@@ -121,7 +122,7 @@ class Session:
 
 
 class Checks:
-    """The sessions, and what is due."""
+    """The check sessions and their schedule."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -132,14 +133,14 @@ class Checks:
 
     @property
     def asked(self) -> int:
-        """How many checks are unanswered."""
+        """The number of unanswered checks."""
         return sum(session.asked for session in self._sessions)
 
     def joined(self, session: Session) -> None:
-        """One more; it is asked at once what nobody answered before."""
+        """Add a session, and repeat its group's unanswered checks at once."""
         self._sessions.append(session)
         assert session.hello is not None
-        # From now on the waits of its group begin anew.
+        # The group's backoff restarts now.
         self._joined_ms[session.hello.producer_group] = self._state.now_ms
         after = (0, 0)
         while page := lookup.halves(self._state.shard.view, after, True, AT_ONCE):
@@ -148,7 +149,7 @@ class Checks:
             self._record([self._ask(half) for half in mine])
 
     def left(self, session: Session) -> None:
-        """One less."""
+        """Remove a session."""
         if session in self._sessions and session.hello is not None:
             self._sessions.remove(session)
             self._left_ms[session.hello.instance] = self._state.now_ms
@@ -156,7 +157,7 @@ class Checks:
                 del self._left_ms[next(iter(self._left_ms))]
 
     def ask_due(self) -> bool:
-        """Ask what is due; False if nothing was."""
+        """Send the checks that are due. Return whether there were any."""
         due = lookup.checks_due(self._state.shard.view, self._state.now_ms, AT_ONCE)
         return self._record([self._ask(half) for half in due])
 
@@ -166,7 +167,7 @@ class Checks:
         return bool(checks)
 
     def _ask(self, half: HalfInfo) -> CheckSent:
-        """Ask somebody if there is somebody to ask; return when to ask again."""
+        """Send a check if a session is available, and return when to check again."""
         now_ms = self._state.now_ms
         candidates = [session for session in self._sessions if session.is_of(half.producer_group, half.instance)]
         if not candidates:
@@ -181,7 +182,7 @@ class Checks:
         if ready and not any(session.is_asked(half) for session in candidates):
             ready[0].ask(half)
             who = ready[0].who
-            # Each in its turn.
+            # Round robin.
             self._sessions.rotate(-1)
         since_ms = max(half.prepared_ms, self._joined_ms.get(half.producer_group, 0) if candidates else 0)
         return CheckSent(half.index, half.batch, now_ms + back_off_ms(since_ms, now_ms, NO_JITTER), asked=who)

@@ -1,4 +1,4 @@
-"""Who waits for messages of a broker in memory, and what they are given. The rules lease; here is only who and when."""
+"""Matches the in-memory broker's subscriptions with messages. The state machine grants the leases."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ RECORDS_DEFAULT = 1_024
 
 
 class Subscription:
-    """One consumer's stream: its credit, and where deliveries go."""
+    """One consumer's stream and its credit."""
 
     def __init__(self, state: State, consumers: Consumers, line: Line) -> None:
         self._state = state
@@ -29,11 +29,11 @@ class Subscription:
 
     @property
     def is_open(self) -> bool:
-        """Whether messages are sent on it if there are any: credit comes behind the start."""
+        """Whether it can receive messages: the start and the first credit have both arrived."""
         return self.start is not None and self._had_credit
 
     def received(self, raw: bytes) -> None:
-        """Take the start, then credit."""
+        """Handle the start or more credit."""
         request = messaging_pb2.SubscribeRequest.FromString(raw)
         if request.HasField("start"):
             try:
@@ -51,11 +51,11 @@ class Subscription:
             self._state.woken.add(self.start.topic)
 
     def left(self) -> None:
-        """What it holds stays leased until it is acknowledged or the lease ends."""
+        """Unsubscribe. Its messages stay leased until they are acknowledged or the lease expires."""
         self._consumers.leave(self)
 
     def lease_from(self, queue: int) -> None:
-        """Lease from a queue while there is something and room for it."""
+        """Lease from a queue while it has messages and the consumer has credit."""
         start = self.start
         while start is not None and self._records > 0 and self._bytes > 0 and self._state.has_messages(start, queue):
             records = min(self._records, start.delivery_records_max or RECORDS_DEFAULT)
@@ -82,19 +82,19 @@ class Subscription:
 
 
 class Consumers:
-    """All subscriptions, by topic; each in its turn."""
+    """All subscriptions by topic, served round robin."""
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._by_topic: dict[str, list[Subscription]] = {}
 
     def join(self, subscription: Subscription) -> None:
-        """One more."""
+        """Add a subscription."""
         assert subscription.start is not None
         self._by_topic.setdefault(subscription.start.topic, []).append(subscription)
 
     def leave(self, subscription: Subscription) -> None:
-        """One less."""
+        """Remove a subscription."""
         for those in self._by_topic.values():
             if subscription in those:
                 those.remove(subscription)
@@ -105,18 +105,18 @@ class Consumers:
             self._state.fail_stream(subscription, refusal_error("UNKNOWN_TOPIC"))
 
     def deliver(self) -> None:
-        """Lease what there is to whoever has room."""
+        """Lease the messages of the woken topics to the subscriptions that have credit."""
         while self._state.woken:
             topic = self._state.woken.pop()
             those = self._by_topic.get(topic, [])
             for queue in range(self._state.queue_count(topic)):
-                # Whoever was first with this queue is last with the next.
+                # Rotate, so that a different subscription goes first for each queue.
                 those[:] = those[1:] + those[:1]
                 for subscription in list(those):
                     subscription.lease_from(queue)
 
     def leased(self) -> int:
-        """Return how many messages are with consumers that are there to acknowledge them."""
+        """Return the number of leased messages in groups that have a subscriber."""
         places = {
             (each.start.consumer_group, each.start.topic)
             for those in self._by_topic.values()

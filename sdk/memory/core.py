@@ -1,7 +1,7 @@
-"""A broker in memory from within: one lock, one shard, a clock, and everybody who has something open.
+"""The in-memory broker's core: its lock, timers, clients, streams and calls.
 
-It has no thread and no loop. Whatever is asked is done by the asking thread, and then all that follows from it; what
-becomes due with time alone is done by the loops of its clients.
+It has no thread or loop. The calling thread runs each request and everything that becomes due as a result. The clients'
+loops run the timers.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from tallymq.txn.queries import lookup
 TIMERS_AT_ONCE = 1_000
 REMOVED_AT_ONCE = 1_000
 KEPT_MS = 100 * 365 * 86_400_000
-"""Messages are kept as long as the broker is."""
+"""The retention of topics: effectively forever."""
 
 
 class Client(Protocol):
@@ -60,7 +60,7 @@ class Client(Protocol):
 
 
 class Core:
-    """See Broker for what the arguments mean."""
+    """See Broker for the arguments."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class Core:
 
     @contextlib.contextmanager
     def turn(self) -> Iterator[None]:
-        """Do something to the broker, then all that follows from it. Raises ConfigurationError in a forked child."""
+        """Hold the lock for the block, then run all that is due. Raises ConfigurationError in a forked child."""
         if os.getpid() != self._pid:
             raise ConfigurationError(
                 "A broker in memory belongs to the process it was made in.", hint="Make one after the fork."
@@ -116,40 +116,40 @@ class Core:
         return isinstance(result, Expired) and result.handled > 0
 
     def _wake(self, client: Client) -> None:
-        # A millisecond later, so that it is due when it is looked at.
+        # One millisecond late, so that the timer is certainly due.
         client.wake_in(max(0, self.state.armed_ms - self.state.now_ms) + 1)
 
     def look_at_timers(self) -> None:
-        """Called by a client's loop when something should be due."""
+        """Run what is due. A client's loop calls this when its timer fires."""
         with self.turn():
             self.state.armed_ms = 0
 
     def advance(self, seconds: float) -> None:
-        """Move the clock ahead, and do all that is due by then."""
+        """Advance the clock and run all that becomes due."""
         with self.turn():
             self.state.skip_ms(round(seconds * 1_000))
 
-    # What clients are attached by.
+    # Clients and their streams.
 
     def attach(self, client: Client) -> None:
-        """A client has begun."""
+        """Add a client."""
         with self.turn():
             self._clients.append(client)
             if self.state.armed_ms:
                 self._wake(client)
 
     def detach(self, client: Client) -> None:
-        """A client is closed. Its timers are another's from now on."""
+        """Remove a client. The remaining clients run the timers."""
         with self.turn():
             self._clients.remove(client)
 
     def crashes_after(self, step: str) -> bool:
-        """Return whether the program shall crash here."""
+        """Return whether a crash is armed for this step, and use it up."""
         with self._lock:
             return self.state.faults.take(step)
 
     def join(self, path: str, line: Line) -> Party:
-        """Open a stream. Raises ConnectionRefusedError while nobody can reach the broker."""
+        """Open a stream. Raises ConnectionRefusedError while the broker is unreachable."""
         with self.turn():
             if not self._reachable:
                 raise ConnectionRefusedError("the broker in memory is out of reach, as the test asked")
@@ -158,19 +158,19 @@ class Core:
             return party
 
     def received(self, party: Party, raw: bytes) -> None:
-        """Hear what a client says on a stream."""
+        """Pass a client's message to its stream's handler."""
         with self.turn():
             if party in self.state.streams:
                 party.received(raw)
 
     def leave(self, party: Party) -> None:
-        """Close a stream; one that is closed stays so."""
+        """Close a stream. Idempotent."""
         with self.turn():
             if self.state.streams.pop(party, None) is not None:
                 party.left()
 
     def set_reachable(self, *, reachable: bool) -> None:
-        """Break all connections and take none, or take them again."""
+        """Break all connections and refuse new ones, or accept them again."""
         with self.turn():
             self._reachable = reachable
             if not reachable:
@@ -178,10 +178,10 @@ class Core:
                     self.state.break_off(party)
 
     def is_idle(self) -> bool:
-        """Return whether nothing is under way but what waits for its time."""
+        """Return whether no work is in progress, apart from timers."""
         with self._lock:
             clients = list(self._clients)
-        # Asked again at the end: a client may just have begun to listen, and been given what waited for it.
+        # Check again at the end: a client may just have subscribed and received a backlog.
         return (
             not self._is_waited_for() and all(client.is_settled() for client in clients) and not self._is_waited_for()
         )
@@ -196,14 +196,14 @@ class Core:
             return party in self.state.streams and party.is_open and not isinstance(party, Producing)
 
     def is_own_loop(self) -> bool:
-        """Return whether a client's loop is what asks: waiting there would wait for ever."""
+        """Return whether the caller runs on a client's event loop, where blocking would deadlock."""
         with self._lock:
             return any(client.is_mine for client in self._clients)
 
     # Topics.
 
     def create_topic(self, name: str, queues: int, *, ordered_by_key: bool = False) -> None:
-        """Make a topic; one that exists with as many queues is left. Raises IllegalName, TopicExists."""
+        """Create a topic, unless an identical one exists. Raises IllegalName or TopicExists."""
         check_name(name, "Topic")
         with self.turn():
             shards = (self.state.shard.number,) * queues

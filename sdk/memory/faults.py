@@ -1,4 +1,4 @@
-"""Faults a test asks for. Each is armed for the next occasions and then gone. Not locked: the broker is."""
+"""Fault injection. Each fault fires a set number of times. Callers hold the broker's lock."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ TWICE = "twice"
 
 
 class Faults:
-    """What is armed, and how often still."""
+    """The armed faults and their remaining counts."""
 
     def __init__(self) -> None:
         self._armed: Counter[str] = Counter()
 
     def arm(self, what: str, allowed: tuple[str, ...], times: int) -> None:
-        """Arm a fault for the next `times` occasions. Raises ConfigurationError for one there is not."""
+        """Arm a fault for the next `times` occasions. Raises ConfigurationError for an unknown fault."""
         if what not in allowed:
             raise ConfigurationError(f"There is no such fault as {what!r}.", hint=f"One of: {', '.join(allowed)}.")
         if times < 1:
@@ -26,7 +26,7 @@ class Faults:
         self._armed[what] += times
 
     def take(self, what: str) -> bool:
-        """Return whether the fault happens now; it is used up by that."""
+        """Return whether the fault fires now, and if so decrement its count."""
         if not self._armed[what]:
             return False
         self._armed[what] -= 1

@@ -1,4 +1,4 @@
-"""Consumer groups of a broker in memory: their settings, and where they start."""
+"""The in-memory broker's consumer groups: their settings and start positions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions of several frames: what the one shard tells and asks itself, as the service's shards do each other."""
+"""Resolves transactions of several frames. The single shard plays both coordinator and participant."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ NO_JITTER = 1.0
 
 
 def next_ms(state: State) -> int:
-    """Return when a frame is to ask what became of the one that it is decided with; 0 for never."""
+    """Return when a participant next inquires about its coordinator, or 0 if none is waiting."""
     return min((line.next_ms for line in cross_shard.inquiry_lines(state.shard.view)), default=0)
 
 
 def carry(state: State) -> bool:
-    """Carry decisions to the frames that wait for them, and answers to those that ask; False if nothing was due."""
+    """Send decisions to participants and answer their inquiries. Return whether anything was due."""
     page = cross_shard.tellings(state.shard.view, words.SHARD, words.SHARD, PARTS_MAX)
     if page:
         state.apply(Resolve(tuple(each.resolution for each in page)))
@@ -37,7 +37,7 @@ def _ask(state: State) -> bool:
     if decided:
         state.apply(Resolve(decided))
     now_ms = state.now_ms
-    # It is told once its coordinator is decided; that it asks again is for what gets lost, and nothing is here.
+    # The coordinator pushes its decision. Inquiries cover lost messages, which do not occur in memory.
     again = [
         CheckSent(half.index, half.batch, now_ms + back_off_ms(half.prepared_ms, now_ms, NO_JITTER), counted=False)
         for half in waiting

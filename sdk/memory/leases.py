@@ -1,4 +1,4 @@
-"""What consumers say of messages they hold."""
+"""The in-memory broker's lease calls: acknowledge, negatively acknowledge, extend and release."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from tallymq.txn.model.commands import Acknowledge, Command, Extend, LeasedRange
 from tallymq.txn.model.outcomes import RangesDone, Refusal
 
 AT_ONCE_MS = 1
-"""The shortest wait there is; 0 would be the group's own."""
+"""The shortest delay. 0 would select the group's backoff."""
 
 
 def acknowledge(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
-    """These messages are done; or one of them is not, where a test wants it delivered twice."""
+    """Acknowledge messages, except the first if a test has armed a duplicate delivery."""
     request = messaging_pb2.AcknowledgeRequest.FromString(raw)
     ranges = _ranges(request.ranges)
     if not state.faults.take(faults.TWICE):
@@ -29,7 +29,7 @@ def acknowledge(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
 
 
 def negative_acknowledge(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
-    """These messages must come again, or are dead letters."""
+    """Schedule messages for a retry, or make them dead letters."""
     request = messaging_pb2.NegativeAcknowledgeRequest.FromString(raw)
     return _answer(
         state,
@@ -40,7 +40,7 @@ def negative_acknowledge(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
 
 
 def extend(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
-    """The consumer needs more time."""
+    """Extend leases."""
     request = messaging_pb2.ExtendRequest.FromString(raw)
     return _answer(
         state, Extend(request.consumer_group, _ranges(request.ranges), request.lease_ms, request.begin_attempt)
@@ -48,7 +48,7 @@ def extend(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
 
 
 def release(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
-    """These messages were not handled."""
+    """Return messages that were not handled."""
     request = messaging_pb2.ReleaseRequest.FromString(raw)
     return _answer(state, Release(request.consumer_group, _ranges(request.ranges)))
 
@@ -58,7 +58,7 @@ def _ranges(given: Sequence[messaging_pb2.LeasedRange]) -> tuple[LeasedRange, ..
 
 
 def _lose_one(state: State, group: str, leased: LeasedRange) -> tuple[LeasedRange, ...]:
-    """End the lease of a range's first message, as if its acknowledgement came too late; return what is left of it."""
+    """End the lease of a range's first message as if its acknowledgement were late. Return the rest of the range."""
     first = LeasedRange(leased.topic, leased.queue, leased.lease, leased.first_offset, 1)
     state.apply(NegativeAcknowledge(group, (first,), AT_ONCE_MS, "delivered twice, as the test asked", False))
     state.skip_ms(AT_ONCE_MS)

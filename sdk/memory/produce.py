@@ -1,4 +1,4 @@
-"""A producer's stream: frames in, answers out, by the rules."""
+"""The in-memory broker's produce stream: it applies frames and replies to them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Producing:
         self._line = line
 
     def received(self, raw: bytes) -> None:
-        """Do what a frame asks for and answer it, unless a test wants the answer lost."""
+        """Apply a frame and reply, unless a test has armed a lost reply."""
         request = frames_pb2.ProduceRequest.FromString(raw)
         try:
             reply = words.produce_reply(request.correlation, self._do(request), self._state.now_ms)
@@ -34,7 +34,7 @@ class Producing:
         self._line.say(reply)
 
     def left(self) -> None:
-        """Nothing is kept for it."""
+        """Do nothing: a produce stream has no state."""
 
     def _do(self, request: frames_pb2.ProduceRequest) -> Result:
         kind = request.WhichOneof("request")
@@ -52,7 +52,7 @@ def _bodies(request: frames_pb2.PublishRequest | frames_pb2.PrepareRequest) -> l
 
 
 def _kind(request: frames_pb2.ProduceRequest) -> str:
-    """Return what the frame is, in the words of lose_reply()."""
+    """Return the frame's kind, as lose_reply() names it."""
     kind = request.WhichOneof("request")
     if kind != "decide":
         return str(kind)

@@ -1,4 +1,4 @@
-"""The one shard of a broker in memory: the rules' state in a sorted dict, and the bodies beside it."""
+"""The in-memory broker's only shard: the state machine's keys in a sorted map, and the message bodies."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tallymq.txn.queries import lookup
 
 
 class SortedView:
-    """What the rules read. `size_bytes` is of all keys and values."""
+    """The state machine's key-value view. `size_bytes` counts all keys and values."""
 
     def __init__(self) -> None:
         self._values: dict[bytes, bytes] = {}
@@ -22,11 +22,11 @@ class SortedView:
         self.size_bytes = 0
 
     def get(self, key: bytes) -> bytes | None:
-        """Look the key up."""
+        """Return a key's value, or None."""
         return self._values.get(key)
 
     def range(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Cut a slice out of the sorted keys."""
+        """Return up to `limit` pairs with keys in [start, end)."""
         low = bisect_left(self._keys, start)
         high = min(bisect_left(self._keys, end), low + limit)
         return [(key, self._values[key]) for key in self._keys[low:high]]
@@ -42,7 +42,7 @@ class SortedView:
         self._values[key] = value
 
     def delete(self, key: bytes) -> None:
-        """Forget one pair, if it is there."""
+        """Delete a key, if present."""
         value = self._values.pop(key, None)
         if value is not None:
             del self._keys[bisect_left(self._keys, key)]
@@ -50,7 +50,7 @@ class SortedView:
 
 
 class Shard:
-    """Applies commands one after the other, each as an entry of its own. Not locked: the broker is."""
+    """Applies each command as its own log entry. Callers hold the broker's lock."""
 
     number = 0
 
@@ -64,13 +64,13 @@ class Shard:
 
     @property
     def size_bytes(self) -> int:
-        """What state and bodies take."""
+        """The size of the state and the bodies."""
         return self.view.size_bytes + self._bodies_bytes
 
     def apply(self, command: Command, now_ms: int, bodies: Sequence[bytes] = ()) -> tuple[Result, list[Effect]]:
-        """Return what the rules answer and announce. Raises MemoryFull for bodies that have no room: nothing happened.
+        """Apply a command and return its result and notices. `bodies` has one entry for each of its batches.
 
-        `bodies`: one for each batch of the command.
+        Raises MemoryFull, with nothing changed, if the bodies do not fit.
         """
         size = sum(map(len, bodies))
         if bodies and self.size_bytes + size > self._bytes_max:
@@ -81,7 +81,7 @@ class Shard:
                     f"{size} more do not fit."
                 )
         self.index += 1
-        # Stamped time never goes back, whatever the clock does.
+        # Entry timestamps never decrease.
         self._stamped_ms = max(self._stamped_ms, now_ms)
         (result,), effects = machine.apply(self.view, Entry(self.index, self._stamped_ms, (command,)))
         notices: list[Effect] = []
@@ -102,6 +102,6 @@ class Shard:
         return self._bodies[reference.index][reference.batch]
 
     def _forget_bodies(self) -> None:
-        """Let go of what no message refers to any more: the rules count that."""
+        """Free the bodies that the state machine no longer references."""
         for index in [each for each in self._bodies if not lookup.is_body_needed(self.view, each)]:
             self._bodies_bytes -= sum(map(len, self._bodies.pop(index)))

@@ -34,16 +34,16 @@ class State:
 
     @property
     def now_ms(self) -> int:
-        """Unix milliseconds: steady, and as far ahead as the test moved it."""
+        """Unix milliseconds: monotonic, plus the time that the test has skipped."""
         return time.monotonic_ns() // 1_000_000 + self._ahead_ms
 
     def skip_ms(self, ms: int) -> None:
-        """Move the clock ahead within a turn, which does what is due by then."""
+        """Advance the clock. What becomes due runs when the lock is released."""
         self._ahead_ms += ms
         self.armed_ms = 0
 
     def apply(self, command: Command, bodies: Sequence[bytes] = ()) -> Result:
-        """Let the rules answer. Called within a turn. Raises MemoryFull."""
+        """Apply a command to the state machine. Raises MemoryFull."""
         result, notices = self.shard.apply(command, self.now_ms, bodies)
         for notice in notices:
             if isinstance(notice, QueueGrew):
@@ -56,12 +56,12 @@ class State:
         return 0 if info is None else len(info.queue_shards)
 
     def is_ordered_by_key(self, topic: str) -> bool:
-        """Return whether a topic is there and ordered by key."""
+        """Return whether a topic exists and is key-ordered."""
         info = lookup.topic(self.shard.view, topic)
         return info is not None and info.ordered_by_key
 
     def has_messages(self, start: messaging_pb2.SubscribeStart, queue: int) -> bool:
-        """Return whether a consumer's group would find something in a queue."""
+        """Return whether a queue has messages for the consumer's group."""
         return lookup.has_something(self.shard.view, start.consumer_group, start.topic, queue, self.now_ms)
 
     def fail_stream(self, party: Party, error: BaseException) -> None:

@@ -11,21 +11,21 @@ from google.protobuf.message import Message as Protobuf
 
 
 class Party(Protocol):
-    """One open stream, from the broker's side."""
+    """The broker's handler of one open stream."""
 
     def received(self, raw: bytes) -> None:
-        """The client said something."""
+        """Handle a message from the client."""
 
     def left(self) -> None:
-        """The client is gone."""
+        """Clean up after the stream has ended."""
 
     @property
     def is_open(self) -> bool:
-        """Whether it has begun."""
+        """Whether the stream has completed its opening exchange."""
 
 
 class Line:
-    """From the broker to one stream. What waits is bounded by windows, budgets and credit, as on a wire."""
+    """Carries the broker's replies to one stream's event loop. Windows and credit bound its size, as on a network."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -41,11 +41,11 @@ class Line:
         self._put(error)
 
     def end(self) -> None:
-        """Say that no more comes."""
+        """End the stream normally."""
         self._put(None)
 
     async def next(self) -> bytes | None:
-        """Return the next message, None at the end. Raises what the stream was broken with."""
+        """Return the next message, or None at the end. Raises the error that broke the stream."""
         found = await self._waiting.get()
         if isinstance(found, BaseException):
             raise found
@@ -55,6 +55,6 @@ class Line:
         if threading.get_ident() == self._thread:
             self._waiting.put_nowait(what)
             return
-        # A loop that was closed meanwhile has nobody who listens.
+        # A closed loop has no reader left.
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._waiting.put_nowait, what)

@@ -1,6 +1,6 @@
-"""What clients say, in the words of the rules, and what the rules answer, in the words of the wire. Field by field.
+"""Converts protobuf requests to state machine commands, and results to protobuf replies.
 
-Frames are those of this package's own encoder: what it checks is not checked again here.
+Frames come from this package's own encoder, so its validation is not repeated here.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ from tallymq.txn.model.outcomes import Decided, LeasedPiece, Prepared, Refusal, 
 from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant, TransactionState
 
 PRINCIPAL = ""
-"""Nobody shows a certificate here."""
+"""In-memory clients are anonymous."""
 SHARD = 0
 IsOrdered = Callable[[str], bool]
-"""Whether a topic is ordered by key."""
+"""Returns whether a topic is key-ordered."""
 STATES = {
     TransactionState.IN_DOUBT: admin_pb2.TRANSACTION_STATE_IN_DOUBT,
     TransactionState.COMMITTED: admin_pb2.TRANSACTION_STATE_COMMITTED,
@@ -40,13 +40,13 @@ STATES = {
 
 
 def publish_of(request: frames_pb2.PublishRequest, is_ordered: IsOrdered) -> Publish:
-    """Return the command of a frame of messages. Raises KeyMissing."""
+    """Convert a publish frame to its command. Raises KeyMissing."""
     batches = _batches(request, is_ordered)
     return Publish(_identity(request.identity), request.producer_group, PRINCIPAL, batches)
 
 
 def prepare_of(request: frames_pb2.PrepareRequest, check_after_ms: int, is_ordered: IsOrdered) -> Prepare:
-    """Return the command of a frame of half messages. Raises KeyMissing."""
+    """Convert a prepare frame to its command. Raises KeyMissing."""
     after_ms = request.check_after_ms or check_after_ms
     batches = _batches(request, is_ordered)
     fields = (_identity(request.identity), request.producer_group, PRINCIPAL, batches, after_ms)
@@ -61,7 +61,7 @@ def prepare_of(request: frames_pb2.PrepareRequest, check_after_ms: int, is_order
 
 
 def decide_of(request: messaging_pb2.DecideRequest) -> Decide:
-    """Return the command of a frame of decisions."""
+    """Convert a decide frame to its command."""
     decisions = [
         Decision(
             index=each.index,
@@ -127,7 +127,7 @@ def _raw(bits: int) -> bytes:
 
 
 def refusal(name: str, time_ms: int = 0) -> messaging_pb2.Refusal:
-    """Return a row of the table of refusals as streams carry it; `time_ms` where a deadline was compared."""
+    """Return the wire form of a named error. `time_ms` is included for deadline errors."""
     row = BY_NAME[name]
     late = name.startswith("DEADLINE_")
     return messaging_pb2.Refusal(
@@ -142,7 +142,7 @@ def refusal(name: str, time_ms: int = 0) -> messaging_pb2.Refusal:
 
 
 def refusal_of(error: TallyError) -> messaging_pb2.Refusal:
-    """Return an error of this broker's own as streams carry it."""
+    """Return the wire form of an exception."""
     return messaging_pb2.Refusal(
         code=error.code,
         name=error.name,
@@ -154,7 +154,7 @@ def refusal_of(error: TallyError) -> messaging_pb2.Refusal:
 
 
 def produce_reply(correlation: int, result: Result, time_ms: int) -> messaging_pb2.ProduceReply:
-    """Return the answer to a frame."""
+    """Return the reply to a frame."""
     reply = messaging_pb2.ProduceReply(correlation=correlation)
     if isinstance(result, Stored):
         reply.publish.batches.extend(
@@ -192,7 +192,7 @@ def produce_reply(correlation: int, result: Result, time_ms: int) -> messaging_p
 
 
 def delivery(piece: LeasedPiece, body: bytes, ordered_by_key: bool = False) -> frames_pb2.Delivery:
-    """Return what was leased (or browsed), with exactly its records."""
+    """Return the delivery of a leased or browsed range, with only that range's records."""
     records, crc32c = visible(body, piece.reference.crc32c, piece.reference.count, piece.selected)
     positions = positions_of(piece.selected)
     return frames_pb2.Delivery(
@@ -236,7 +236,7 @@ def dead_letter(letter: DeadLetterInfo, body: bytes) -> frames_pb2.Delivery:
 
 
 def check(number: int, half: HalfInfo, body: bytes | None) -> frames_pb2.Check:
-    """Return the question about a half batch; with its records in doubt if `body` is given."""
+    """Return the check of a half batch. With `body`, it includes the records in doubt."""
     reference = half.reference
     asked = frames_pb2.Check(
         check=number,
@@ -261,7 +261,7 @@ def check(number: int, half: HalfInfo, body: bytes | None) -> frames_pb2.Check:
 
 
 def transaction(half: HalfInfo, bit: int, identity: bytes) -> admin_pb2.Transaction:
-    """Return what is known of one transaction."""
+    """Return the admin API's description of one transaction."""
     decided = [each for each in half.decisions if each.bits >> bit & 1]
     return admin_pb2.Transaction(
         transaction_id=identity,

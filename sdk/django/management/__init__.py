@@ -1,1 +1,1 @@
-"""What `manage.py` offers."""
+"""TallyMQ's additions to `manage.py`."""

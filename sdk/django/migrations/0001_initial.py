@@ -1,4 +1,4 @@
-"""Makes the tables of the client, as `tallymq migrate` prints them."""
+"""Creates the client's tables, with the SQL that `tallymq migrate` prints."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tallymq.django.operations import MakeTables
 
 
 class Migration(migrations.Migration):
-    """The first. Backwards, markers of whatever is still in doubt go too."""
+    """Reversing this also drops the markers of transactions that are still in doubt."""
 
     initial = True
-    operations = [MakeTables(table_names())]  # noqa: RUF012 - as Django wants it
+    operations = [MakeTables(table_names())]  # noqa: RUF012 - Django's convention

@@ -1,4 +1,4 @@
-"""Makes the tables that came later, for who has made the first."""
+"""Adds the key lock table to databases that were migrated before it existed."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tallymq.django.operations import MakeTables
 
 
 class Migration(migrations.Migration):
-    """For topics that are ordered by key: the turns of keys."""
+    """Creates tallymq_turn, which consumers of key-ordered topics need."""
 
-    dependencies = [("tallymq", "0001_initial")]  # noqa: RUF012 - as Django wants it
-    operations = [MakeTables(["tallymq_turn"])]  # noqa: RUF012 - as Django wants it
+    dependencies = [("tallymq", "0001_initial")]  # noqa: RUF012 - Django's convention
+    operations = [MakeTables(["tallymq_turn"])]  # noqa: RUF012 - Django's convention

@@ -1,4 +1,4 @@
-"""Makes an index that came later, for who has made the tables."""
+"""Adds an outbox index to databases that were migrated before it existed."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tallymq.django.operations import MakeTables
 
 
 class Migration(migrations.Migration):
-    """For outboxes with many rows that were refused. Backwards it stays."""
+    """The index skips rejected outbox rows. Reversing keeps it."""
 
-    dependencies = [("tallymq", "0002_turn")]  # noqa: RUF012 - as Django wants it
-    operations = [MakeTables([])]  # noqa: RUF012 - as Django wants it
+    dependencies = [("tallymq", "0002_turn")]  # noqa: RUF012 - Django's convention
+    operations = [MakeTables([])]  # noqa: RUF012 - Django's convention

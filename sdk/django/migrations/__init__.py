@@ -1,1 +1,1 @@
-"""The migrations of our tables."""
+"""The migrations of the client's tables."""

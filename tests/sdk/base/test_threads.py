@@ -38,7 +38,7 @@ def test_after_the_end_nothing_is_taken_and_what_waited_is_run_or_cancelled_as_t
         running, waiting = threads.submit(first), threads.submit(ran.append, "waited")
         assert started.wait(60)
         threads.shutdown(wait=False, cancel_futures=cancels)
-        with pytest.raises(RuntimeError, match="told to end"):
+        with pytest.raises(RuntimeError, match="was shut down"):
             threads.submit(ran.append, "late")
         finish.set()
         running.result(60)

@@ -230,7 +230,7 @@ def test_a_block_says_which_way_its_messages_went(world: World, tmp_path: Path, 
             with atomic() as inner:
                 publish("transfers", "y")
             assert inner.way is None
-        assert sent.way is inner.way is way
+        assert sent.delivery_path is sent.way is inner.way is way
         with pytest.raises(KeyError), atomic() as sent:  # noqa: PT012
             publish("transfers", "z")
             raise KeyError
@@ -386,7 +386,7 @@ def test_the_table_of_turns_comes_to_a_project_that_has_the_others(world: World)
     assert set(table_names()) - set(inspection.table_names()) == {"tallymq_turn"}
     plan = io.StringIO()
     call_command("migrate", "tallymq", database=world.alias, plan=True, stdout=plan)
-    assert plan.getvalue().count("TallyMQ's tables and their indexes") == 2
+    assert plan.getvalue().count("TallyMQ's missing tables and indexes") == 2
     call_command("migrate", "tallymq", database=world.alias, verbosity=0)
     assert set(table_names()) <= set(inspection.table_names())
 

@@ -1,4 +1,4 @@
-"""Sessions say which way the messages of their last transaction went, as transaction() does."""
+"""Sessions and transactions report the delivery path of their messages."""
 
 import asyncio
 from pathlib import Path
@@ -9,7 +9,7 @@ import sqlalchemy
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 
-from tallymq import AsyncTally, ConfigurationError, Tally, Way
+from tallymq import AsyncTally, ConfigurationError, DeliveryPath, Tally, Way
 from tests.sdk.conftest import Bank, ask
 from tests.support.nodes import Cluster
 
@@ -20,53 +20,53 @@ def options(path: Path) -> dict[str, Any]:
     return {"group": "bank", "checker": f"sqlite:///{path}", "fallback": "outbox", "fallback_after_s": 0.5}
 
 
-@pytest.fixture(params=[Way.SERVICE, Way.OUTBOX])
-def expected(request: pytest.FixtureRequest) -> Way:
+@pytest.fixture(params=[DeliveryPath.SERVICE, DeliveryPath.OUTBOX])
+def expected(request: pytest.FixtureRequest) -> DeliveryPath:
     return request.param
 
 
 @pytest.fixture
-def url(request: pytest.FixtureRequest, expected: Way, tmp_path: Path) -> str:
+def url(request: pytest.FixtureRequest, expected: DeliveryPath, tmp_path: Path) -> str:
     """Of the service, or of one that is away."""
-    if expected is Way.SERVICE:
+    if expected is DeliveryPath.SERVICE:
         return request.getfixturevalue("cluster").url
     return Cluster.create(tmp_path / "away", node_count=1).url
 
 
-def test_a_session_says_which_way_its_messages_went(url: str, expected: Way, topic: str, bank: Bank) -> None:
+def test_a_session_says_which_way_its_messages_went(url: str, expected: DeliveryPath, topic: str, bank: Bank) -> None:
     path = bank("lilei")
     sessions = sessionmaker(sqlalchemy.create_engine(f"sqlite:///{path}"))
     with Tally(url, timeout_s=60, **options(path)) as tally, sessions() as session:
         tally.bind(sessions)
-        assert tally.way(session) is None
+        assert tally.delivery_path(session) is None
         with session.begin():
             session.execute(SUBTRACT)
             tally.publish(session, topic, b"")
             with session.begin_nested():
                 tally.publish(session, topic, b"")
-            assert tally.way(session) is None
-        assert tally.way(session) is expected
+            assert tally.delivery_path(session) is None
+        assert tally.delivery_path(session) is expected
         with session.begin():
             tally.publish(session, topic, b"")
-            assert tally.way(session) is None
+            assert tally.delivery_path(session) is None
             session.rollback()
-        assert tally.way(session) is None
+        assert tally.delivery_path(session) is None
         with session.begin():
             tally.publish(session, topic, b"")
-        assert tally.way(session) is expected
+        assert tally.delivery_path(session) is expected
         with session.begin():
             # Without a message.
             session.execute(SUBTRACT)
-        assert tally.way(session) is None
+        assert tally.delivery_path(session) is None
         with pytest.raises(ConfigurationError, match="not bound"):
-            tally.way(Session())
-    assert ask(path, "SELECT count(*) FROM tallymq_outbox") == [(3 if expected is Way.OUTBOX else 0,)]
+            tally.delivery_path(Session())
+    assert ask(path, "SELECT count(*) FROM tallymq_outbox") == [(3 if expected is DeliveryPath.OUTBOX else 0,)]
 
 
-def test_an_async_session_says_it_too(url: str, expected: Way, topic: str, bank: Bank) -> None:
+def test_an_async_session_says_it_too(url: str, expected: DeliveryPath, topic: str, bank: Bank) -> None:
     path = bank("lilei")
 
-    async def spend() -> Way | None:
+    async def spend() -> DeliveryPath | None:
         engine = create_async_engine(f"sqlite+aiosqlite:///{path}")
         sessions = async_sessionmaker(engine)
         async with AsyncTally(url, timeout_s=60, **options(path)) as tally, sessions() as session:
@@ -75,9 +75,23 @@ def test_an_async_session_says_it_too(url: str, expected: Way, topic: str, bank:
             async with session.begin():
                 await session.execute(SUBTRACT)
                 await tally.publish(session, topic, b"")
-            way = tally.way(session)
+            way = tally.delivery_path(session)
             await session.close()
         await engine.dispose()
         return way
 
     assert asyncio.run(spend()) is expected
+
+
+def test_the_earlier_names_of_delivery_path_still_work(bank: Bank) -> None:
+    engine = sqlalchemy.create_engine(f"sqlite:///{bank('lilei')}")
+    sessions = sessionmaker(engine)
+    with Tally("memory://", group="bank", checker=engine) as tally, sessions() as session:
+        with engine.connect() as connection, tally.transaction(connection) as tx:
+            tx.publish("transfers", b"")
+        tally.bind(sessions)
+        with session.begin():
+            tally.publish(session, "transfers", b"")
+        assert tx.way is tx.delivery_path is DeliveryPath.SERVICE
+        assert tally.way(session) is tally.delivery_path(session) is Way.SERVICE
+    assert Way is DeliveryPath

@@ -246,7 +246,7 @@ async def test_more_than_is_held_waits_for_room_and_not_beyond_its_time(
         engine = tally._runtime.engine
         assert (engine._held_items, engine._held_bytes) == (0, 0)
         monkeypatch.setattr(_engine, "HELD_ITEMS_MAX", 0)
-        with pytest.raises(Unavailable, match="More is waiting") as caught:
+        with pytest.raises(Unavailable, match="send buffer stayed full") as caught:
             await tally.publish(topic, b"", timeout_s=0.2)
         assert caught.value.definite
         assert not any(not waiter.done() for waiter in engine._waiting)

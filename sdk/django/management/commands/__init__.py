@@ -1,1 +1,1 @@
-"""One command a file, as Django wants it."""
+"""The management commands, one per module."""

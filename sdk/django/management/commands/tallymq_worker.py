@@ -12,12 +12,12 @@ from tallymq.exceptions import TallyError
 
 
 class Command(BaseCommand):
-    """Handlers are what each app's consumers.py registers with @consumer."""
+    """Runs the handlers that each app's consumers.py registers with @consumer."""
 
     help = "Run the consumers that the apps register in their consumers.py, until SIGTERM or Ctrl-C."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Let some of them be chosen."""
+        """Add the options that select consumers."""
         parser.add_argument(
             "--topic", action="append", default=[], help="only consumers of this topic; may be repeated"
         )
@@ -26,7 +26,7 @@ class Command(BaseCommand):
         )
 
     def handle(self, *_arguments: Any, **options: Any) -> None:  # noqa: ANN401 - Django's own
-        """Run. What is handled at SIGTERM is finished first, within SHUTDOWN_TIMEOUT_S."""
+        """Run the consumers. On SIGTERM, running handlers get SHUTDOWN_TIMEOUT_S to finish."""
         autodiscover_modules("consumers")
         topics, groups = options["topic"], options["group"]
         try:
