@@ -22,7 +22,7 @@ from tallymq._runtime.signals import on_sigterm
 from tallymq._transactions import flows
 from tallymq._transactions.flows import Ask, Flow, Work
 from tallymq._transactions.handles import BaseHalf, BaseTransaction
-from tallymq.databases.stack import stack_of
+from tallymq.databases.stack import adapter_of
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.types import Body, Encoder, MessageOptions, Receipt, Tls
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 
-class _Noted:
+class _Queued:
     """The result of publishing with a session. The work is already done, so awaiting it is optional."""
 
     def __await__(self) -> Generator[Any, Any, None]:
@@ -145,7 +145,7 @@ class AsyncTally(Registry):
         from tallymq.databases.binding import add
 
         add(self, session, sent, self._timeout(timeout_s))
-        return _Noted()
+        return _Queued()
 
     async def prepare(
         self, topic: str, body: Body, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]
@@ -194,10 +194,10 @@ class AsyncTally(Registry):
                 tx.publish("transfers", {"amount": 100})
         """
         self._need_checker("transaction()")
-        stack = stack_of(connection)
-        if not stack.is_async:
+        adapter = adapter_of(connection)
+        if not adapter.is_async:
             raise ConfigurationError("An AsyncTally takes async connections.", hint="Use Tally with this one.")
-        return AsyncTransaction(self, Work(stack, connection, self._timeout(timeout_s), self.by_status))
+        return AsyncTransaction(self, Work(adapter, connection, self._timeout(timeout_s), self.by_status))
 
     def bind(self, target: object) -> None:
         """Make SQLAlchemy's async sessions send messages with their commit.
@@ -229,7 +229,7 @@ class AsyncTally(Registry):
             TallyError: The service was unavailable or rejected a consumer.
         """
         self._asked_to_start = len(self.consumers)
-        self._need_answers()
+        self._need_check_source()
         await (await self._opened()).start(self._timeout(timeout_s))
 
     async def run(self) -> None:

@@ -18,7 +18,7 @@ from tallymq._runtime.signals import on_sigterm
 from tallymq._transactions import flows
 from tallymq._transactions.flows import Ask, Flow, Work
 from tallymq._transactions.handles import BaseHalf, BaseTransaction
-from tallymq.databases.stack import stack_of
+from tallymq.databases.stack import adapter_of
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import Body, Encoder, MessageOptions, Receipt, Tls
 
@@ -207,10 +207,10 @@ class Tally(Registry):
                 tx.publish("transfers", {"amount": 100})
         """
         self._need_checker("transaction()")
-        stack = stack_of(connection)
-        if stack.is_async:
+        adapter = adapter_of(connection)
+        if adapter.is_async:
             raise ConfigurationError("A Tally takes blocking connections.", hint="Use AsyncTally with this one.")
-        return Transaction(self, Work(stack, connection, self._timeout(timeout_s), self.by_status))
+        return Transaction(self, Work(adapter, connection, self._timeout(timeout_s), self.by_status))
 
     def bind(self, target: object) -> None:
         """Make SQLAlchemy sessions send messages with their commit. Binding the same target again has no effect.
@@ -242,7 +242,7 @@ class Tally(Registry):
             TallyError: The service was unavailable or rejected a consumer.
         """
         self._asked_to_start = len(self.consumers)
-        self._need_answers()
+        self._need_check_source()
         self._host.run(lambda runtime: runtime.start(self._timeout(timeout_s)))
 
     def run(self) -> None:

@@ -19,7 +19,7 @@ def are_greenlets() -> bool:
     return is_patched is not None and bool(is_patched("threading"))
 
 
-class _Piece(Future[Any]):
+class _Job(Future[Any]):
     """A future that reports a cancellation that came too late: the work goes on, but its caller has abandoned it."""
 
     def __init__(self, left: Callable[[Future[Any]], None]) -> None:
@@ -65,7 +65,7 @@ class DaemonThreads(Executor):
         return len(self._forgotten)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """False while every permitted thread hangs, so that new work would not start."""
         return self.hanging < self._thread_count + self._left_max
 
@@ -83,7 +83,7 @@ class DaemonThreads(Executor):
         **options: Any,  # noqa: ANN401 - the function's own
     ) -> Future[Result]:
         """Run a function on the next free thread. Raises RuntimeError after shutdown(), or if no thread can start."""
-        future: Future[Result] = _Piece(self._leave)
+        future: Future[Result] = _Job(self._leave)
         with self._lock:
             if self._ended:
                 raise RuntimeError("The thread pool was shut down.")
@@ -137,17 +137,17 @@ class DaemonThreads(Executor):
     def _cancel_waiting(self) -> None:
         while True:
             try:
-                piece = self._work.get_nowait()
+                job = self._work.get_nowait()
             except queue.Empty:
                 return
-            if piece is not None:
-                piece[0].cancel()
+            if job is not None:
+                job[0].cancel()
 
     def _serve(self) -> None:
-        while (piece := self._work.get()) is not None:
-            future = piece[0]
-            _run(*piece)
-            del piece
+        while (job := self._work.get()) is not None:
+            future = job[0]
+            _run(*job)
+            del job
             if self._is_one_too_many(future):
                 return
             del future

@@ -54,9 +54,9 @@ def _settle_publish(frame: Frame, reply: messaging_pb2.PublishReply) -> None:
         # Undelayed records get consecutive offsets, in order. A delayed record gets its offset when it is due. If only
         # some delayed records were already due, the reply does not say which, so no offsets are reported.
         all_visible = stored.visible_count == len(items)
-        told = all_visible or stored.visible_count == sum(not item.outgoing.delivery_time_ms for item in items)
+        offsets_known = all_visible or stored.visible_count == sum(not item.outgoing.delivery_time_ms for item in items)
         for item in items:
-            visible = told and (all_visible or not item.outgoing.delivery_time_ms)
+            visible = offsets_known and (all_visible or not item.outgoing.delivery_time_ms)
             receipt = Receipt(
                 message_id(frame.instance, frame.sequence, item.position),
                 item.outgoing.topic,
@@ -69,7 +69,7 @@ def _settle_publish(frame: Frame, reply: messaging_pb2.PublishReply) -> None:
 
 
 def _settle_prepare(frame: Frame, reply: messaging_pb2.PrepareReply) -> None:
-    frame.understood = frame.joint is None or reply.joint
+    frame.understood = frame.cross_shard is None or reply.joint
     for items, half in zip(frame.batches, reply.batches, strict=True):
         for item in items:
             if not item.future.done():

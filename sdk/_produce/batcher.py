@@ -43,7 +43,7 @@ class HalfHandle:
 
 
 @dataclass(frozen=True, slots=True)
-class Joint:
+class CrossShardRole:
     """A frame's role in a cross-shard transaction: a participant names its coordinator, which lists the participants.
 
     `deadline_ms` is the frame's deadline. `identity` is its instance and sequence, if they were chosen in advance.
@@ -104,22 +104,22 @@ class Frame:
     """One request to a shard. Retries send the same bytes. `deadline` is the latest of its items, in loop time."""
 
     __slots__ = (
+        "accumulator",
         "address",
         "attempts",
         "batches",
-        "born",
         "clock_ahead_ms",
         "correlation",
+        "created_time",
+        "cross_shard",
         "data",
         "deadline",
-        "doubtful",
         "first_deadline",
         "instance",
         "items",
-        "joint",
         "kind",
-        "lane",
         "leaderless_asks",
+        "maybe_stored",
         "problem",
         "sent",
         "sent_time",
@@ -127,9 +127,9 @@ class Frame:
         "understood",
     )
 
-    def __init__(self, lane: Lane, items: list[Item]) -> None:
-        self.lane = lane
-        self.kind = lane.kind
+    def __init__(self, accumulator: BatchAccumulator, items: list[Item]) -> None:
+        self.accumulator = accumulator
+        self.kind = accumulator.kind
         self.items = items
         self.deadline = max(item.deadline for item in items)
         self.first_deadline = min(item.deadline for item in items)
@@ -143,15 +143,15 @@ class Frame:
         self.attempts = 0
         self.sent = False
         """Whether it is written to a stream and unanswered."""
-        self.doubtful = False
+        self.maybe_stored = False
         """Whether an earlier attempt may have been stored."""
         self.problem: TallyError | None = None
-        self.born = 0.0
+        self.created_time = 0.0
         self.leaderless_asks = 0
         """The shard's count of "no leader" replies when the frame was created."""
         self.sent_time = 0.0
         self.address = ""
-        self.joint: Joint | None = None
+        self.cross_shard: CrossShardRole | None = None
         self.understood = True
         """False if an older node stored the frame and ignored `cross_shard`."""
 
@@ -161,7 +161,7 @@ class Frame:
         return set() if self.kind == "decide" else {batch[0].outgoing.topic for batch in self.batches}
 
 
-class Lane:
+class BatchAccumulator:
     """Collects the items of one shard and kind into frames."""
 
     def __init__(self, shard: int, kind: Kind, loop: asyncio.AbstractEventLoop, send: Callable[[Frame], None]) -> None:
@@ -172,10 +172,10 @@ class Lane:
         self._pending: deque[Item] = deque()
         self._pending_bytes = 0
         self._scheduled = False
-        self.under_way: set[Frame] = set()
-        self._aside: set[Frame] = set()
+        self.in_flight: set[Frame] = set()
+        self._parked: set[Frame] = set()
         """In-flight frames that block only messages of their own topics."""
-        self._behind: list[Item] = []
+        self._blocked: list[Item] = []
         """The messages that those frames block. They are older than all pending items."""
         self.first_deadline = float("inf")
         """A lower bound on the deadlines of the pending items."""
@@ -187,7 +187,7 @@ class Lane:
             self._pending_bytes += item.size
         self.first_deadline = min(self.first_deadline, item.deadline)
         # `_awaited` is inlined here to save a call per message.
-        if not self._scheduled and (len(self.under_way) == len(self._aside) or self._is_full()):
+        if not self._scheduled and (len(self.in_flight) == len(self._parked) or self._is_full()):
             self._scheduled = True
             self._loop.call_soon(self.flush)
 
@@ -198,47 +198,47 @@ class Lane:
             items = self._cut()
             if items:
                 frame = Frame(self, items)
-                self.under_way.add(frame)
+                self.in_flight.add(frame)
                 self._send(frame)
 
     def finished(self, frame: Frame) -> None:
         """Remove a frame that was answered or abandoned, and release the items behind it."""
-        self.under_way.discard(frame)
-        if frame in self._aside:
-            self._aside.discard(frame)
-            self._take_back()
+        self.in_flight.discard(frame)
+        if frame in self._parked:
+            self._parked.discard(frame)
+            self._unblock()
         self._flush_soon()
 
-    def set_aside(self, frame: Frame) -> None:
+    def park(self, frame: Frame) -> None:
         """Make a frame block only messages of its own topics, which must not overtake it.
 
         A cross-shard frame blocks nothing: its sender waits for each frame itself.
         """
-        self.under_way.add(frame)
-        self._aside.add(frame)
+        self.in_flight.add(frame)
+        self._parked.add(frame)
         self._flush_soon()
 
     @property
     def _awaited(self) -> int:
         """The number of in-flight frames that count against the window."""
-        return len(self.under_way) - len(self._aside)
+        return len(self.in_flight) - len(self._parked)
 
     def _flush_soon(self) -> None:
         if self._pending and not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self.flush)
 
-    def _take_back(self) -> None:
+    def _unblock(self) -> None:
         """Move the blocked messages back to the front of the queue. `_cut` blocks them again if needed."""
-        self._pending.extendleft(reversed(self._behind))
-        self._pending_bytes += sum(item.size for item in self._behind)
-        self._behind.clear()
+        self._pending.extendleft(reversed(self._blocked))
+        self._pending_bytes += sum(item.size for item in self._blocked)
+        self._blocked.clear()
 
-    def take_late(self, now: float) -> list[Item]:
+    def take_expired(self, now: float) -> list[Item]:
         """Remove and return the pending items whose deadline has passed."""
         if now < self.first_deadline:
             return []
-        self._take_back()
+        self._unblock()
         late = [item for item in self._pending if item.deadline <= now]
         self._pending = deque(item for item in self._pending if item.deadline > now)
         self._pending_bytes = sum(item.size for item in self._pending) if self.kind != "decide" else 0
@@ -247,7 +247,7 @@ class Lane:
 
     def take_topic(self, topic: str) -> list[Item]:
         """Remove and return the pending messages of a topic."""
-        self._take_back()
+        self._unblock()
         taken = [item for item in self._pending if item.outgoing.topic == topic]
         self._pending = deque(item for item in self._pending if item.outgoing.topic != topic)
         self._pending_bytes -= sum(item.size for item in taken)
@@ -255,14 +255,14 @@ class Lane:
 
     def take_all(self) -> list[Item]:
         """Remove and return everything pending."""
-        self._take_back()
+        self._unblock()
         items = list(self._pending)
         self._pending.clear()
         self._pending_bytes = 0
         return items
 
     def __len__(self) -> int:
-        return len(self._pending) + len(self._behind)
+        return len(self._pending) + len(self._blocked)
 
     def _is_full(self) -> bool:
         return self._pending_bytes >= BYTES_MAX or len(self._pending) >= RECORDS_MAX
@@ -271,16 +271,16 @@ class Lane:
         items: list[Item] = []
         size = 0
         places = set()
-        held_up = {topic for frame in self._aside if frame.joint is None for topic in frame.topics}
+        blocked_topics = {topic for frame in self._parked if frame.cross_shard is None for topic in frame.topics}
         while self._pending and len(items) < RECORDS_MAX:
             item = self._pending[0]
             if item.future.done():
                 # Its caller was cancelled or timed out.
                 self._drop_first(item)
                 continue
-            if held_up and item.outgoing.topic in held_up:
+            if blocked_topics and item.outgoing.topic in blocked_topics:
                 self._drop_first(item)
-                self._behind.append(item)
+                self._blocked.append(item)
                 continue
             if self.kind != "decide":
                 places.add((item.outgoing.topic, item.queue, item.queue_count))
@@ -332,18 +332,18 @@ def encode_messages(frame: Frame, group: str, deadline_ms: int, check_after_ms: 
         prepare = frames_pb2.PrepareRequest(
             identity=identity, producer_group=group, batches=batches, check_after_ms=check_after_ms
         )
-        if frame.joint is not None:
-            _say_joint(prepare, frame.joint)
+        if frame.cross_shard is not None:
+            _encode_role(prepare, frame.cross_shard)
         request.prepare.CopyFrom(prepare)
     frame.data = request.SerializeToString()
 
 
-def _say_joint(prepare: frames_pb2.PrepareRequest, joint: Joint) -> None:
-    if joint.coordinator is not None:
-        prepare.coordinator.CopyFrom(joint.coordinator)
+def _encode_role(prepare: frames_pb2.PrepareRequest, cross_shard: CrossShardRole) -> None:
+    if cross_shard.coordinator is not None:
+        prepare.coordinator.CopyFrom(cross_shard.coordinator)
         return
     prepare.participants.SetInParent()
-    prepare.participants.halves.extend(joint.participants)
+    prepare.participants.halves.extend(cross_shard.participants)
 
 
 def encode_decisions(frame: Frame, group: str) -> None:
@@ -364,7 +364,7 @@ def encode_decisions(frame: Frame, group: str) -> None:
         roll_back &= ~commit
         decisions.append(
             messaging_pb2.Decision(
-                shard=frame.lane.shard,
+                shard=frame.accumulator.shard,
                 index=index,
                 batch=batch,
                 instance=instance,

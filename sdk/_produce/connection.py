@@ -81,7 +81,7 @@ class ProduceLink:
         finally:
             if not was_idle:
                 self._ended(self.address)
-            self._give_back(problem)
+            self._fail_unanswered(problem)
 
     async def _exchange(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> bool:
         """Run the reader and the writer. Return whether the stream ended because it was idle."""
@@ -128,7 +128,7 @@ class ProduceLink:
             self._unanswered.pop(reply.correlation, None)
             self._answered(reply)
 
-    def _give_back(self, problem: TallyError) -> None:
+    def _fail_unanswered(self, problem: TallyError) -> None:
         frames = [*self._unanswered.values(), *self._outgoing]
         self._unanswered.clear()
         self._outgoing.clear()

@@ -22,9 +22,9 @@ RETRY_S_MAX = 1.0
 LEADERLESS_S_MIN = 5.0
 LEADERLESS_SHARE = 1 / 6
 """A frame fails once its shard is leaderless for this share of its timeout, but at least LEADERLESS_S_MIN."""
-FOLLOWED_AT_ONCE = 3
+IMMEDIATE_REDIRECTS = 3
 """Redirects that are followed without backoff. Two nodes that name each other must not cause a busy loop."""
-OF_TOPIC = frozenset(("TOPIC_DELETING", "METADATA_BEHIND", "TOPIC_NOT_READY", "TOPIC_ORDER_CHANGED"))
+TOPIC_ERRORS = frozenset(("TOPIC_DELETING", "METADATA_BEHIND", "TOPIC_NOT_READY", "TOPIC_ORDER_CHANGED"))
 """Errors that concern one topic. The shard still accepts other topics, whose messages must not wait."""
 RESIZED = frozenset(("QUEUE_COUNT_CHANGED", "UNKNOWN_QUEUE"))
 """Errors that mean the topic was recreated with another queue count since its route was fetched."""
@@ -38,12 +38,12 @@ class Dispatcher:
         loop: asyncio.AbstractEventLoop,
         routes: Routes,
         channels: Channels,
-        place_anew: Callable[[Frame, str, TallyError], None],
+        reroute: Callable[[Frame, str, TallyError], None],
     ) -> None:
         self._loop = loop
         self._routes = routes
         self._channels = channels
-        self._place_anew = place_anew
+        self._reroute = reroute
         self._links: dict[str, ProduceLink] = {}
         self._frames: dict[int, Frame] = {}
         self._searches: set[asyncio.Task[None]] = set()
@@ -53,8 +53,8 @@ class Dispatcher:
     def send(self, frame: Frame) -> None:
         """Take over a frame. Each of its items eventually gets a result or an error."""
         self._frames[frame.correlation] = frame
-        frame.born = self._loop.time()
-        known = self._routes.leaderless.get(frame.lane.shard)
+        frame.created_time = self._loop.time()
+        known = self._routes.leaderless.get(frame.accumulator.shard)
         frame.leaderless_asks = known.asks if known else 0
         self._dispatch(frame)
 
@@ -62,9 +62,9 @@ class Dispatcher:
         if frame.correlation not in self._frames:
             return
         frame.sent_time = self._loop.time()
-        address = self._routes.leaders.get(frame.lane.shard)
+        address = self._routes.leaders.get(frame.accumulator.shard)
         if address is None:
-            self._retry_led(frame)
+            self._retry_without_leader(frame)
             return
         link = self._links.get(address)
         if link is None:
@@ -72,12 +72,12 @@ class Dispatcher:
             self._links[address] = link
         link.send(frame)
 
-    def _retry_led(self, frame: Frame) -> None:
+    def _retry_without_leader(self, frame: Frame) -> None:
         """Retry a frame whose shard has no known leader, or fail it if that has lasted too long."""
-        problem = no_leader(frame.lane.shard, self._routes.trouble)
+        problem = no_leader(frame.accumulator.shard, self._routes.trouble)
         if self._is_leaderless(frame):
             doubt = OutcomeUnknown(f"It may have been stored before its shard lost its leader. {problem.message}")
-            answers.fail(frame.items, doubt if frame.doubtful else problem)
+            answers.fail(frame.items, doubt if frame.maybe_stored else problem)
             self._finish(frame)
             return
         # The shard may have a leader by now, or a topic of the frame may have been recreated on another shard.
@@ -86,24 +86,24 @@ class Dispatcher:
 
     def _is_leaderless(self, frame: Frame) -> bool:
         """Return whether the shard has been leaderless too long, by one reply per known node since the frame began."""
-        known = self._routes.leaderless.get(frame.lane.shard)
+        known = self._routes.leaderless.get(frame.accumulator.shard)
         if known is None:
             return False
         if known.asks < frame.leaderless_asks:
             # The shard had a leader in between, which reset the count.
             frame.leaderless_asks = 0
-        patience_s = max(LEADERLESS_S_MIN, LEADERLESS_SHARE * (frame.deadline - frame.born))
+        patience_s = max(LEADERLESS_S_MIN, LEADERLESS_SHARE * (frame.deadline - frame.created_time))
         asked_all = known.asks - frame.leaderless_asks >= len(self._routes.known())
         return asked_all and self._loop.time() - known.since >= patience_s
 
-    def _rest(self, frame: Frame, problem: TallyError) -> None:
+    def _unassign(self, frame: Frame, problem: TallyError) -> None:
         """Mark the frame as not assigned to any node."""
         frame.problem = problem
         frame.sent = False
         frame.address = ""
 
     def _retry_later(self, frame: Frame, problem: TallyError) -> None:
-        self._rest(frame, problem)
+        self._unassign(frame, problem)
         frame.attempts += 1
         pause_s = backoff_s(frame.attempts, RETRY_S_MIN, RETRY_S_MAX)
         self._loop.call_later(pause_s, self._dispatch, frame)
@@ -113,7 +113,7 @@ class Dispatcher:
         if frame.correlation not in self._frames:
             return
         # A node of another cluster rejects the stream before it reads any frame.
-        frame.doubtful |= frame.sent and problem.name != "OTHER_CLUSTER"
+        frame.maybe_stored |= frame.sent and problem.name != "OTHER_CLUSTER"
         self._routes.refresh_soon()
         self._retry_later(frame, problem)
 
@@ -129,26 +129,26 @@ class Dispatcher:
 
     def _finish(self, frame: Frame) -> None:
         self._frames.pop(frame.correlation, None)
-        frame.lane.finished(frame)
+        frame.accumulator.finished(frame)
 
     def _refused(self, frame: Frame, refusal: messaging_pb2.Refusal) -> None:
         error = error_of_refusal(refusal)
-        self._routes.clock.told(refusal.time_ms, by_leader=True)
-        frame.doubtful |= not refusal.definite
+        self._routes.clock.reported(refusal.time_ms, by_leader=True)
+        frame.maybe_stored |= not refusal.definite
         if refusal.name == "NOT_LEADER":
             self._follow(frame, refusal.leader_address)
-        elif refusal.name in OF_TOPIC and frame.kind != "decide":
+        elif refusal.name in TOPIC_ERRORS and frame.kind != "decide":
             self._refused_for_topic(frame, refusal.name, error)
         elif refusal.retryable:
             self._routes.refresh_soon()
             self._retry_later(frame, error)
-        elif frame.doubtful:
+        elif frame.maybe_stored:
             answers.fail(frame.items, OutcomeUnknown(f"It may have been stored before it was refused: {error}"))
             self._finish(frame)
         elif (
             frame.kind != "decide"
             # A cross-shard transaction is rerouted only as a whole, by its sender.
-            and frame.joint is None
+            and frame.cross_shard is None
             and (
                 refusal.name in RESIZED
                 or len(frame.topics) > 1
@@ -157,7 +157,7 @@ class Dispatcher:
             )
         ):
             self._finish(frame)
-            self._place_anew(frame, refusal.name, error)
+            self._reroute(frame, refusal.name, error)
         else:
             answers.fail(frame.items, error)
             self._finish(frame)
@@ -165,12 +165,12 @@ class Dispatcher:
     def _refused_for_topic(self, frame: Frame, name: str, error: TallyError) -> None:
         """Isolate the rejected topic and check that it exists, without blocking the messages of other topics."""
         self._routes.refresh_soon(frame.topics)
-        if len(frame.topics) > 1 and frame.joint is None and not frame.doubtful:
+        if len(frame.topics) > 1 and frame.cross_shard is None and not frame.maybe_stored:
             self._finish(frame)
-            self._place_anew(frame, name, error)
+            self._reroute(frame, name, error)
             return
-        frame.lane.set_aside(frame)
-        self._rest(frame, error)
+        frame.accumulator.park(frame)
+        self._unassign(frame, error)
         search = asyncio.create_task(self._look_for_topics(frame, error))
         self._searches.add(search)
         search.add_done_callback(self._searches.discard)
@@ -182,8 +182,8 @@ class Dispatcher:
                 await self._routes.queue_shards(topic, frame.deadline)
             except UnknownTopic as problem:
                 doubt = OutcomeUnknown(f"It may have been stored before it was refused: {problem}")
-                answers.fail(frame.items, doubt if frame.doubtful else problem)
-                answers.fail(frame.lane.take_topic(topic), problem)
+                answers.fail(frame.items, doubt if frame.maybe_stored else problem)
+                answers.fail(frame.accumulator.take_topic(topic), problem)
                 self._finish(frame)
                 return
             except TallyError:
@@ -193,24 +193,24 @@ class Dispatcher:
 
     def _follow(self, frame: Frame, address: str) -> None:
         moved = bool(address) and self._routes.reachable(address) != frame.address
-        self._routes.learn_leader(frame.lane.shard, address if moved else "")
-        if moved and frame.attempts < FOLLOWED_AT_ONCE:
+        self._routes.learn_leader(frame.accumulator.shard, address if moved else "")
+        if moved and frame.attempts < IMMEDIATE_REDIRECTS:
             frame.attempts += 1
             frame.sent = False
             self._dispatch(frame)
             return
-        if frame.kind != "decide" and not frame.doubtful and self._is_elsewhere(frame):
-            self._place_moved(frame)
+        if frame.kind != "decide" and not frame.maybe_stored and self._has_moved(frame):
+            self._reroute_moved(frame)
             return
-        self._retry_led(frame)
+        self._retry_without_leader(frame)
 
-    def _is_elsewhere(self, frame: Frame) -> bool:
+    def _has_moved(self, frame: Frame) -> bool:
         """Return whether one of the frame's queues is now known to be on another shard."""
-        shard, topics = frame.lane.shard, self._routes.topics
+        shard, topics = frame.accumulator.shard, self._routes.topics
         places = ((topics.get(batch[0].outgoing.topic), batch[0].queue) for batch in frame.batches)
         return any(shards is not None and shards[queue : queue + 1] != (shard,) for shards, queue in places)
 
-    def _place_moved(self, frame: Frame) -> None:
+    def _reroute_moved(self, frame: Frame) -> None:
         """Reroute messages whose topic was recreated on other shards, with those queued behind them.
 
         A plain retry would bounce until the deadline: the old shard's leader redirects to the topic's leader, and a
@@ -218,24 +218,24 @@ class Dispatcher:
         """
         error = refusal_error("QUEUE_COUNT_CHANGED")
         self._finish(frame)
-        if frame.joint is not None:
+        if frame.cross_shard is not None:
             # The sender reroutes the whole transaction.
             answers.fail(frame.items, error)
             return
         topics = frame.topics
         # Queued messages must not overtake other in-flight frames. A frame with several topics is first split by topic,
         # and the queued messages wait behind the parts.
-        if len(topics) == 1 and all(topics.isdisjoint(other.topics) for other in frame.lane.under_way):
-            frame.items += frame.lane.take_topic(*topics)
-        self._place_anew(frame, error.name, error)
+        if len(topics) == 1 and all(topics.isdisjoint(other.topics) for other in frame.accumulator.in_flight):
+            frame.items += frame.accumulator.take_topic(*topics)
+        self._reroute(frame, error.name, error)
 
-    def look_after(self, frame: Frame, now: float) -> None:
+    def check_timeouts(self, frame: Frame, now: float) -> None:
         """Fail the items whose deadline has passed, and reroute the frame if it is stuck at a former leader."""
         if now >= frame.first_deadline:
             late = [item for item in frame.items if item.deadline <= now]
             left = [item.deadline for item in frame.items if item.deadline > now]
             # The same bytes are still retried for the other items, so the expired ones may yet be stored.
-            answers.fail(late, OutcomeUnknown("No answer came in time.") if left else self._late_error(frame))
+            answers.fail(late, OutcomeUnknown("No answer came in time.") if left else self._timeout_error(frame))
             if not left:
                 self._forget(frame)
                 return
@@ -246,16 +246,16 @@ class Dispatcher:
                 # nodes.
                 self._ask_time = now + jitter(RETRY_S_MAX)
                 self._routes.refresh_soon()
-            if self._routes.leaders.get(frame.lane.shard, frame.address) != frame.address:
+            if self._routes.leaders.get(frame.accumulator.shard, frame.address) != frame.address:
                 self._links[frame.address].forget(frame)
-                frame.doubtful |= frame.sent
+                frame.maybe_stored |= frame.sent
                 self._retry_later(frame, Unavailable(f"{frame.address} does not answer."))
 
-    def _late_error(self, frame: Frame) -> TallyError:
+    def _timeout_error(self, frame: Frame) -> TallyError:
         if frame.address and not frame.sent and (trouble := self._channels.troubles().get(frame.address)):
             # The frame is still waiting for the connection to its leader.
             frame.problem = Unavailable(f"It could not be sent in time. {trouble}")
-        return late_error(frame)
+        return timeout_error(frame)
 
     def _forget(self, frame: Frame) -> None:
         if frame.address:
@@ -283,9 +283,9 @@ def no_leader(shard: int, trouble: str) -> TallyError:
     )
 
 
-def late_error(frame: Frame) -> TallyError:
+def timeout_error(frame: Frame) -> TallyError:
     """Return the error for a frame whose deadline has passed."""
-    if frame.sent or frame.doubtful:
+    if frame.sent or frame.maybe_stored:
         return OutcomeUnknown("No answer came in time.")
     if frame.problem is not None and frame.problem.definite:
         return frame.problem

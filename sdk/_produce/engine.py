@@ -21,18 +21,18 @@ from tallymq._base.records import Outgoing, queue_of_key
 from tallymq._base.settings import Settings
 from tallymq._produce import answers
 from tallymq._produce.batcher import (
+    BatchAccumulator,
+    CrossShardRole,
     Frame,
     HalfHandle,
     Item,
-    Joint,
     Kind,
-    Lane,
     OpenIds,
     encode_decisions,
     encode_messages,
 )
 from tallymq._produce.claims import Claim, Claimed
-from tallymq._produce.dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, late_error
+from tallymq._produce.dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, timeout_error
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
@@ -69,8 +69,8 @@ class Engine:
         self.frames_sent = 0
         self._sequence = 0
         self._correlation = 0
-        self._lanes: dict[tuple[int, Kind], Lane] = {}
-        self._dispatcher = Dispatcher(self.loop, self.routes, self.channels, self._place_anew)
+        self._accumulators: dict[tuple[int, Kind], BatchAccumulator] = {}
+        self._dispatcher = Dispatcher(self.loop, self.routes, self.channels, self._reroute)
         self._sticky: dict[str, int] = {}
         self._held_bytes = 0
         self._held_items = 0
@@ -122,7 +122,7 @@ class Engine:
         item = Item(self.loop.create_future(), deadline)
         item.handle = handle
         item.commit = commit
-        self._add(self._lane(handle.shard, "decide"), item)
+        self._add(self._accumulator(handle.shard, "decide"), item)
         return item.future
 
     async def _store(self, kind: Kind, outgoing: Outgoing, deadline: float, open_ids: OpenIds | None) -> Any:  # noqa: ANN401 - a receipt or a handle
@@ -139,7 +139,7 @@ class Engine:
         item.open_ids = open_ids
         size = item.size
         if self._held_items >= HELD_ITEMS_MAX or self._held_bytes + size > HELD_BYTES_MAX:
-            await self._wait_for_room(deadline)
+            await self._wait_for_space(deadline)
         self._held_items += 1
         self._held_bytes += size
         try:
@@ -154,12 +154,12 @@ class Engine:
             item.open_ids = None
             self._held_items -= 1
             self._held_bytes -= size
-            self._let_in()
+            self._wake_waiter()
 
     def _is_full(self) -> bool:
         return self._held_items >= HELD_ITEMS_MAX or self._held_bytes >= HELD_BYTES_MAX
 
-    async def _wait_for_room(self, deadline: float) -> None:
+    async def _wait_for_space(self, deadline: float) -> None:
         while self._is_full():
             waiter: asyncio.Future[None] = self.loop.create_future()
             self._waiting.append(waiter)
@@ -170,10 +170,10 @@ class Engine:
                 raise Unavailable("The client's send buffer stayed full until the timeout.") from None
             finally:
                 # After this caller has been counted or has left, there may be space for the next one too.
-                self.loop.call_soon(self._let_in)
+                self.loop.call_soon(self._wake_waiter)
             self._check_open()
 
-    def _let_in(self) -> None:
+    def _wake_waiter(self) -> None:
         while self._waiting and (self._closed or not self._is_full()):
             waiter = self._waiting.popleft()
             if not waiter.done():
@@ -181,7 +181,7 @@ class Engine:
                 return
 
     def _place(self, kind: Kind, item: Item, shards: tuple[int, ...]) -> None:
-        self._add(self._lane(self._choose_queue(item, shards), kind), item)
+        self._add(self._accumulator(self._choose_queue(item, shards), kind), item)
 
     def _choose_queue(self, item: Item, shards: tuple[int, ...]) -> int:
         """Assign the item to a queue and return that queue's shard."""
@@ -205,7 +205,9 @@ class Engine:
         item.outgoing = outgoing
         return self._choose_queue(item, shards), item
 
-    async def send_joint(self, shard: int, items: list[Item], joint: Joint) -> tuple[list[HalfHandle], bool]:
+    async def send_cross_shard(
+        self, shard: int, items: list[Item], cross_shard: CrossShardRole
+    ) -> tuple[list[HalfHandle], bool]:
         """Send items of one shard as their own frame of a cross-shard transaction. Raises TallyError.
 
         Return their handles, and whether the node supports cross-shard transactions.
@@ -213,14 +215,14 @@ class Engine:
         self._check_open()
         size = sum(item.size for item in items)
         if self._held_items >= HELD_ITEMS_MAX or self._held_bytes + size > HELD_BYTES_MAX:
-            await self._wait_for_room(items[0].deadline)
+            await self._wait_for_space(items[0].deadline)
         self._held_items += len(items)
         self._held_bytes += size
-        lane = self._lane(shard, "prepare")
-        frame = Frame(lane, items)
-        frame.joint = joint
+        accumulator = self._accumulator(shard, "prepare")
+        frame = Frame(accumulator, items)
+        frame.cross_shard = cross_shard
         try:
-            lane.under_way.add(frame)
+            accumulator.in_flight.add(frame)
             self._send_new(frame)
             if self._sweep is None:
                 self._sweep = self.loop.call_later(SWEEP_S, self._sweep_once)
@@ -230,17 +232,17 @@ class Engine:
                 item.open_ids = None
             self._held_items -= len(items)
             self._held_bytes -= size
-            self._let_in()
+            self._wake_waiter()
         return handles, frame.understood
 
-    def _lane(self, shard: int, kind: Kind) -> Lane:
-        lane = self._lanes.get((shard, kind))
-        if lane is None:
-            lane = self._lanes[shard, kind] = Lane(shard, kind, self.loop, self._send_new)
-        return lane
+    def _accumulator(self, shard: int, kind: Kind) -> BatchAccumulator:
+        accumulator = self._accumulators.get((shard, kind))
+        if accumulator is None:
+            accumulator = self._accumulators[shard, kind] = BatchAccumulator(shard, kind, self.loop, self._send_new)
+        return accumulator
 
-    def _add(self, lane: Lane, item: Item) -> None:
-        lane.add(item)
+    def _add(self, accumulator: BatchAccumulator, item: Item) -> None:
+        accumulator.add(item)
         if self._sweep is None:
             self._sweep = self.loop.call_later(SWEEP_S, self._sweep_once)
 
@@ -252,12 +254,12 @@ class Engine:
             encode_decisions(frame, self.settings.group)
         else:
             frame.clock_ahead_ms = self.routes.clock.ahead_ms
-            if frame.joint is None:
+            if frame.cross_shard is None:
                 frame.instance, frame.sequence = self.next_identity()
                 deadline_ms = self.deadline_ms(frame.deadline)
             else:
-                frame.instance, frame.sequence = frame.joint.identity or self.next_identity()
-                deadline_ms = frame.joint.deadline_ms
+                frame.instance, frame.sequence = frame.cross_shard.identity or self.next_identity()
+                deadline_ms = frame.cross_shard.deadline_ms
             encode_messages(frame, self.settings.group, deadline_ms, self.settings.check_after_ms)
             for topic in {batch[0].outgoing.topic for batch in frame.batches}:
                 # Rotate the sticky queue for messages without a key.
@@ -280,7 +282,7 @@ class Engine:
         self._sequence += 1
         return self.instance, self._sequence
 
-    def _place_anew(self, frame: Frame, name: str, error: TallyError) -> None:
+    def _reroute(self, frame: Frame, name: str, error: TallyError) -> None:
         """Split or reroute a rejected frame, so that only the items at fault fail. None of it was stored."""
         # The topic was recreated on other shards. Send each queue separately until the routes are refreshed.
         by_queue = name == "SEVERAL_SHARDS"
@@ -298,8 +300,8 @@ class Engine:
                 self._tasks.add(task)
                 task.add_done_callback(functools.partial(self._placed, items))
             else:
-                alone = Frame(frame.lane, items)
-                frame.lane.set_aside(alone)
+                alone = Frame(frame.accumulator, items)
+                frame.accumulator.park(alone)
                 self._send_new(alone)
 
     async def _place_later(self, kind: Kind, items: list[Item], error: TallyError) -> None:
@@ -331,13 +333,13 @@ class Engine:
         """Fail expired items and check for stuck frames."""
         now = self.loop.time()
         busy = False
-        for lane in self._lanes.values():
-            if late := lane.take_late(now):
+        for accumulator in self._accumulators.values():
+            if late := accumulator.take_expired(now):
                 message = f"It was not sent in time: the service is slow or cannot be reached.{self.routes.trouble}"
                 answers.fail(late, Unavailable(message))
-            for frame in list(lane.under_way):
-                self._dispatcher.look_after(frame, now)
-            busy = busy or bool(lane) or bool(lane.under_way)
+            for frame in list(accumulator.in_flight):
+                self._dispatcher.check_timeouts(frame, now)
+            busy = busy or bool(accumulator) or bool(accumulator.in_flight)
         self._sweep = self.loop.call_later(SWEEP_S, self._sweep_once) if busy and not self._closed else None
 
     def _check_open(self) -> None:
@@ -380,7 +382,9 @@ class Engine:
     @property
     def idle(self) -> bool:
         """Whether nothing is queued or in flight."""
-        return not self._tasks and not any(lane or lane.under_way for lane in self._lanes.values())
+        return not self._tasks and not any(
+            accumulator or accumulator.in_flight for accumulator in self._accumulators.values()
+        )
 
     async def drain(self, deadline: float) -> None:
         """Wait until the engine is idle, or until `deadline` (loop time)."""
@@ -394,12 +398,12 @@ class Engine:
         self._closed = True
         if self._sweep is not None:
             self._sweep.cancel()
-        for lane in self._lanes.values():
-            answers.fail(lane.take_all(), ClosedError("The client was closed before this was sent."))
-            for frame in list(lane.under_way):
-                answers.fail(frame.items, late_error(frame))
+        for accumulator in self._accumulators.values():
+            answers.fail(accumulator.take_all(), ClosedError("The client was closed before this was sent."))
+            for frame in list(accumulator.in_flight):
+                answers.fail(frame.items, timeout_error(frame))
         while self._waiting:
-            self._let_in()
+            self._wake_waiter()
         for task in self._tasks:
             # Cancel before the first await. Otherwise the task could queue items whose results are never delivered.
             task.cancel()

@@ -75,7 +75,7 @@ class Registry:
                 hint="Give the client a URL, an engine, a pool, or a function that connects to the same database.",
             )
 
-    def _need_answers(self) -> None:
+    def _need_check_source(self) -> None:
         if self.settings.group and self.checker is None and not self.functions:
             raise ConfigurationError(
                 f"The client is of producer group {self.settings.group!r} and can answer no check.",

@@ -19,7 +19,7 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
 from tallymq._transactions.checks import CheckFunction, Checks
-from tallymq._transactions.cross_shard import JointPreparing
+from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.markers import MarkerCleaner
 from tallymq._transactions.outbox import Outbox
 from tallymq._transactions.relay import Relay
@@ -47,7 +47,7 @@ class Registrations(Protocol):
     consumers: list[ConsumerSpec]
 
 
-def _as_it_is(outgoing: Outgoing) -> Outgoing:
+def _unchanged(outgoing: Outgoing) -> Outgoing:
     return outgoing
 
 
@@ -74,8 +74,8 @@ class Runtime:
         self.engine = Engine(registry.settings)
         # With a fallback, a half message whose reply is lost must roll back, because its message goes to the outbox. So
         # the marker decides it. The application's check would see the committed work, but not the delivery path.
-        self._mark = relayed if registry.settings.fallback else _as_it_is
-        self._joint = JointPreparing(self.engine, self._mark)
+        self._mark = relayed if registry.settings.fallback else _unchanged
+        self._cross_shard = CrossShardPreparer(self.engine, self._mark)
         self._executor = DaemonThreads(THREADS, "tallymq-check", left_max=HANGING_MAX)
         # Check functions have their own pool, because a hung database may occupy every thread of the first.
         self._for_functions = DaemonThreads(THREADS, "tallymq-function", left_max=HANGING_MAX)
@@ -84,7 +84,7 @@ class Runtime:
         self._checker = None if source is None else kind(source, self._executor)
         # Use unpooled connections: transactions that wait for this probe or for the outbox reader may hold the
         # application's whole pool.
-        self._first_look = None if source is None else kind(source.unpooled, self._executor)
+        self._startup_checker = None if source is None else kind(source.unpooled, self._executor)
         self._cleaner = MarkerCleaner(self.engine, None if registry.by_status else self._checker)
         self._reading = DaemonThreads(1, "tallymq-outbox")
         self._reader: Checker | None = None
@@ -97,14 +97,14 @@ class Runtime:
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
         self._started: dict[int, Consumer] = {}
-        self._by_hand = False
+        self._has_claims = False
         self._closing: asyncio.Task[None] | None = None
         self.engine.channels.watch(self._is_settled)
 
     async def open(self) -> None:
         """Probe the tables and start the background tasks. Raises ConfigurationError if a table is missing."""
-        if self._first_look is not None:
-            await probe(self._first_look.probe_all(), "tallymq_txn")
+        if self._startup_checker is not None:
+            await probe(self._startup_checker.probe_all(), "tallymq_txn")
         if self._reader is not None and self._relay is not None:
             group = self._registry.settings.group
             await probe(self._reader.run(lambda dialect: probe_outbox(dialect, group)), "tallymq_outbox")
@@ -115,7 +115,7 @@ class Runtime:
     def open_sessions(self) -> None:
         """Open the check sessions if they are not open and this client can answer checks."""
         functions = self._registry.functions
-        answers = self._checker is not None or bool(functions) or self._by_hand
+        answers = self._checker is not None or bool(functions) or self._has_claims
         if self._sessions is None and answers and self._registry.settings.group and self._closing is None:
             checks = Checks(self.engine, self._checker, functions, self._for_functions, self._cleaner)
             self._sessions = Sessions(self.engine, checks)
@@ -176,7 +176,7 @@ class Runtime:
         Raises Deferred if the message must go to the outbox.
         """
         return await self._or_outbox(
-            [outgoing], timeout_s, lambda within_s: self.prepare_by_hand(self._mark(outgoing), within_s, claim)
+            [outgoing], timeout_s, lambda within_s: self.prepare_claimed(self._mark(outgoing), within_s, claim)
         )
 
     async def _or_outbox(
@@ -201,9 +201,9 @@ class Runtime:
         async def prepare(number: int, each: Outgoing) -> None:
             opened[number] = await self.engine.prepare(self._mark(each), deadline)
 
-        joint = await self._joint.prepare(outgoing, deadline) if len(outgoing) > 1 else None
-        if joint is not None:
-            opened[0] = joint
+        cross_shard = await self._cross_shard.prepare(outgoing, deadline) if len(outgoing) > 1 else None
+        if cross_shard is not None:
+            opened[0] = cross_shard
         elif len(outgoing) == 1:
             await prepare(0, outgoing[0])
         else:
@@ -215,9 +215,9 @@ class Runtime:
                     raise result
         self.engine.channels.passed("prepared")
 
-    async def prepare_by_hand(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
+    async def prepare_claimed(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
         """Store a claimed half message. Also open a check session, or the service would ask other clients about it."""
-        self._by_hand = True
+        self._has_claims = True
         self.open_sessions()
         handle = await self.engine.prepare(outgoing, self.engine.loop.time() + timeout_s, claim)
         try:

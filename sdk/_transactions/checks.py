@@ -112,8 +112,8 @@ class Checks:
                 if bit in records
             }
         if isinstance(self._checker, StatusChecker):
-            told = {each: header_of(records[bit], PG_XACT_HEADER) for bit, each in closed.items() if bit in records}
-            return _decisions_of(closed, await self._checker.outcomes_of(told))
+            headers = {each: header_of(records[bit], PG_XACT_HEADER) for bit, each in closed.items() if bit in records}
+            return _decisions_of(closed, await self._checker.outcomes_of(headers))
         return await self._by_marker(closed)
 
     async def _by_marker(self, closed: Mapping[int, str]) -> dict[int, Decision]:

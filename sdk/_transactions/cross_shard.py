@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from tallymq._base.records import Outgoing
-from tallymq._produce.batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, HalfHandle, Item, Joint
+from tallymq._produce.batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, CrossShardRole, HalfHandle, Item
 from tallymq._produce.dispatch import RESIZED
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import TallyError, refusal_error
@@ -23,10 +23,10 @@ UNSUPPORTED_S = 60.0
 """How long to avoid cross-shard transactions after finding a node that does not support them."""
 PARTICIPANTS_MAX = 1_024
 """The service's limit on half batches outside the coordinator frame."""
-AGAIN_S = 0.1
-MADE_ANEW = RESIZED | {"SEVERAL_SHARDS"}
+RETRY_S = 0.1
+STALE_ROUTE = RESIZED | {"SEVERAL_SHARDS"}
 """Errors that mean the cached routes of a frame's topics are stale."""
-AGAIN = MADE_ANEW | {"FENCED", "DEADLINE_PASSED", "DEADLINE_TOO_FAR"}
+RETRIED = STALE_ROUTE | {"FENCED", "DEADLINE_PASSED", "DEADLINE_TOO_FAR"}
 """Errors after which the whole transaction is retried under a new identity."""
 
 
@@ -34,7 +34,7 @@ class UnsupportedError(Exception):
     """A node runs a version without cross-shard transactions."""
 
 
-class JointPreparing:
+class CrossShardPreparer:
     """Prepares cross-shard transactions on the engine's loop. `mark` transforms the message that checks will see."""
 
     def __init__(self, engine: Engine, mark: Callable[[Outgoing], Outgoing] | None = None) -> None:
@@ -58,12 +58,12 @@ class JointPreparing:
                 if isinstance(error, UnsupportedError) or error.name == "JOINT_UNSUPPORTED":
                     self._unsupported_until = loop.time() + UNSUPPORTED_S
                     return None
-                if error.name not in AGAIN or loop.time() + AGAIN_S >= deadline:
+                if error.name not in RETRIED or loop.time() + RETRY_S >= deadline:
                     raise
-                if error.name in MADE_ANEW:
+                if error.name in STALE_ROUTE:
                     for topic in {each.topic for each in outgoing}:
                         self._engine.routes.forget_topic(topic)
-            await asyncio.sleep(jitter(AGAIN_S))
+            await asyncio.sleep(jitter(RETRY_S))
 
     async def _attempt(self, outgoing: Sequence[Outgoing], deadline: float) -> HalfHandle:
         engine = self._engine
@@ -73,25 +73,27 @@ class JointPreparing:
             shard, item = await engine.make_item(each, deadline)
             items.append(item)
             by_shard.setdefault(shard, []).append(item)
-        frames = {shard: _frames(those) for shard, those in by_shard.items()}
+        frames = {shard: _frames(shard_items) for shard, shard_items in by_shard.items()}
         home = next(iter(frames))
         # The coordinator is the last frame of its shard, so that the messages on that shard keep their order.
         last = frames[home].pop()
         _check_count(frames)
-        whole = Joint(engine.deadline_ms(deadline), identity=engine.next_identity())
+        whole = CrossShardRole(engine.deadline_ms(deadline), identity=engine.next_identity())
         assert whole.identity is not None
         instance, sequence = whole.identity
         named = messaging_pb2.Coordinator(
             shard=home, instance=instance, sequence=sequence, deadline_ms=whole.deadline_ms
         )
-        part = Joint(whole.deadline_ms, coordinator=named)
+        part = CrossShardRole(whole.deadline_ms, coordinator=named)
         handles = await self._store_parts(frames, part)
         last[0].open_ids = engine.open_ids
         if self._mark is not None:
             last[0].outgoing = self._mark(last[0].outgoing)
         try:
-            stored, is_known = await engine.send_joint(home, last, replace(whole, participants=_listed(handles)))
-            _need_known(engine, stored, is_known=is_known)
+            stored, is_supported = await engine.send_cross_shard(
+                home, last, replace(whole, participants=_listed(handles))
+            )
+            _require_support(engine, stored, is_supported=is_supported)
             if handles and stored[0].shard != home:
                 # Its topic was recreated on another shard, so the participants name the wrong coordinator shard.
                 engine.decide_soon(stored[:1], commit=False)
@@ -101,14 +103,14 @@ class JointPreparing:
             raise
         return replace(stored[0], ids=tuple(item.future.result().id for item in items))
 
-    async def _store_parts(self, frames: dict[int, list[list[Item]]], part: Joint) -> list[HalfHandle]:
+    async def _store_parts(self, frames: dict[int, list[list[Item]]], part: CrossShardRole) -> list[HalfHandle]:
         """Store the participant frames: shards concurrently, the frames of one shard in order."""
 
         async def store(shard: int) -> list[HalfHandle]:
             found: list[HalfHandle] = []
             for items in frames[shard]:
-                stored, is_known = await self._engine.send_joint(shard, items, part)
-                _need_known(self._engine, stored, is_known=is_known)
+                stored, is_supported = await self._engine.send_cross_shard(shard, items, part)
+                _require_support(self._engine, stored, is_supported=is_supported)
                 found += stored
             return found
 
@@ -121,9 +123,9 @@ class JointPreparing:
         return handles
 
 
-def _need_known(engine: Engine, stored: list[HalfHandle], *, is_known: bool) -> None:
+def _require_support(engine: Engine, stored: list[HalfHandle], *, is_supported: bool) -> None:
     """Roll back and raise UnsupportedError if an older node stored the frame as independent transactions."""
-    if not is_known:
+    if not is_supported:
         engine.decide_soon(stored, commit=False)
         raise UnsupportedError
 

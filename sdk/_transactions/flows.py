@@ -21,7 +21,7 @@ from tallymq._produce.claims import Claim
 from tallymq._runtime.runtime import Runtime
 from tallymq._transactions.outbox import Deferred
 from tallymq.databases import outbox, status, steps, undone
-from tallymq.databases.stack import Noticing, Stack, begin_async, drive, drive_async
+from tallymq.databases.stack import DetectsRollback, Stack, begin_async, drive, drive_async
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError
 from tallymq.types import DeliveryPath, Receipt
 
@@ -56,8 +56,8 @@ Flow = Generator[Ask | Do, Any, Result]
 class Work:
     """One database transaction and its messages."""
 
-    def __init__(self, stack: Stack, connection: Any, timeout_s: float, by_status: bool = False) -> None:  # noqa: ANN401 - a driver's connection
-        self.stack = stack
+    def __init__(self, adapter: Stack, connection: Any, timeout_s: float, by_status: bool = False) -> None:  # noqa: ANN401 - a driver's connection
+        self.adapter = adapter
         self.connection = connection
         self.timeout_s = timeout_s
         self.by_status = by_status
@@ -80,7 +80,7 @@ def publish(message: Outgoing, timeout_s: float) -> Flow[Receipt]:
 
 def prepare(message: Outgoing, timeout_s: float, claim: Claim) -> Flow[HalfHandle]:
     """Store a half message that the caller will decide. No check decides it while `claim` is alive."""
-    handle: HalfHandle = yield Ask(lambda runtime: runtime.prepare_by_hand(message, timeout_s, claim))
+    handle: HalfHandle = yield Ask(lambda runtime: runtime.prepare_claimed(message, timeout_s, claim))
     return handle
 
 
@@ -91,17 +91,17 @@ def decide(handle: HalfHandle, commit: bool, timeout_s: float) -> Flow[None]:
 
 def begin(work: Work) -> Flow[None]:
     """Begin the application's database transaction."""
-    if (yield Do(lambda: work.stack.in_transaction(work.connection))):
+    if (yield Do(lambda: work.adapter.in_transaction(work.connection))):
         raise ConfigurationError(
             "The connection is in a transaction already.",
             hint="Commit or roll back first: the block must contain the whole transaction.",
         )
     # An adapter that cannot detect an implicit rollback needs a savepoint to reveal one.
-    mark = None if isinstance(work.stack, Noticing) else undone.mark()
-    if work.stack.is_async:
-        yield Do(lambda: begin_async(work.stack, work.connection, mark))
+    mark = None if isinstance(work.adapter, DetectsRollback) else undone.mark()
+    if work.adapter.is_async:
+        yield Do(lambda: begin_async(work.adapter, work.connection, mark))
         return
-    yield Do(lambda: work.stack.begin(work.connection))
+    yield Do(lambda: work.adapter.begin(work.connection))
     if mark is not None:
         try:
             yield from _write(work, mark)
@@ -110,12 +110,12 @@ def begin(work: Work) -> Flow[None]:
             raise
 
 
-def _need_whole(work: Work) -> Flow[None]:
+def _require_not_undone(work: Work) -> Flow[None]:
     """Raise ConfigurationError if the database has already rolled back the work that the messages describe."""
-    stack = work.stack
-    if not isinstance(stack, Noticing):
+    adapter = work.adapter
+    if not isinstance(adapter, DetectsRollback):
         yield from _write(work, undone.need_mark())
-    elif (yield Do(lambda: stack.is_undone(work.connection))):
+    elif (yield Do(lambda: adapter.is_undone(work.connection))):
         raise undone.undone()
 
 
@@ -125,7 +125,7 @@ def store(work: Work) -> Flow[None]:
     On an error the half messages are rolled back. Rolling back the database is left to the caller.
     """
     try:
-        yield from _need_whole(work)
+        yield from _require_not_undone(work)
         if work.by_status:
             yield from _note_status(work)
         try:
@@ -157,16 +157,16 @@ def defer(work: Work, group: str) -> Flow[None]:
 
 def _note_status(work: Work) -> Flow[None]:
     """Add a header with the PostgreSQL transaction id to each message."""
-    status.need_postgresql(work.stack.dialect)
-    run = drive_async if work.stack.is_async else drive
-    told = yield Do(lambda: run(work.stack, work.connection, status.current()))
-    work.outgoing = [with_header(each, PG_XACT_HEADER, told) for each in work.outgoing]
+    status.need_postgresql(work.adapter.dialect)
+    run = drive_async if work.adapter.is_async else drive
+    header = yield Do(lambda: run(work.adapter, work.connection, status.current()))
+    work.outgoing = [with_header(each, PG_XACT_HEADER, header) for each in work.outgoing]
 
 
 def _write(work: Work, statements: steps.Plain) -> Flow[None]:
     """Run statements in the application's transaction."""
-    run = drive_async if work.stack.is_async else drive
-    yield Do(lambda: run(work.stack, work.connection, statements))
+    run = drive_async if work.adapter.is_async else drive
+    yield Do(lambda: run(work.adapter, work.connection, statements))
 
 
 def finish(work: Work) -> Flow[None]:
@@ -183,7 +183,7 @@ def finish(work: Work) -> Flow[None]:
             yield from _roll_back(work)
             raise
     try:
-        yield Do(lambda: work.stack.commit(work.connection))
+        yield Do(lambda: work.adapter.commit(work.connection))
     except BaseException as error:
         try:
             yield from _roll_back(work)
@@ -197,7 +197,7 @@ def finish(work: Work) -> Flow[None]:
 
 def _commit_failed(work: Work, error: BaseException, *, is_session: bool) -> Flow[None]:
     # A session can fail after the connection with the markers has committed, in another engine or a listener.
-    if is_session or work.stack.is_ambiguous(error):
+    if is_session or work.adapter.is_ambiguous(error):
         log.warning("The database's commit failed in doubt (%s); the check will find out", type(error).__name__)
         yield from left_to_check(work)
     else:
@@ -209,20 +209,20 @@ def committed(work: Work) -> Flow[None]:
     if _is_within_another(work.connection):
         yield from left_to_check(work)
     else:
-        yield from _tell(work, lambda runtime: runtime.committed(work.handles))
+        yield from _report(work, lambda runtime: runtime.committed(work.handles))
 
 
 def rolled_back(work: Work) -> Flow[None]:
     """Send the rollbacks: the database certainly did not commit."""
-    yield from _tell(work, lambda runtime: runtime.rolled_back(work.handles))
+    yield from _report(work, lambda runtime: runtime.rolled_back(work.handles))
 
 
 def left_to_check(work: Work) -> Flow[None]:
     """Leave the transaction to the check: the database outcome is unknown here."""
-    yield from _tell(work, lambda runtime: runtime.left_to_check(work.handles))
+    yield from _report(work, lambda runtime: runtime.left_to_check(work.handles))
 
 
-def _tell(work: Work, end: Callable[[Runtime], Awaitable[None]]) -> Flow[None]:
+def _report(work: Work, end: Callable[[Runtime], Awaitable[None]]) -> Flow[None]:
     """Tell the engine how a database transaction ended.
 
     A TallyError is logged, not raised. Raising would suggest that nothing happened although the database may have
@@ -252,6 +252,6 @@ def abandon(work: Work) -> Flow[None]:
 
 def _roll_back(work: Work) -> Flow[None]:
     try:
-        yield Do(lambda: work.stack.rollback(work.connection))
+        yield Do(lambda: work.adapter.rollback(work.connection))
     except Exception as error:  # noqa: BLE001 - the caller must see the original error
         log.info("The database's rollback failed too: %s: %s", type(error).__name__, error)

@@ -38,13 +38,13 @@ class Outbox:
         self.group = group
         self._reader = reader
         self._wake = wake
-        self._away = False
+        self._unavailable = False
         self._held_back: frozenset[str] = frozenset()
         """Topics that are unavailable while others are available."""
 
     async def check(self, messages: Sequence[Outgoing], timeout_s: float) -> None:
         """Raise Deferred if the messages must go to the outbox, or if that cannot be determined in time."""
-        if self._away or any(each.topic in self._held_back for each in messages):
+        if self._unavailable or any(each.topic in self._held_back for each in messages):
             raise Deferred(self.group)
         hashes = sorted({outbox.key_hash(each) for each in messages if each.key})
         if not hashes:
@@ -67,23 +67,23 @@ class Outbox:
         """Record that the service is unavailable and return Deferred. Re-raise an error that a retry cannot fix."""
         if not error.retryable or isinstance(error, ClosedError):
             raise error
-        if not self._away:
+        if not self._unavailable:
             log.warning("The service cannot be reached; messages go into the outbox until it can: %s", error)
-        self._away = True
+        self._unavailable = True
         return Deferred(self.group)
 
     def reached(self, held_back: frozenset[str] = frozenset()) -> None:
         """Record that the service is available, except for the topics in `held_back`."""
-        if self._away or held_back != self._held_back:
+        if self._unavailable or held_back != self._held_back:
             but = f", except for {len(held_back)} topics with a leaderless shard" if held_back else ""
             log.info("The service can be reached again%s", but)
-        self._away = False
+        self._unavailable = False
         self._held_back = held_back
 
     @property
     def reaches_all(self) -> bool:
         """Whether the service is available for all topics."""
-        return not self._away and not self._held_back
+        return not self._unavailable and not self._held_back
 
     def written(self) -> None:
         """Wake the relay: a transaction that may have written outbox rows has committed."""

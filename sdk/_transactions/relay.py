@@ -19,13 +19,13 @@ from typing import Protocol
 from tallymq._base.records import is_relayed, message_id_bytes, queue_of_key, relayed
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
-from tallymq._transactions.cross_shard import JointPreparing
+from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.markers import MarkerCleaner, handle_of
 from tallymq._transactions.outbox import Outbox
 from tallymq._transport.channel import ADMIN
 from tallymq.databases import outbox as rows
 from tallymq.databases.checker import Checker
-from tallymq.databases.outbox import Row, Turn
+from tallymq.databases.outbox import RelayLease, Row
 from tallymq.databases.tables import is_refusal
 from tallymq.exceptions import (
     AlreadyCommitted,
@@ -50,11 +50,11 @@ STORE_S = 10.0
 """The timeout for storing a half message or a decision."""
 ASK_S = 3.0
 """The timeout for looking up a transaction. Short, because nothing is shipped meanwhile."""
-REST_S = 10.0
+SKIP_S = 10.0
 """How long a topic is skipped when it has rows in a transaction whose outcome is not yet known."""
 FOREIGN_S = 600.0
 """How long a transaction that this client may not decide is left to its own producer and to checks."""
-LEAVE_S = 1.0
+RELEASE_S = 1.0
 """The timeout for releasing the lease."""
 
 
@@ -80,12 +80,12 @@ class Relay:
         self._halves = halves
         self._cleaner = cleaner
         self._owner = secrets.token_hex(16)
-        self._joint = JointPreparing(engine, relayed)
+        self._cross_shard = CrossShardPreparer(engine, relayed)
         self._rows_max = rows.ROWS_MAX
         """The shipment size. It is halved after a rejection, to isolate the offending row."""
         self._failed = False
         """Whether the last shipment failed at the service, perhaps on only one of its shards."""
-        self._resting: dict[str, float] = {}
+        self._skipped_until: dict[str, float] = {}
         """Skipped topics, each with the loop time at which it is tried again."""
         self._left_until: dict[str, float] = {}
         """Topics with transactions that this client may not decide, each with the loop time until which others may."""
@@ -110,7 +110,7 @@ class Relay:
         self._task.cancel()
         await asyncio.gather(self._task, return_exceptions=True)
         try:
-            async with asyncio.timeout(LEAVE_S):
+            async with asyncio.timeout(RELEASE_S):
                 await self._checker.run(lambda _dialect: rows.leave(self._outbox.group, self._owner))
         except Exception as error:  # noqa: BLE001 - the lease also expires by itself
             log.info("The outbox relay's lease could not be released: %s: %s", type(error).__name__, error)
@@ -119,18 +119,18 @@ class Relay:
         while True:
             self._wake.clear()
             try:
-                goes_on = await self.turn()
+                has_more = await self.step()
             except TallyError as error:
                 log.info("The outbox cannot be shipped now: %s", error)
                 self._failed = True
-                goes_on = False
+                has_more = False
             except Exception as error:  # noqa: BLE001 - any driver error is retried
                 level = logging.WARNING if is_refusal(error) else logging.INFO
                 log.log(
                     level, "The outbox cannot be shipped from the database now: %s: %s", type(error).__name__, error
                 )
-                goes_on = False
-            if not goes_on:
+                has_more = False
+            if not has_more:
                 await self._pause()
 
     async def _pause(self) -> None:
@@ -149,23 +149,23 @@ class Relay:
         except TimeoutError:
             pass
 
-    async def turn(self) -> bool:
+    async def step(self) -> bool:
         """Do one round of work and return whether to continue at once. Raises TallyError or a driver error."""
         group = self._outbox.group
-        looks = self._failed or not self._outbox.reaches_all
-        held_back = await self._learn_leaders() if looks else frozenset()
+        must_probe = self._failed or not self._outbox.reaches_all
+        held_back = await self._learn_leaders() if must_probe else frozenset()
         now = self._engine.loop.time()
-        self._resting = {topic: until for topic, until in self._resting.items() if until > now}
-        left_alone = held_back | self._resting.keys()
-        turn = await self._checker.run_in_time(lambda dialect: rows.claim(dialect, group, self._owner, left_alone))
-        self._idle_s = min(IDLE_S_MAX, max(PAUSE_S, 2 * self._idle_s)) if turn is None else 0.0
-        if turn is not None and turn.shipped:
-            return await self._settle(turn)
-        if not self._resting:
+        self._skipped_until = {topic: until for topic, until in self._skipped_until.items() if until > now}
+        skipped = held_back | self._skipped_until.keys()
+        lease = await self._checker.run_in_time(lambda dialect: rows.claim(dialect, group, self._owner, skipped))
+        self._idle_s = min(IDLE_S_MAX, max(PAUSE_S, 2 * self._idle_s)) if lease is None else 0.0
+        if lease is not None and lease.shipped:
+            return await self._settle(lease)
+        if not self._skipped_until:
             self._left_until.clear()
-        if turn is not None and turn.rows:
-            return await self._ship(turn, held_back)
-        if looks:
+        if lease is not None and lease.rows:
+            return await self._ship(lease, held_back)
+        if must_probe:
             # The outbox is empty or another relay holds the lease, so no shipment will show that the service is back.
             self._failed = False
             self._outbox.reached(held_back)
@@ -192,8 +192,8 @@ class Relay:
                 known.learn_leader(shard, address)
         return frozenset(topic for topic, shards in known.topics.items() if not asked.leaders.keys() >= set(shards))
 
-    async def _ship(self, turn: Turn, held_back: frozenset[str]) -> bool:
-        chosen = turn.rows[: self._rows_max]
+    async def _ship(self, lease: RelayLease, held_back: frozenset[str]) -> bool:
+        chosen = lease.rows[: self._rows_max]
         stored: dict[int, HalfHandle] = {}
         try:
             ends = self._engine.loop.time() + STORE_S
@@ -203,35 +203,35 @@ class Relay:
                     await self._engine.routes.queue_shards(topic, ends)
                 except UnknownTopic as error:
                     return await self._set_topic_aside(topic, error)
-            await _all([self._store(those, stored) for those in self._by_shard(chosen)])
+            await _all([self._store(rows_of_shard, stored) for rows_of_shard in self._by_shard(chosen)])
         except TallyError as error:
-            await self._halves.rolled_back(_each_once(stored))
+            await self._halves.rolled_back(_distinct(stored))
             return await self._refused(chosen, error)
         except BaseException:
             if stored:
                 # With no handles the call would mean "outbox rows were written", and wake this relay in a busy loop.
-                await self._halves.left_to_check(_each_once(stored))
+                await self._halves.left_to_check(_distinct(stored))
             raise
         self._failed = False
         self._outbox.reached(held_back)
         if not _is_in_order(chosen, stored):
             # A retried frame was overtaken by a later one.
-            await self._halves.rolled_back(_each_once(stored))
+            await self._halves.rolled_back(_distinct(stored))
             self._rows_max = len(chosen) // 2
             return True
         self._rows_max = min(rows.ROWS_MAX, 2 * self._rows_max)
         identities = [(row.number, stored[row.number].id) for row in chosen]
         try:
             shipped = await self._checker.run_in_time(
-                lambda dialect: rows.ship(dialect, self._outbox.group, self._owner, turn.token, identities)
+                lambda dialect: rows.ship(dialect, self._outbox.group, self._owner, lease.token, identities)
             )
             if shipped:
                 return await self._confirm(stored)
         finally:
             # Until now checks were answered UNKNOWN, since they would commit in arbitrary order. If only the reply to
             # COMMIT was lost, the next round finds the transaction ids in the rows.
-            await self._halves.left_to_check(_each_once(stored))
-        await self._halves.rolled_back(_each_once(stored))
+            await self._halves.left_to_check(_distinct(stored))
+        await self._halves.rolled_back(_distinct(stored))
         return False
 
     def _by_shard(self, chosen: Sequence[Row]) -> list[list[Row]]:
@@ -246,21 +246,21 @@ class Relay:
             shards.setdefault(places[queue_of_key(key, len(places))] if places and key else topic, []).append(row)
         return list(shards.values())
 
-    async def _store(self, those: Sequence[Row], stored: dict[int, HalfHandle]) -> None:
+    async def _store(self, rows_of_shard: Sequence[Row], stored: dict[int, HalfHandle]) -> None:
         """Store the rows as one transaction, or as one each if some node does not support that."""
         deadline = self._engine.loop.time() + STORE_S
-        messages = [row.outgoing for row in those]
+        messages = [row.outgoing for row in rows_of_shard]
         # A check sees only the first message, so that one must have space for the outbox header.
-        may_be_joint = len(those) > 1 and is_relayed(relayed(messages[0]))
-        joint = await self._joint.prepare(messages, deadline) if may_be_joint else None
-        if joint is not None:
-            stored.update((row.number, joint) for row in those)
+        may_combine = len(rows_of_shard) > 1 and is_relayed(relayed(messages[0]))
+        cross_shard = await self._cross_shard.prepare(messages, deadline) if may_combine else None
+        if cross_shard is not None:
+            stored.update((row.number, cross_shard) for row in rows_of_shard)
             return
 
         async def store(row: Row) -> None:
             stored[row.number] = await self._engine.prepare(relayed(row.outgoing), deadline)
 
-        await _all([store(row) for row in those])
+        await _all([store(row) for row in rows_of_shard])
 
     async def _refused(self, chosen: Sequence[Row], error: TallyError) -> bool:
         """Handle a failed shipment: halve the shipment size, and set a row aside once it is rejected alone."""
@@ -289,7 +289,7 @@ class Relay:
                 decided.extend(half.id for half in halves)
 
         try:
-            await _all([decide(batches) for batches in _by_queue(_each_once(stored))])
+            await _all([decide(batches) for batches in _by_queue(_distinct(stored))])
         finally:
             await self._delete(decided)
         return True
@@ -304,15 +304,15 @@ class Relay:
             return
         self._cleaner.confirmed(handle.id)
 
-    async def _settle(self, turn: Turn) -> bool:
+    async def _settle(self, lease: RelayLease) -> bool:
         """Resolve rows that a relay shipped but did not confirm.
 
         While an outcome is unknown, only later rows of the same topics wait.
         """
         decided: list[str] = []
         try:
-            for identity, numbers in rows.by_transaction(turn.shipped).items():
-                if not self._resting.keys().isdisjoint(turn.topics[identity]):
+            for identity, numbers in rows.by_transaction(lease.shipped).items():
+                if not self._skipped_until.keys().isdisjoint(lease.topics[identity]):
                     continue
                 try:
                     await self._settle_one(identity)
@@ -326,13 +326,13 @@ class Relay:
                     await self._set_aside(numbers, error, identity)
                     continue
                 except TallyError as error:
-                    now, topics = self._engine.loop.time(), turn.topics[identity]
+                    now, topics = self._engine.loop.time(), lease.topics[identity]
                     is_final = isinstance(error, Refused) and not error.retryable
                     if is_final and now >= max(self._left_until.setdefault(each, now + FOREIGN_S) for each in topics):
                         log.error("Transaction %s of the outbox cannot be decided here: %s", identity, error)
                         await self._set_aside(numbers, error, identity)
                         continue
-                    self._resting |= dict.fromkeys(topics, now + REST_S)
+                    self._skipped_until |= dict.fromkeys(topics, now + SKIP_S)
                     if not is_final:
                         raise
                     continue
@@ -378,7 +378,7 @@ def _is_in_order(chosen: Sequence[Row], stored: Mapping[int, HalfHandle]) -> boo
     return True
 
 
-def _each_once(stored: Mapping[int, HalfHandle]) -> list[HalfHandle]:
+def _distinct(stored: Mapping[int, HalfHandle]) -> list[HalfHandle]:
     """Return the distinct handles. Several rows may share one."""
     return list({half.id: half for half in stored.values()}.values())
 

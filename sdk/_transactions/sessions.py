@@ -34,9 +34,9 @@ class Sessions:
     def __init__(self, engine: Engine, checks: Checks) -> None:
         self._engine = engine
         self._checks = checks
-        self._turn = asyncio.Semaphore(ANSWERS_AT_ONCE)
+        self._database_slots = asyncio.Semaphore(ANSWERS_AT_ONCE)
         # A separate limit, so that a hung database does not block check functions, nor the reverse.
-        self._turn_of_functions = asyncio.Semaphore(ANSWERS_AT_ONCE)
+        self._function_slots = asyncio.Semaphore(ANSWERS_AT_ONCE)
         self._opened: set[str] = set()
         self._changed = asyncio.Event()
         self._per_node = PerNode(engine.routes, self._serve, "Session")
@@ -86,7 +86,7 @@ class Sessions:
 
     async def _take(self, stream: Stream, check: messaging_pb2.Check, waiting: set[asyncio.Task[None]]) -> None:
         if len(waiting) >= WAITING_MAX:
-            await self._say(stream, check.check, 0, 0)
+            await self._send_answer(stream, check.check, 0, 0)
             return
         task = asyncio.create_task(self._answer(stream, check))
         waiting.add(task)
@@ -94,16 +94,16 @@ class Sessions:
 
     async def _answer(self, stream: Stream, check: messaging_pb2.Check) -> None:
         asked = self._engine.loop.time()
-        async with self._turn_of_functions if self._checks.is_for_function(check) else self._turn:
+        async with self._function_slots if self._checks.is_for_function(check) else self._database_slots:
             # A stale check will be repeated and may already be queued again. Skip it in favour of newer ones.
             is_late = self._engine.loop.time() - asked > LATE_S
             commit, roll_back = (0, 0) if is_late else await self._checks.answer(check)
         # The reader notices a broken stream, and the service repeats the check.
         with contextlib.suppress(*BROKEN):
-            await self._say(stream, check.check, commit, roll_back)
+            await self._send_answer(stream, check.check, commit, roll_back)
             self._checks.confirm(check, commit)
 
     @staticmethod
-    async def _say(stream: Stream, check: int, commit: int, roll_back: int) -> None:
+    async def _send_answer(stream: Stream, check: int, commit: int, roll_back: int) -> None:
         answer = messaging_pb2.CheckAnswer(check=check, commit_bits=bits_of(commit), roll_back_bits=bits_of(roll_back))
         await stream.write(messaging_pb2.SessionRequest(answer=answer))

@@ -16,30 +16,30 @@ class ServiceClock:
     """
 
     def __init__(self) -> None:
-        self._told_ahead_ms: int | None = None
+        self._reported_ahead_ms: int | None = None
         self._by_leader = False
 
     @property
     def ahead_ms(self) -> int:
         """The offset from the monotonic clock, whose origin is arbitrary."""
-        if self._told_ahead_ms is not None:
-            return self._told_ahead_ms
-        return time.time_ns() // 1_000_000 - _steady_ms()
+        if self._reported_ahead_ms is not None:
+            return self._reported_ahead_ms
+        return time.time_ns() // 1_000_000 - _monotonic_ms()
 
-    def told(self, time_ms: int, *, by_leader: bool) -> None:
+    def reported(self, time_ms: int, *, by_leader: bool) -> None:
         """Record the time that a node just reported. 0 means that its version does not report one."""
         if time_ms and (by_leader or not self._by_leader):
-            self._told_ahead_ms = time_ms - _steady_ms()
+            self._reported_ahead_ms = time_ms - _monotonic_ms()
             self._by_leader = self._by_leader or by_leader
 
     def deadline_ms(self, ahead_ms: int, in_s: float) -> int:
         """Return the service's time `in_s` seconds from now, given the offset `ahead_ms`."""
-        return ahead_ms + _steady_ms() + round(in_s * 1000)
+        return ahead_ms + _monotonic_ms() + round(in_s * 1000)
 
     def differs(self, ahead_ms: int) -> bool:
         """Return whether the offset has been corrected since it was `ahead_ms`."""
         return abs(self.ahead_ms - ahead_ms) > DIFFERENT_MS
 
 
-def _steady_ms() -> int:
+def _monotonic_ms() -> int:
     return time.monotonic_ns() // 1_000_000

@@ -21,7 +21,7 @@ ASK_TIMEOUT_S = 2.0
 FRESH_S = 30.0
 PAUSE_S_MIN = 0.05
 PAUSE_S_MAX = 1.0
-HEARD_S_MAX = 5.0
+LEADERLESS_GAP_S_MAX = 5.0
 """After this long without a report, a shard may have had a leader in between, so its leaderless period restarts."""
 UNKNOWN_TOPIC_ASKS = 3
 """A new topic may not have reached the first node that is asked."""
@@ -31,7 +31,7 @@ class Leaderless:
     """Tracks a shard without a leader: since when, and how many route replies have confirmed it."""
 
     def __init__(self, now: float) -> None:
-        self.since = self.heard = now
+        self.since = self.confirmed_time = now
         self.asks = 0
 
 
@@ -47,7 +47,7 @@ class Routes:
         """The error from each address since the last successful refresh."""
         self._has_warned = False
         """Whether the warning that only another cluster's nodes answer has been logged."""
-        self._asking: asyncio.Task[None] | None = None
+        self._refresh_task: asyncio.Task[None] | None = None
         self._closed = False
         self._wanted: dict[str, None] = {}
         """Topics to request first. One request cannot hold all topics of a client that has thousands."""
@@ -60,7 +60,7 @@ class Routes:
         self.leaders: dict[int, str] = {}
         self.leaderless: dict[int, Leaderless] = {}
         self._asked: dict[str, int] = {}
-        self._questions = 0
+        self._request_count = 0
         self._terms: dict[int, int] = {}
         self.topics: dict[str, tuple[int, ...]] = {}
         self.ordered_by_key: frozenset[str] = frozenset()
@@ -111,9 +111,9 @@ class Routes:
     def _not_led(self, shard: int, asks: int) -> None:
         now = asyncio.get_running_loop().time()
         known = self.leaderless.get(shard)
-        if known is None or now - known.heard > HEARD_S_MAX:
+        if known is None or now - known.confirmed_time > LEADERLESS_GAP_S_MAX:
             known = self.leaderless[shard] = Leaderless(now)
-        known.heard = now
+        known.confirmed_time = now
         known.asks += asks
 
     def forget_topic(self, topic: str) -> None:
@@ -166,28 +166,28 @@ class Routes:
         """
         if self._closed:
             raise ClosedError("The client is closed.")
-        asking = self.refresh_soon()
+        task = self.refresh_soon()
         # Not asyncio.shield(): when close() cancels the request, that would cancel the waiters too.
-        await asyncio.wait([asking])
-        if asking.cancelled():
+        await asyncio.wait([task])
+        if task.cancelled():
             raise ClosedError("The client was closed before this was sent.")
-        asking.result()
+        task.result()
 
     def refresh_soon(self, topics: Iterable[str] = ()) -> asyncio.Task[None]:
         """Start a background refresh unless one is running, and return its task. `topics` are requested first."""
         self._wanted.update(dict.fromkeys(topics))
-        if self._asking is None or self._asking.done():
-            self._asking = asyncio.create_task(self._refresh())
+        if self._refresh_task is None or self._refresh_task.done():
+            self._refresh_task = asyncio.create_task(self._refresh())
             # Retrieve the exception, so that asyncio does not log it when no waiter is left.
-            self._asking.add_done_callback(lambda task: task.cancelled() or task.exception())
-        return self._asking
+            self._refresh_task.add_done_callback(lambda task: task.cancelled() or task.exception())
+        return self._refresh_task
 
     async def close(self) -> None:
         """Stop refreshing."""
         self._closed = True
-        if self._asking is not None:
-            self._asking.cancel()
-            await asyncio.gather(self._asking, return_exceptions=True)
+        if self._refresh_task is not None:
+            self._refresh_task.cancel()
+            await asyncio.gather(self._refresh_task, return_exceptions=True)
 
     async def _refresh(self) -> None:
         names = list(dict.fromkeys([*self._wanted, *self.topics]))[:TOPICS_MAX]
@@ -221,9 +221,9 @@ class Routes:
 
     def _note_asked(self, address: str) -> None:
         known = self.known()
-        self._questions += 1
+        self._request_count += 1
         self._asked = {each: number for each, number in self._asked.items() if each in known}
-        self._asked[address] = self._questions
+        self._asked[address] = self._request_count
 
     def _candidates(self) -> list[str]:
         known = self.known()
@@ -237,7 +237,7 @@ class Routes:
         # A single node is the one that just answered, perhaps through a port mapping that it does not know of.
         self._replaced = dict.fromkeys(advertised.values(), answered) if len(advertised) == 1 else {}
         known = self.addresses
-        self.addresses = {node: at for node, told in advertised.items() if (at := self.reachable(told))}
+        self.addresses = {node: at for node, reported in advertised.items() if (at := self.reachable(reported))}
         for node, at in self.addresses.items():
             if len(advertised) > 1 and node not in known and at != advertised[node]:
                 log.warning("%s advertises %s, so %s is tried. Set its `advertise`.", node, advertised[node], at)
@@ -245,7 +245,7 @@ class Routes:
     def _take(self, address: str, reply: messaging_pb2.RouteReply, names: list[str]) -> None:
         self._last_good, self._has_warned = address, False
         self._problems.clear()
-        self.clock.told(reply.time_ms, by_leader=False)
+        self.clock.reported(reply.time_ms, by_leader=False)
         self._take_nodes(address, {node.node: node.client_address for node in reply.nodes})
         for shard in reply.shards:
             address = self.addresses.get(shard.leader, "")

@@ -8,7 +8,7 @@ from typing import Any
 import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
 from pymysql.converters import escape_item
 
-from tallymq.databases.pymysql import PyMySqlStack
+from tallymq.databases.pymysql import PyMySqlAdapter
 from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement, with_style
 
@@ -31,12 +31,12 @@ class _QuietCursor(aiomysql.Cursor):  # type: ignore[misc]  # aiomysql ships no 
         )
 
 
-class AiomysqlStack:
+class AiomysqlAdapter:
     """An async connection."""
 
     dialect = "mysql"
     is_async = True
-    is_ambiguous = PyMySqlStack.is_ambiguous
+    is_ambiguous = PyMySqlAdapter.is_ambiguous
 
     async def own(self, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
         """Leave START TRANSACTION and COMMIT to the steps."""
@@ -69,9 +69,9 @@ class AiomysqlStack:
         await connection.ensure_closed()
 
 
-_STACK = AiomysqlStack()
+_ADAPTER = AiomysqlAdapter()
 
 
-def stack_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Stack:
     """Return the adapter."""
-    return _STACK
+    return _ADAPTER

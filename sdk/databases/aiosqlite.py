@@ -7,13 +7,13 @@ from typing import Any, TypeVar
 
 import aiosqlite
 
-from tallymq.databases.sqlite import SqliteStack
+from tallymq.databases.sqlite import SqliteAdapter
 from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement
 
 Result = TypeVar("Result")
 
-_SQLITE = SqliteStack()
+_SQLITE = SqliteAdapter()
 
 
 async def on_thread(connection: Any, function: Callable[..., Result], *arguments: object) -> Result:  # noqa: ANN401 - private API
@@ -25,12 +25,12 @@ async def on_thread(connection: Any, function: Callable[..., Result], *arguments
     return result
 
 
-class AiosqliteStack:
+class AiosqliteAdapter:
     """An async connection."""
 
     dialect = "sqlite"
     is_async = True
-    is_ambiguous = SqliteStack.is_ambiguous
+    is_ambiguous = SqliteAdapter.is_ambiguous
 
     async def own(self, connection: aiosqlite.Connection) -> None:
         """Leave BEGIN and COMMIT to the steps."""
@@ -61,9 +61,9 @@ class AiosqliteStack:
         await connection.close()
 
 
-_STACK = AiosqliteStack()
+_ADAPTER = AiosqliteAdapter()
 
 
-def stack_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Stack:
     """Return the adapter."""
-    return _STACK
+    return _ADAPTER

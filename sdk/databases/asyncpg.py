@@ -11,7 +11,7 @@ from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement, with_style
 
 
-class AsyncpgStack:
+class AsyncpgAdapter:
     """An async connection, or a pool's proxy of one."""
 
     dialect = "postgresql"
@@ -75,9 +75,9 @@ class AsyncpgStack:
         return not isinstance(error, asyncpg.PostgresError) or errors.is_ambiguous_on_postgresql(error)
 
 
-_STACK = AsyncpgStack()
+_ADAPTER = AsyncpgAdapter()
 
 
-def stack_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Stack:
     """Return the adapter."""
-    return _STACK
+    return _ADAPTER

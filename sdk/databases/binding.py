@@ -23,12 +23,12 @@ from tallymq._transactions import flows
 from tallymq._transactions.flows import Ask, Flow, Work
 from tallymq.databases.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
 from tallymq.databases.sqlalchemy import (
+    adapter_for,
     has_changes,
     need_transactions,
     note_changes,
     note_markers,
     rolled_back,
-    stack_for,
 )
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
@@ -60,7 +60,7 @@ class _Pending:
 
     root: SessionTransaction
     messages: list[_Published] = field(default_factory=list)
-    is_seen_to: bool = False
+    is_collected: bool = False
     """True once the commit has collected the messages. Later ones need another store."""
     stored: list[Work] = field(default_factory=list)
     within_savepoints: list[Work] = field(default_factory=list)
@@ -103,11 +103,11 @@ class Binding:
     def _once(self, listener: Callable[..., None]) -> Callable[..., None]:
         """Make a listener skip sessions that an earlier binding covers. Their messages would be sent twice."""
 
-        def hear(session: Session, *others: Any) -> None:  # noqa: ANN401 - each event has its own
+        def filtered(session: Session, *others: Any) -> None:  # noqa: ANN401 - each event has its own
             if next((each for each in self._owner._bound if isinstance(session, each)), None) is self._session_class:
                 listener(session, *others)
 
-        return hear
+        return filtered
 
     def _pending(self, session: Session) -> _Pending | None:
         return session.info.get(_key(self._owner))
@@ -130,7 +130,7 @@ class Binding:
         if not _is_outermost_commit(session):
             return
         pending = self._pending(session) or _new_pending(self._owner, session)
-        pending.is_seen_to = False
+        pending.is_collected = False
         if pending.messages:
             # SQLAlchemy would release these savepoints now anyway. Iterate a snapshot: a listener may open a new one
             # for each that ends.
@@ -140,12 +140,12 @@ class Binding:
             _flush_all(session)
             self._store(session, pending)
         # Without messages, leave the flush to SQLAlchemy: other listeners of this event inspect unflushed objects.
-        pending.is_seen_to = True
+        pending.is_collected = True
 
     def _after_flush(self, session: Session, _context: object) -> None:
         """Store what hooks published during the commit's own flush. No later event precedes COMMIT."""
         pending = self._pending(session)
-        if pending is not None and pending.is_seen_to and _is_busy(pending.root):
+        if pending is not None and pending.is_collected and _is_busy(pending.root):
             self._store(session, pending)
 
     def _store(self, session: Session, pending: _Pending) -> None:
@@ -154,7 +154,7 @@ class Binding:
             return
         self._need_one_database(session)
         timeout_s = min(message.timeout_s for message in pending.messages)
-        work = Work(stack_for(session), session, timeout_s, self._owner.by_status)
+        work = Work(adapter_for(session), session, timeout_s, self._owner.by_status)
         work.outgoing.extend(message.outgoing for message in pending.messages)
         if pending.delivery_path is DeliveryPath.OUTBOX:
             # Earlier messages are in the outbox, uncommitted, so the per-key order check cannot see them. Follow them.
@@ -346,7 +346,7 @@ def add(
     pending = session.info.get(_key(owner))
     if pending is None or pending.root is not within[-1]:
         pending = _new_pending(owner, session)
-    if pending.is_seen_to and _is_ending(pending.root):
+    if pending.is_collected and _is_ending(pending.root):
         if not session._flushing:
             raise ConfigurationError("The session is committing already; publish before commit().")
         _guard(session, pending)

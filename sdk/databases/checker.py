@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from tallymq._base.threads import DaemonThreads
 from tallymq.databases import schema, steps
 from tallymq.databases.sources import Source
-from tallymq.databases.stack import drive, drive_async, stack_of
+from tallymq.databases.stack import adapter_of, drive, drive_async
 from tallymq.databases.steps import Rows, Statement
 from tallymq.databases.tables import is_refusal
 from tallymq.exceptions import ConfigurationError
@@ -37,7 +37,7 @@ hang.
 """
 HANGING_MAX = 16
 """The most abandoned connections, with their threads, that may hang at one time."""
-TRIAL_S = 60.0
+RECOVERY_PROBE_S = 60.0
 """The base interval between recovery probes while too many connections hang.
 
 It is added once more for each hung connection that is no longer counted (forgotten, or of a probe). If the database
@@ -68,13 +68,13 @@ class Checker:
         self._source = source
         self._keeps = keeps_connection and not source.pooled
         self._kept = _Kept(executor)
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._closing: set[asyncio.Task[Any]] = set()
         self._forgotten: set[asyncio.Task[Any]] = set()
         """The tasks in `_closing` that no longer count against HANGING_MAX."""
-        self._trial: asyncio.Task[None] | None = None
-        self._trial_time = 0.0
-        self._trials: list[Checker] = []
+        self._recovery_task: asyncio.Task[None] | None = None
+        self._recovery_time = 0.0
+        self._recovery_probes: list[Checker] = []
         """Recovery probes that may be hanging themselves."""
 
     async def outcomes(self, ids: Sequence[str]) -> dict[str, bool]:
@@ -86,10 +86,10 @@ class Checker:
     async def in_time(self, answering: Coroutine[Any, Any, None]) -> None:
         """Run a check's queries within ANSWER_S, or skip them if too many connections hang."""
         executor = self._kept.executor
-        has_thread = not isinstance(executor, DaemonThreads) or executor.has_room
+        has_thread = not isinstance(executor, DaemonThreads) or executor.has_capacity
         if len(self._closing - self._forgotten) >= HANGING_MAX or not has_thread:
             answering.close()
-            self._try_again()
+            self._start_recovery_probe()
             log.warning("The database is not asked: %d of its connections hang", self._hanging())
             return
         try:
@@ -154,25 +154,25 @@ class Checker:
         """Return the number of hung connections that `_hanging` omits: forgotten ones and recovery probes."""
         executor = self._kept.executor
         threads = executor.forgotten if isinstance(executor, DaemonThreads) else 0
-        return len(self._closing & self._forgotten) + threads + len(self._trials)
+        return len(self._closing & self._forgotten) + threads + len(self._recovery_probes)
 
-    def _try_again(self) -> None:
+    def _start_recovery_probe(self) -> None:
         """Start a recovery probe if one is due. Hung connections can stay hung for hours after the database is back."""
         now = asyncio.get_running_loop().time()
-        if now < self._trial_time or (self._trial is not None and not self._trial.done()):
+        if now < self._recovery_time or (self._recovery_task is not None and not self._recovery_task.done()):
             return
-        self._trials = [each for each in self._trials if each._hanging()]
-        self._trial_time = now + TRIAL_S * (1 + self._not_counted())
-        self._trial = asyncio.create_task(self._look_anew())
+        self._recovery_probes = [each for each in self._recovery_probes if each._hanging()]
+        self._recovery_time = now + RECOVERY_PROBE_S * (1 + self._not_counted())
+        self._recovery_task = asyncio.create_task(self._probe_recovery())
 
-    async def _look_anew(self) -> None:
+    async def _probe_recovery(self) -> None:
         """Probe on an extra connection. If that succeeds, forget the hung connections."""
         executor = DaemonThreads(1, "tallymq-trial")
-        trial = type(self)(self._source, executor)
-        self._trials.append(trial)
+        prober = type(self)(self._source, executor)
+        self._recovery_probes.append(prober)
         try:
             async with asyncio.timeout(ANSWER_S):
-                await trial.probe()
+                await prober.probe()
         except Exception as error:  # noqa: BLE001 - after any error, such as "too many connections", keep waiting
             log.info("The database is still unavailable: %s: %s", type(error).__name__, error)
             return
@@ -186,7 +186,7 @@ class Checker:
         """Like `run`, within WORK_S. Raises TimeoutError, and abandons a connection that hangs."""
         if self._hanging() >= HANGING_MAX // 2:
             # The other half is reserved for checks.
-            self._try_again()
+            self._start_recovery_probe()
             raise TimeoutError(f"{self._hanging()} connections hang.")
         async with asyncio.timeout(WORK_S):
             return await self.run(make)
@@ -200,67 +200,67 @@ class Checker:
             except asyncio.CancelledError:
                 # Do not wait for the task: it ends only once the server confirms the cancellation, and that may hang.
                 working.cancel()
-                self._see_ended(working)
+                self._track_abandoned(working)
                 raise
-        async with self._turn:
+        async with self._lock:
             try:
                 return await self._run_kept_or_fresh(make)
             except asyncio.CancelledError:
-                self._give_up()
+                self._abandon_kept()
                 raise
 
     async def close(self) -> None:
         """Close the kept connection, wait for abandoned ones, and stop the thread."""
-        if self._trial is not None:
-            self._trial.cancel()
+        if self._recovery_task is not None:
+            self._recovery_task.cancel()
         try:
-            async with self._turn:
-                await self._let_go(self._kept)
+            async with self._lock:
+                await self._close_kept(self._kept)
                 await asyncio.gather(*self._closing, return_exceptions=True)
         finally:
             self._kept.executor.shutdown(wait=False)
 
-    def _give_up(self) -> None:
+    def _abandon_kept(self) -> None:
         """Abandon the kept connection and its thread without waiting. It is closed once it responds again."""
         old, self._kept = self._kept, _Kept(DaemonThreads(1, "tallymq-outbox"))
-        if old.connection is not None and stack_of(old.connection).is_async:
-            self._see_ended(asyncio.create_task(self._let_go(old)))
+        if old.connection is not None and adapter_of(old.connection).is_async:
+            self._track_abandoned(asyncio.create_task(self._close_kept(old)))
         else:
             # Close it on its own thread, after the running call, which may be about to keep a new connection.
             with contextlib.suppress(RuntimeError):
                 old.executor.submit(self._close_blocking, old)
         old.executor.shutdown(wait=False)
 
-    def _see_ended(self, task: asyncio.Task[Any]) -> None:
+    def _track_abandoned(self, task: asyncio.Task[Any]) -> None:
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
         # Retrieve the exception: errors of an abandoned connection are of no interest.
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
 
-    async def _let_go(self, kept: _Kept) -> None:
+    async def _close_kept(self, kept: _Kept) -> None:
         if kept.connection is None:
             return
-        stack = stack_of(kept.connection)
-        if stack.is_async:
+        adapter = adapter_of(kept.connection)
+        if adapter.is_async:
             connection, kept.connection = kept.connection, None
             await self._give_back(connection)
         else:
             await asyncio.get_running_loop().run_in_executor(kept.executor, self._close_blocking, kept)
 
     async def _give_back(self, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
-        given = self._source.give_back(stack_of(connection), connection)
+        given = self._source.give_back(adapter_of(connection), connection)
         if inspect.isawaitable(given):
             await given
 
     def _close_blocking(self, kept: _Kept) -> None:
         connection, kept.connection = kept.connection, None
         if connection is not None:
-            self._source.give_back(stack_of(connection), connection)
+            self._source.give_back(adapter_of(connection), connection)
 
     async def _run_kept_or_fresh(self, make: Make[Result]) -> Result:
         loop = asyncio.get_running_loop()
         if self._kept.connection is not None and loop.time() - self._kept.used_time > KEPT_S_MAX:
-            self._give_up()
+            self._abandon_kept()
         if self._kept.connection is not None:
             try:
                 result = await self._run_kept(make)
@@ -268,18 +268,20 @@ class Checker:
                 return result
             except Exception as error:  # noqa: BLE001 - servers close idle connections; retry on a fresh one
                 log.info("A kept connection failed and is replaced: %s: %s", type(error).__name__, error)
-                await self._let_go(self._kept)
+                await self._close_kept(self._kept)
         result = await self._run_fresh(make)
         self._kept.used_time = loop.time()
         return result
 
     async def _run_kept(self, make: Make[Result]) -> Result:
         connection = self._kept.connection
-        stack = stack_of(connection)
-        steps_of = make(stack.dialect)
-        if stack.is_async:
-            return await drive_async(stack, connection, steps_of)
-        return await asyncio.get_running_loop().run_in_executor(self._kept.executor, drive, stack, connection, steps_of)
+        adapter = adapter_of(connection)
+        steps_of = make(adapter.dialect)
+        if adapter.is_async:
+            return await drive_async(adapter, connection, steps_of)
+        return await asyncio.get_running_loop().run_in_executor(
+            self._kept.executor, drive, adapter, connection, steps_of
+        )
 
     async def _run_fresh(self, make: Make[Result]) -> Result:
         loop = asyncio.get_running_loop()
@@ -293,28 +295,28 @@ class Checker:
         connection = self._source.open_own()
         if inspect.isawaitable(connection):
             return False, connection
-        stack = stack_of(connection)
-        if stack.is_async:
+        adapter = adapter_of(connection)
+        if adapter.is_async:
             return False, connection
         try:
-            stack.own(connection)
-            result = drive(stack, connection, make(stack.dialect))
+            adapter.own(connection)
+            result = drive(adapter, connection, make(adapter.dialect))
             if self._keeps:
                 kept.connection, connection = connection, None
             return True, result
         finally:
             if connection is not None:
-                self._source.give_back(stack, connection)
+                self._source.give_back(adapter, connection)
 
     async def _run_async(self, make: Make[Result], connection: Any) -> Result:  # noqa: ANN401 - or an awaitable of one
         if inspect.isawaitable(connection):
             connection = await connection
-        stack = stack_of(connection)
-        if not stack.is_async:
+        adapter = adapter_of(connection)
+        if not adapter.is_async:
             raise ConfigurationError("An awaitable must give an async connection.")
         try:
-            await stack.own(connection)
-            result = await drive_async(stack, connection, make(stack.dialect))
+            await adapter.own(connection)
+            result = await drive_async(adapter, connection, make(adapter.dialect))
         except BaseException as error:
             if self._keeps and isinstance(error, asyncio.CancelledError):
                 self._kept.connection = connection

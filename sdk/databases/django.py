@@ -16,7 +16,7 @@ from tallymq.django.undone import is_undone
 from tallymq.exceptions import ConfigurationError
 
 
-class DjangoStack:
+class DjangoAdapter:
     """A connection of one alias. Its transactions are `atomic()` blocks of tallymq.django."""
 
     is_async = False
@@ -88,7 +88,7 @@ class DjangoStack:
         return not (isinstance(state, str) and state[:2] in {"23", "40"} and state != "40003")
 
 
-def stack_for(connection: BaseDatabaseWrapper) -> Stack:
+def adapter_for(connection: BaseDatabaseWrapper) -> Stack:
     """Return the adapter. Raises ConfigurationError for an unsupported backend, or one that cannot commit."""
     dialect = known_dialect(connection.vendor)
     if dialect == "sqlite" and isinstance(connection.settings_dict["OPTIONS"].get("autocommit"), bool):
@@ -96,4 +96,4 @@ def stack_for(connection: BaseDatabaseWrapper) -> Stack:
             f'The database {connection.alias!r} has "autocommit" in its OPTIONS, which breaks Django\'s transactions.',
             hint="Remove that option: Django controls SQLite's transactions itself.",
         )
-    return DjangoStack(dialect)
+    return DjangoAdapter(dialect)

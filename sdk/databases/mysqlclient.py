@@ -14,7 +14,7 @@ from tallymq.databases.steps import Rows, Statement, number, with_style
 _TRANSACTION_IN_PROGRESS = 1568
 
 
-class MysqlclientStack:
+class MysqlclientAdapter:
     """A blocking connection. Its type is Any because the driver's stubs leave its methods untyped."""
 
     dialect = "mysql"
@@ -65,9 +65,9 @@ class MysqlclientStack:
         return errors.is_ambiguous_on_mysql(error)
 
 
-_STACK = MysqlclientStack()
+_ADAPTER = MysqlclientAdapter()
 
 
-def stack_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Stack:
     """Return the adapter."""
-    return _STACK
+    return _ADAPTER

@@ -28,7 +28,7 @@ ROWS_MAX = 2_000
 """The most rows per shipment. They share its fixed cost, which is mostly round trips."""
 BYTES_MAX = 4 * 1024 * 1024
 """The most record bytes per shipment. A single larger row is still shipped."""
-TURN_MS = 30_000
+LEASE_MS = 30_000
 """The lease duration, by the database's clock. An early takeover wastes a shipment but loses no message."""
 
 _NUMBER_MAX = 2**63 - 1
@@ -61,7 +61,7 @@ class Row:
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
+class RelayLease:
     """The relay lease and its work: rows that were shipped but not confirmed, or else rows to ship, oldest first."""
 
     token: int
@@ -71,7 +71,7 @@ class Turn:
     """The topics of each shipped transaction."""
 
 
-ANOTHERS = Turn(0, (), (), {})
+HELD_ELSEWHERE = RelayLease(0, (), (), {})
 """The result when another relay holds the lease. If that relay is dead, its lease expires after LEASE_MS."""
 
 
@@ -103,7 +103,7 @@ def is_waiting(hashes: Sequence[int]) -> Generator[Statement, Rows, bool]:
 
 def claim(
     dialect: str, group: str, owner: str, held_back: Collection[str] = ()
-) -> Generator[Statement, Rows, Turn | None]:
+) -> Generator[Statement, Rows, RelayLease | None]:
     """Take a group's lease and read its next work, leaving out the topics in `held_back`.
 
     Return HELD_ELSEWHERE if another relay has the lease, and None if the group has no rows.
@@ -126,7 +126,7 @@ def claim(
         claimed = yield _claiming(dialect, group, owner)
     if claimed.count != 1:
         yield Statement("ROLLBACK")
-        return ANOTHERS
+        return HELD_ELSEWHERE
     found = yield Statement(_RELAY, [group])
     token = _integer(found.rows[0][0])
     # These are at most a shipment or two, whatever the backlog. Sort them here, so that the query can use the index.
@@ -145,7 +145,7 @@ def claim(
     if not shipped:
         rows = yield from _oldest(dialect, group, held_back)
     yield Statement("COMMIT")
-    return Turn(token, sorted(shipped), rows, topics)
+    return RelayLease(token, sorted(shipped), rows, topics)
 
 
 def leave(group: str, owner: str) -> Plain:
@@ -158,8 +158,8 @@ def _claiming(dialect: str, group: str, owner: str) -> Statement:
     """Return the statement that takes the lease. An impossibly long lease came from a wrong clock and is ignored."""
     now = schema.CLOCK_MS[dialect]
     sql = (
-        f"UPDATE tallymq_relay SET owner = ?, token = token + 1, until_ms = {now} + {TURN_MS} "  # noqa: S608 - constants
-        f"WHERE producer_group = ? AND (owner = ? OR until_ms < {now} OR until_ms > {now} + {2 * TURN_MS})"
+        f"UPDATE tallymq_relay SET owner = ?, token = token + 1, until_ms = {now} + {LEASE_MS} "  # noqa: S608 - constants
+        f"WHERE producer_group = ? AND (owner = ? OR until_ms < {now} OR until_ms > {now} + {2 * LEASE_MS})"
     )
     return Statement(sql, [owner, group, owner])
 
@@ -252,7 +252,7 @@ def ship(
     """Record each row's transaction and write the markers. Return False, with no change, if the lease was lost."""
     yield from begin(dialect)
     sql = (
-        f"UPDATE tallymq_relay SET token = token + 1, until_ms = {schema.CLOCK_MS[dialect]} + {TURN_MS} "  # noqa: S608 - constants
+        f"UPDATE tallymq_relay SET token = token + 1, until_ms = {schema.CLOCK_MS[dialect]} + {LEASE_MS} "  # noqa: S608 - constants
         "WHERE producer_group = ? AND owner = ? AND token = ?"
     )
     kept = yield Statement(sql, [group, owner, token])

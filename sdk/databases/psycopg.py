@@ -24,7 +24,7 @@ _autocommit_before: weakref.WeakKeyDictionary[Blocking | Async, bool] = weakref.
 """The setting that `own` found on each connection."""
 
 
-class PsycopgStack:
+class PsycopgAdapter:
     """A blocking connection."""
 
     dialect = "postgresql"
@@ -90,12 +90,12 @@ class PsycopgStack:
         return errors.is_ambiguous_on_postgresql(error)
 
 
-class AsyncPsycopgStack:
+class AsyncPsycopgAdapter:
     """An async connection."""
 
     dialect = "postgresql"
     is_async = True
-    is_ambiguous = PsycopgStack.is_ambiguous
+    is_ambiguous = PsycopgAdapter.is_ambiguous
 
     async def own(self, connection: Async) -> None:
         """Leave BEGIN and COMMIT to the steps, until `restore`."""
@@ -174,9 +174,9 @@ def _query(statement: Statement) -> bytes:
     return with_style(statement.sql, "format").encode("utf-8")
 
 
-_BLOCKING, _ASYNC = PsycopgStack(), AsyncPsycopgStack()
+_BLOCKING, _ASYNC = PsycopgAdapter(), AsyncPsycopgAdapter()
 
 
-def stack_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Stack:
     """Return the adapter for this connection."""
     return _ASYNC if isinstance(connection, psycopg.AsyncConnection) else _BLOCKING

@@ -18,7 +18,7 @@ from tallymq.exceptions import ConfigurationError
 _NOT_OPEN = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN)
 
 
-class Psycopg2Stack:
+class Psycopg2Adapter:
     """A blocking connection."""
 
     dialect = "postgresql"
@@ -105,13 +105,13 @@ class Psycopg2Stack:
         return errors.is_ambiguous_on_postgresql(error)
 
 
-_STACK = Psycopg2Stack()
+_ADAPTER = Psycopg2Adapter()
 
 
-def stack_for(connection: Connection) -> Stack:
+def adapter_for(connection: Connection) -> Stack:
     """Return the adapter. Raises ConfigurationError for an asynchronous connection."""
     if connection.async_:
         raise ConfigurationError(
             "psycopg2's asynchronous connections are not supported.", hint="Use psycopg 3 or asyncpg with AsyncTally."
         )
-    return _STACK
+    return _ADAPTER

@@ -13,7 +13,7 @@ from tallymq.databases.stack import Stack
 from tallymq.databases.steps import Rows, Statement, with_style
 
 
-class PyMySqlStack:
+class PyMySqlAdapter:
     """A blocking connection."""
 
     dialect = "mysql"
@@ -54,9 +54,9 @@ class PyMySqlStack:
         return errors.is_ambiguous_on_mysql(error)
 
 
-_STACK = PyMySqlStack()
+_ADAPTER = PyMySqlAdapter()
 
 
-def stack_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Stack:
     """Return the adapter."""
-    return _STACK
+    return _ADAPTER

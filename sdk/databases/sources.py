@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from tallymq.databases import preparing
-from tallymq.databases.stack import Stack, stack_of
+from tallymq.databases.stack import Stack, adapter_of
 from tallymq.databases.steps import Statement, number
 from tallymq.exceptions import ConfigurationError
 
@@ -58,11 +58,11 @@ class Source:
         """Return a connection, or an awaitable of one."""
         return self._open()
 
-    def give_back(self, stack: Stack, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
+    def give_back(self, adapter: Stack, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
         """Close a connection or return it to its pool. With an async adapter the result is awaitable."""
         if self._give_back is not None:
-            return self._give_back(stack, connection)
-        return stack.close(connection)
+            return self._give_back(adapter, connection)
+        return adapter.close(connection)
 
     def open_blocking(self) -> tuple[Stack, Any]:
         """Return an adapter and a blocking connection. Raises ConfigurationError if the connection is async."""
@@ -71,20 +71,20 @@ class Source:
             if inspect.iscoroutine(connection):
                 connection.close()
             raise ConfigurationError("An async connection cannot be used here.", hint="Use AsyncTally with it.")
-        return stack_of(connection), connection
+        return adapter_of(connection), connection
 
     async def open_async(self) -> tuple[Stack, Any]:
         """Return an adapter and an async connection. Raises ConfigurationError if the connection is blocking."""
         connection = self.open() if self.open_for_async is None else self.open_for_async()
         if inspect.isawaitable(connection):
             connection = await connection
-        stack = stack_of(connection)
-        if not stack.is_async:
-            stack.close(connection)
+        adapter = adapter_of(connection)
+        if not adapter.is_async:
+            adapter.close(connection)
             raise ConfigurationError(
                 "A blocking connection cannot be used here.", hint="Use Tally, or an async driver."
             )
-        return stack, connection
+        return adapter, connection
 
 
 def source_of(where: object) -> Source:
@@ -131,16 +131,16 @@ def _from_asyncpg_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need 
             await pool._setup(connection)
         return connection
 
-    source = Source(pool.acquire, lambda _stack, connection: pool.release(connection), pooled=True)
+    source = Source(pool.acquire, lambda _adapter, connection: pool.release(connection), pooled=True)
     if hasattr(pool, "_get_new_connection"):
         source.unpooled = Source(connect)
     return source
 
 
 def _from_psycopg_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need not be installed
-    def give_back(stack: Any, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
+    def give_back(adapter: Any, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
         try:
-            stack.restore(connection)
+            adapter.restore(connection)
         except BaseException:
             # The pool replaces a closed connection. With close_returns=True, close() would not close it.
             connection.pgconn.finish()
@@ -148,9 +148,9 @@ def _from_psycopg_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need 
         finally:
             pool.putconn(connection)
 
-    async def give_back_async(stack: Any, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
+    async def give_back_async(adapter: Any, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
         try:
-            await stack.restore(connection)
+            await adapter.restore(connection)
         except BaseException:
             connection.pgconn.finish()
             raise
@@ -189,9 +189,9 @@ def _from_psycopg2_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need
                     raise
             time.sleep(_POOL_POLL_S)
 
-    def give_back(stack: Any, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
+    def give_back(adapter: Any, connection: Any) -> None:  # noqa: ANN401 - a driver's connection
         try:
-            stack.restore(connection)
+            adapter.restore(connection)
         except BaseException:
             connection.close()
             raise
@@ -219,7 +219,7 @@ def _from_aiomysql_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need
         connection = await pool.acquire()
         try:
             timeouts = Statement("SELECT @@SESSION.innodb_lock_wait_timeout, @@SESSION.lock_wait_timeout")
-            (row,) = (await stack_of(connection).execute(connection, timeouts)).rows
+            (row,) = (await adapter_of(connection).execute(connection, timeouts)).rows
             lent[connection] = (connection.get_autocommit(), (number(row[0]), number(row[1])))
         except BaseException:
             connection.close()
@@ -227,7 +227,7 @@ def _from_aiomysql_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need
             raise
         return connection
 
-    async def give_back(_stack: Stack, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
+    async def give_back(_adapter: Stack, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
         settings = lent.pop(connection, None)
         try:
             if settings is not None:
@@ -323,11 +323,11 @@ def _beside(engine: Any) -> Source:  # noqa: ANN401 - SQLAlchemy need not be ins
 
         return AsyncEngine(alone).connect()
 
-    def close(_stack: Stack, connection: Any) -> None:  # noqa: ANN401 - SQLAlchemy's
+    def close(_adapter: Stack, connection: Any) -> None:  # noqa: ANN401 - SQLAlchemy's
         connection.close()
         connection.engine.dispose()
 
-    async def close_async(_stack: Stack, connection: Any) -> None:  # noqa: ANN401 - SQLAlchemy's
+    async def close_async(_adapter: Stack, connection: Any) -> None:  # noqa: ANN401 - SQLAlchemy's
         await connection.close()
         await connection.engine.dispose()
 

@@ -171,7 +171,7 @@ def _refuse_session(connection: object) -> None:
         raise ConfigurationError("Checks need a connection, not a session.", hint="Give checker= the engine.")
 
 
-class SqlAlchemyStack:
+class SqlAlchemyAdapter:
     """A blocking Connection or Session."""
 
     is_async = False
@@ -240,11 +240,11 @@ def _blocking(connection: AsyncConnection | AsyncSession) -> Connection | Sessio
     return found
 
 
-class AsyncSqlAlchemyStack:
+class AsyncSqlAlchemyAdapter:
     """An AsyncConnection or AsyncSession."""
 
     is_async = True
-    is_ambiguous = SqlAlchemyStack.is_ambiguous
+    is_ambiguous = SqlAlchemyAdapter.is_ambiguous
 
     def __init__(self, dialect: str) -> None:
         self.dialect = dialect
@@ -303,8 +303,8 @@ def _dialect_of(connection: Any) -> str:  # noqa: ANN401 - one of the four kinds
     return known_dialect(connection.dialect.name)
 
 
-def stack_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Stack:
     """Return the adapter for this connection or session."""
     if isinstance(connection, AsyncConnection | AsyncSession):
-        return AsyncSqlAlchemyStack(_dialect_of(connection))
-    return SqlAlchemyStack(_dialect_of(connection))
+        return AsyncSqlAlchemyAdapter(_dialect_of(connection))
+    return SqlAlchemyAdapter(_dialect_of(connection))

@@ -16,7 +16,7 @@ def autocommit_of(connection: sqlite3.Connection) -> bool | None:
     return setting if isinstance(setting, bool) else None
 
 
-class SqliteStack:
+class SqliteAdapter:
     """A blocking connection of the standard library."""
 
     dialect = "sqlite"
@@ -72,9 +72,9 @@ class SqliteStack:
         return not (isinstance(code, int) and code & 0xFF in _NOT_DONE)
 
 
-_STACK = SqliteStack()
+_ADAPTER = SqliteAdapter()
 
 
-def stack_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Stack:
     """Return the adapter."""
-    return _STACK
+    return _ADAPTER

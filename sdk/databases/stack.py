@@ -67,20 +67,20 @@ class Stack(Protocol):
 
 
 @runtime_checkable
-class Noticing(Protocol):
+class DetectsRollback(Protocol):
     """An adapter that can itself detect that a transaction was rolled back, by an error or manually."""
 
     def is_undone(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection; a bool or an awaitable of one
         """Return whether the transaction of `begin` has already been rolled back or committed."""
 
 
-def stack_of(connection: object) -> Stack:
+def adapter_of(connection: object) -> Stack:
     """Return the adapter for a connection or session. Raises ConfigurationError for an unsupported one."""
     for each in type(connection).__mro__:
         package = each.__module__.partition(".")[0]
         if package in _MODULES and hasattr(connection, _OF_CONNECTIONS.get(package, "commit")):
             module = importlib.import_module(f"tallymq.databases.{_MODULES[package]}")
-            return cast("Stack", module.stack_for(connection))
+            return cast("Stack", module.adapter_for(connection))
     kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
     raise ConfigurationError(
         f"A {kind} is not a connection we know.",
@@ -89,13 +89,13 @@ def stack_of(connection: object) -> Stack:
     )
 
 
-def drive(stack: Stack, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
+def drive(adapter: Stack, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
     """Run steps on a blocking connection."""
     try:
         statement = next(steps)
         while True:
             try:
-                rows = stack.execute(connection, statement)
+                rows = adapter.execute(connection, statement)
             except BaseException as error:  # noqa: BLE001 - the steps handle it
                 statement = steps.throw(error)
             else:
@@ -104,13 +104,13 @@ def drive(stack: Stack, connection: object, steps: Generator[Statement, Rows, Re
         return cast("Result", stop.value)
 
 
-async def drive_async(stack: Stack, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
+async def drive_async(adapter: Stack, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
     """Run steps on an async connection."""
     try:
         statement = next(steps)
         while True:
             try:
-                rows = await stack.execute(connection, statement)
+                rows = await adapter.execute(connection, statement)
             except BaseException as error:  # noqa: BLE001 - the steps handle it
                 statement = steps.throw(error)
             else:
@@ -119,37 +119,37 @@ async def drive_async(stack: Stack, connection: object, steps: Generator[Stateme
         return cast("Result", stop.value)
 
 
-async def begin_async(stack: Stack, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
+async def begin_async(adapter: Stack, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
     """Begin a transaction on an async connection and run the `first` steps. Cancellation leaves none open.
 
     BEGIN itself is not interrupted. The database might still begin, and some drivers would then not know of the
     transaction, while others close the connection.
     """
-    opening = asyncio.ensure_future(_begin(stack, connection, first))
+    opening = asyncio.ensure_future(_begin(adapter, connection, first))
     try:
         await asyncio.shield(opening)
     except asyncio.CancelledError:
         # Shield the rollback too: nothing else would end the transaction if the caller is cancelled again.
-        await asyncio.shield(asyncio.ensure_future(_undo_begin(stack, connection, opening)))
+        await asyncio.shield(asyncio.ensure_future(_undo_begin(adapter, connection, opening)))
         raise
 
 
-async def _begin(stack: Stack, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
-    await stack.begin(connection)
+async def _begin(adapter: Stack, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
+    await adapter.begin(connection)
     if first is not None:
         try:
-            await drive_async(stack, connection, first)
+            await drive_async(adapter, connection, first)
         except BaseException:
             with contextlib.suppress(Exception):
-                await stack.rollback(connection)
+                await adapter.rollback(connection)
             raise
 
 
-async def _undo_begin(stack: Stack, connection: object, opening: asyncio.Future[None]) -> None:
+async def _undo_begin(adapter: Stack, connection: object, opening: asyncio.Future[None]) -> None:
     await asyncio.wait([opening], timeout=BEGIN_S_MAX)
     opening.cancel()
     (error,) = await asyncio.gather(opening, return_exceptions=True)
     if error is None or isinstance(error, asyncio.CancelledError):
         # After any other error there is no transaction, or it belongs to another task.
         with contextlib.suppress(Exception):
-            await stack.rollback(connection)
+            await adapter.rollback(connection)

@@ -22,7 +22,7 @@ PG_XACT_STATUS = "pg_xact_status"
 GROUP_ENDING = ".pg-xact-status"
 """Appended to the producer group, so that clients that check markers are never asked about messages that have none."""
 
-_WHOSE = (
+_INCARNATION = (
     "(SELECT system_identifier FROM pg_control_system())::text, "
     # This fails on a replica, which may lag and so must not answer.
     "substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8), "
@@ -32,20 +32,20 @@ _WHOSE = (
 
 def current() -> Generator[Statement, Rows, str]:
     """In the application's transaction, return the server's incarnation and the transaction id."""
-    found = yield Statement(f"SELECT {_WHOSE}, pg_current_xact_id()::text")
+    found = yield Statement(f"SELECT {_INCARNATION}, pg_current_xact_id()::text")
     return "/".join(text(each) for each in found.rows[0])
 
 
-def statuses(told: Mapping[str, str]) -> Generator[Statement, Rows, dict[str, bool]]:
+def statuses(headers: Mapping[str, str]) -> Generator[Statement, Rows, dict[str, bool]]:
     """Return True or False for each transaction whose outcome is known, given each half message's header.
 
     A half message without the header came from prepare(). Its owner is gone and cannot commit it any more.
     """
-    found = yield Statement(f"SELECT {_WHOSE}")
+    found = yield Statement(f"SELECT {_INCARNATION}")
     system, timeline, since = (text(each) for each in found.rows[0])
-    outcomes = {identity: False for identity, carried in told.items() if not carried}
-    for identity, carried in told.items():
-        parts = carried.split("/")
+    outcomes = {identity: False for identity, header in headers.items() if not header}
+    for identity, header in headers.items():
+        parts = header.split("/")
         if len(parts) != 4 or parts[0] != system:
             continue
         try:
@@ -78,13 +78,13 @@ def need_postgresql(dialect: str) -> None:
 class StatusChecker(Checker):
     """Answers checks from the half messages' headers, without a table."""
 
-    async def outcomes_of(self, told: Mapping[str, str]) -> dict[str, bool]:
+    async def outcomes_of(self, headers: Mapping[str, str]) -> dict[str, bool]:
         """Like Checker.outcomes, given the header of each id."""
         known: dict[str, bool] = {}
 
         async def find_out() -> None:
             try:
-                known.update(await self.run(lambda _dialect: statuses(told)))
+                known.update(await self.run(lambda _dialect: statuses(headers)))
             except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
                 log.warning("The status of transactions cannot be read: %s: %s", type(error).__name__, error)
 

@@ -183,15 +183,15 @@ def probe_fence(dialect: str) -> Plain:
         # SQLite has no privileges, and the transaction that waits for this probe may hold the write lock.
         yield from probe()
         return
-    nobody = [secrets.token_hex(16)]
+    unused_ids = [secrets.token_hex(16)]
     yield from begin(dialect)
     for sql, parameters in (
-        schema.insert_fences(dialect, nobody),
-        schema.select_states(dialect, nobody, locking=True),
+        schema.insert_fences(dialect, unused_ids),
+        schema.select_states(dialect, unused_ids, locking=True),
     ):
         yield Statement(sql, parameters)
     try:
-        yield Statement(*schema.delete_named(dialect, schema.ABORTED, nobody))
+        yield Statement(*schema.delete_named(dialect, schema.ABORTED, unused_ids))
     except Exception as error:
         if not is_refusal(error):
             raise

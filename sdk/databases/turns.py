@@ -24,7 +24,7 @@ PAGE = 500
 """
 
 _PARAMETERS = 6
-_FLOOR = "queue "
+_WATERMARK = "queue "
 """The name prefix of watermark rows. It cannot collide with key rows, whose names are hexadecimal."""
 
 
@@ -42,11 +42,11 @@ class Turn:
         return f"{self.key_hash:016x}"
 
 
-def _floor(queue: int) -> str:
-    return f"{_FLOOR}{queue}"
+def _watermark(queue: int) -> str:
+    return f"{_WATERMARK}{queue}"
 
 
-def _note(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]) -> Statement:
+def _upsert(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]) -> Statement:
     """Return the upsert of (name, queue, token) rows that keeps the higher token."""
     values: list[object] = []
     for name, queue, token in rows:
@@ -74,44 +74,46 @@ def _note(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]) 
     return Statement(f"INSERT INTO tallymq_turn ({columns}) VALUES {marks} {ending}", values)  # noqa: S608 - only "?"
 
 
-def _noted(dialect: str, place: Sequence[str], queue: int, names: Sequence[str]) -> Statement:
+def _select_tokens(dialect: str, place: Sequence[str], queue: int, names: Sequence[str]) -> Statement:
     """Return the query for the latest tokens of these keys of one queue, and for the queue's watermark.
 
     The upsert has already locked the rows, so FOR UPDATE never waits; it only bypasses the snapshot. The watermark is
     read without a lock, which would serialize all handlers of the queue.
     """
     ending = "" if dialect == "sqlite" else " FOR UPDATE"
-    floor = "SELECT f.token FROM tallymq_turn f WHERE f.consumer_group = ? AND f.topic = ? AND f.turn = ?"
-    select = f"SELECT turn, token, ({floor}) FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn"  # noqa: S608
+    watermark = "SELECT f.token FROM tallymq_turn f WHERE f.consumer_group = ? AND f.topic = ? AND f.turn = ?"
+    select = f"SELECT turn, token, ({watermark}) FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn"  # noqa: S608
     if dialect == "mysql":
         # With an IN list, MySQL may scan and lock all keys of the topic. So query each key separately.
         sql = " UNION ALL ".join([f"({select} = ?{ending})"] * len(names))
-        return Statement(sql, [value for name in names for value in (*place, _floor(queue), *place, name)])
+        return Statement(sql, [value for name in names for value in (*place, _watermark(queue), *place, name)])
     sql = f"{select} IN ({', '.join('?' * len(names))}){ending}"
-    return Statement(sql, [*place, _floor(queue), *place, *names])
+    return Statement(sql, [*place, _watermark(queue), *place, *names])
 
 
-def take(dialect: str, group: str, topic: str, turns: Sequence[Turn]) -> Generator[Statement, Rows, list[Turn]]:
+def take(dialect: str, group: str, topic: str, deliveries: Sequence[Turn]) -> Generator[Statement, Rows, list[Turn]]:
     """Record the tokens of distinct keys, in the handler's transaction and before it runs. Return the stale ones."""
     place = (group, topic)
     # Sorted, so that concurrent handlers of overlapping keys cannot deadlock.
-    ordered = sorted(turns, key=lambda turn: turn.name)
-    late: list[Turn] = []
+    ordered = sorted(deliveries, key=lambda delivery: delivery.name)
+    stale: list[Turn] = []
     for start in range(0, len(ordered), IDS_MAX // _PARAMETERS):
         chunk = ordered[start : start + IDS_MAX // _PARAMETERS]
-        noted = yield _note(dialect, place, [(turn.name, turn.queue, turn.token) for turn in chunk])
-        if noted.rows and text(noted.rows[0][2]) == "serializable":
-            late += yield from _late_at_serializable(place, chunk, noted)
+        upserted = yield _upsert(
+            dialect, place, [(delivery.name, delivery.queue, delivery.token) for delivery in chunk]
+        )
+        if upserted.rows and text(upserted.rows[0][2]) == "serializable":
+            stale += yield from _stale_at_serializable(place, chunk, upserted)
             continue
-        for queue, those in _by_queue(chunk).items():
-            found = yield _noted(dialect, place, queue, list(those))
+        for queue, by_name in _by_queue(chunk).items():
+            found = yield _select_tokens(dialect, place, queue, list(by_name))
             highest = {text(row[0]): max(_number(row[1]), _number(row[2])) for row in found.rows}
-            late += [turn for name, turn in those.items() if highest[name] > turn.token]
-    return late
+            stale += [delivery for name, delivery in by_name.items() if highest[name] > delivery.token]
+    return stale
 
 
-def _late_at_serializable(
-    place: Sequence[str], turns: Sequence[Turn], noted: Rows
+def _stale_at_serializable(
+    place: Sequence[str], deliveries: Sequence[Turn], upserted: Rows
 ) -> Generator[Statement, Rows, list[Turn]]:
     """Return the stale tokens without a SELECT, for PostgreSQL at SERIALIZABLE.
 
@@ -119,17 +121,23 @@ def _late_at_serializable(
     An upsert takes none. The watermarks are read by one that is rolled back at once, which releases their row locks.
     """
     yield Statement("SAVEPOINT tallymq_floor")
-    floors = yield _note("postgresql", place, [(_floor(queue), queue, 0) for queue in sorted(_by_queue(turns))])
+    watermarks = yield _upsert(
+        "postgresql", place, [(_watermark(queue), queue, 0) for queue in sorted(_by_queue(deliveries))]
+    )
     yield Statement("ROLLBACK TO SAVEPOINT tallymq_floor")
     yield Statement("RELEASE SAVEPOINT tallymq_floor")
-    tokens = {text(row[0]): number(row[1]) for row in (*noted.rows, *floors.rows)}
-    return [turn for turn in turns if max(tokens[turn.name], tokens[_floor(turn.queue)]) > turn.token]
+    tokens = {text(row[0]): number(row[1]) for row in (*upserted.rows, *watermarks.rows)}
+    return [
+        delivery
+        for delivery in deliveries
+        if max(tokens[delivery.name], tokens[_watermark(delivery.queue)]) > delivery.token
+    ]
 
 
-def _by_queue(turns: Iterable[Turn]) -> dict[int, dict[str, Turn]]:
+def _by_queue(deliveries: Iterable[Turn]) -> dict[int, dict[str, Turn]]:
     found: dict[int, dict[str, Turn]] = {}
-    for turn in turns:
-        found.setdefault(turn.queue, {})[turn.name] = turn
+    for delivery in deliveries:
+        found.setdefault(delivery.queue, {})[delivery.name] = delivery
     return found
 
 
@@ -147,7 +155,7 @@ def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> G
     page = yield Statement(
         "SELECT turn, queue, token, changed_ms FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn > ? "
         "AND turn < ? ORDER BY turn LIMIT ?",
-        [*place, after, _FLOOR, PAGE],
+        [*place, after, _WATERMARK, PAGE],
     )
     old = [row for row in page.rows if _number(row[3]) < before_ms]
     delete = "DELETE FROM tallymq_turn"
@@ -155,10 +163,10 @@ def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> G
         # Without the hint, MySQL may scan the table and wait for the rows of running handlers.
         delete = "DELETE gone FROM tallymq_turn AS gone FORCE INDEX (PRIMARY)"
     if old:
-        floors: dict[int, int] = {}
-        for _turn, queue, token, _changed_ms in old:
-            floors[_number(queue)] = max(floors.get(_number(queue), 0), _number(token))
-        yield from _raise_floors(dialect, place, floors)
+        watermarks: dict[int, int] = {}
+        for _name, queue, token, _changed_ms in old:
+            watermarks[_number(queue)] = max(watermarks.get(_number(queue), 0), _number(token))
+        yield from _raise_watermarks(dialect, place, watermarks)
         for start in range(0, len(old), IDS_MAX // 2):
             names = [text(row[0]) for row in old[start : start + IDS_MAX // 2]]
             # Test the age again: the row may have been updated since the scan.
@@ -167,10 +175,12 @@ def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> G
     return text(page.rows[-1][0]) if len(page.rows) == PAGE else ""
 
 
-def _raise_floors(dialect: str, place: Sequence[str], floors: dict[int, int]) -> Generator[Statement, Rows, None]:
-    rows = [(_floor(queue), queue, token) for queue, token in sorted(floors.items())]
+def _raise_watermarks(
+    dialect: str, place: Sequence[str], watermarks: dict[int, int]
+) -> Generator[Statement, Rows, None]:
+    rows = [(_watermark(queue), queue, token) for queue, token in sorted(watermarks.items())]
     for start in range(0, len(rows), IDS_MAX // _PARAMETERS):
-        yield _note(dialect, place, rows[start : start + IDS_MAX // _PARAMETERS])
+        yield _upsert(dialect, place, rows[start : start + IDS_MAX // _PARAMETERS])
 
 
 def probe_turns() -> Generator[Statement, Rows, None]:

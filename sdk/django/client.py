@@ -56,43 +56,43 @@ def tally() -> Tally:
     global _client
     with _lock:
         if _client is None:
-            _client = _made()
+            _client = _create_client()
         return _client
 
 
 def alias() -> str:
     """Return the alias of the database that holds the tables."""
-    return str(_told().get("DATABASE", "default"))
+    return str(_configuration().get("DATABASE", "default"))
 
 
-def _told() -> Mapping[str, Any]:
-    told: Any = getattr(settings, "TALLYMQ", {})
-    if not isinstance(told, Mapping):
+def _configuration() -> Mapping[str, Any]:
+    config: Any = getattr(settings, "TALLYMQ", {})
+    if not isinstance(config, Mapping):
         raise ConfigurationError("settings.TALLYMQ is a dict.")
-    unknown = sorted(set(told) - KNOWN)
+    unknown = sorted(set(config) - KNOWN)
     if unknown:
         raise ConfigurationError(
             f"settings.TALLYMQ does not know {unknown[0]!r}.", hint=f"It knows {', '.join(sorted(KNOWN))}."
         )
-    return told
+    return config
 
 
-def _made() -> Tally:
-    told = _told()
+def _create_client() -> Tally:
+    config = _configuration()
     if alias() not in settings.DATABASES:
         raise ConfigurationError(f"settings.TALLYMQ names database {alias()!r}, which is not in settings.DATABASES.")
-    options: dict[str, Any] = {name.lower(): told[name] for name in OPTIONS if name in told}
+    options: dict[str, Any] = {name.lower(): config[name] for name in OPTIONS if name in config}
     if isinstance(options.get("encoder"), str):
         try:
             options["encoder"] = import_string(options["encoder"].strip())
         except ImportError as error:
             raise ConfigurationError(f"settings.TALLYMQ['ENCODER'] cannot be imported: {error}.") from error
-    tls: Mapping[str, str] | None = told.get("TLS")
+    tls: Mapping[str, str] | None = config.get("TLS")
     source = source_of_alias(alias())
     return Tally(
-        told.get("URL", "tally://localhost:7070"),
-        group=told.get("GROUP", ""),
-        checker=source if told.get("GROUP") else None,
+        config.get("URL", "tally://localhost:7070"),
+        group=config.get("GROUP", ""),
+        checker=source if config.get("GROUP") else None,
         inbox=source,
         tls=None if tls is None else Tls(tls["CA"], tls.get("CERTIFICATE"), tls.get("KEY")),
         client="tallymq-python-django",

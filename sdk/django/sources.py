@@ -13,9 +13,9 @@ from tallymq.databases.stack import Stack
 def source_of_alias(alias: str) -> Source:
     """Return an alias's connection source: the thread's connection for handlers, and a private one for checks."""
 
-    def give_back(stack: Stack, connection: BaseDatabaseWrapper) -> None:
+    def give_back(adapter: Stack, connection: BaseDatabaseWrapper) -> None:
         if connection is not connections[alias]:
-            stack.close(connection)
+            adapter.close(connection)
         else:
             _release_connections()
 
@@ -38,7 +38,9 @@ def _release_connections() -> None:
 
 def _connection_beside(alias: str) -> BaseDatabaseWrapper:
     """Return a private connection outside the pool, which the transactions that wait for it may have exhausted."""
-    told = connections.settings[alias]
-    options = {name: value for name, value in told["OPTIONS"].items() if name != "pool"}
-    made: BaseDatabaseWrapper = load_backend(told["ENGINE"]).DatabaseWrapper({**told, "OPTIONS": options}, alias)
-    return made
+    config = connections.settings[alias]
+    options = {name: value for name, value in config["OPTIONS"].items() if name != "pool"}
+    connection: BaseDatabaseWrapper = load_backend(config["ENGINE"]).DatabaseWrapper(
+        {**config, "OPTIONS": options}, alias
+    )
+    return connection

@@ -28,7 +28,7 @@ from tallymq._transactions import flows
 from tallymq._transactions.flows import Ask, Flow, Work
 from tallymq._transactions.outbox import Deferred
 from tallymq.databases import outbox, status, steps
-from tallymq.databases.stack import drive, stack_of
+from tallymq.databases.stack import adapter_of, drive
 from tallymq.databases.undone import undone
 from tallymq.django.client import alias, tally
 from tallymq.django.undone import Stored, is_undone
@@ -69,7 +69,7 @@ class _Block:
     sent: Sent
 
 
-class _Noted:
+class _Queued:
     """A message of our outermost block. It is kept as an on_commit callback and removed before COMMIT."""
 
     def __init__(self, sent: Outgoing, timeout_s: float) -> None:
@@ -87,10 +87,10 @@ class _Committed:
         self._client = client
         self._work = work
         self._sent = sent
-        self.told = False
+        self.was_called = False
 
     def __call__(self) -> None:
-        self.told = True
+        self.was_called = True
         self._sent.delivery_path = self._work.delivery_path
         self._client._drive(flows.committed(self._work))
 
@@ -101,11 +101,11 @@ class _Written(Stored):
     If its savepoint rolls back, Django discards the callback. That releases the claim, and the check decides.
     """
 
-    def __init__(self, client: Tally, work: Work, claim: Claim | None = None, told: str = "") -> None:
+    def __init__(self, client: Tally, work: Work, claim: Claim | None = None, xact_header: str = "") -> None:
         self._client = client
         self._work = work
         self._claim = claim
-        self._told = told
+        self._xact_header = xact_header
         """The PostgreSQL transaction id, when checks use pg_xact_status."""
         self.is_in_outbox = claim is None
 
@@ -124,16 +124,16 @@ class _Written(Stored):
         if connection.in_atomic_block:
             # Only tests run the callbacks before the block ends, and they expect the effect of a commit.
             return True
-        stack = self._work.stack
+        adapter = self._work.adapter
         looks = [
-            steps.committed(stack.dialect, [identity]),
+            steps.committed(adapter.dialect, [identity]),
             # Proxies send a locking read to the primary. It comes second because it writes and may wait.
-            steps.committed(stack.dialect, [identity], locking=True),
+            steps.committed(adapter.dialect, [identity], locking=True),
         ]
-        if self._told:
-            looks = [status.statuses({identity: self._told})]
+        if self._xact_header:
+            looks = [status.statuses({identity: self._xact_header})]
         try:
-            if any(drive(stack, connection, look).get(identity) for look in looks):
+            if any(drive(adapter, connection, look).get(identity) for look in looks):
                 return True
             log.warning("Transaction %s did not commit in the database, though Django says so", identity)
         except Exception as error:  # noqa: BLE001 - after any driver error the check decides
@@ -183,26 +183,26 @@ class Atomic(ContextDecorator):
         block = _blocks(connection).pop()
         commits = block.outermost and kind is None
         if commits and not connection.needs_rollback and not connection.closed_in_transaction:
-            noted = [each for _savepoints, each, *_ in connection.run_on_commit if isinstance(each, _Noted)]
-            if noted:
-                _commit(connection, block, noted)
+            queued = [each for _savepoints, each, *_ in connection.run_on_commit if isinstance(each, _Queued)]
+            if queued:
+                _commit(connection, block, queued)
                 return
         block.inner.__exit__(kind, error, trace)
 
 
 def _work(client: Tally, connection: BaseDatabaseWrapper, timeout_s: float) -> Work:
-    return Work(stack_of(connection), connection, timeout_s, client.by_status)
+    return Work(adapter_of(connection), connection, timeout_s, client.by_status)
 
 
-def _commit(connection: BaseDatabaseWrapper, block: _Block, noted: list[_Noted]) -> None:
+def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued]) -> None:
     """Store the half messages, write the markers, and let Django commit."""
     client = tally()
-    work = _work(client, connection, min(each.timeout_s for each in noted))
-    work.outgoing.extend(each.sent for each in noted)
+    work = _work(client, connection, min(each.timeout_s for each in queued))
+    work.outgoing.extend(each.sent for each in queued)
     committed = _Committed(client, work, block.sent)
     try:
         client._drive(flows.store(work))
-        others = [each for each in connection.run_on_commit if not isinstance(each[1], _Noted)]
+        others = [each for each in connection.run_on_commit if not isinstance(each[1], _Queued)]
         # Run first: an application callback that raises stops those after it.
         connection.run_on_commit[:] = [(set(), committed, True), *others]
     except BaseException as error:
@@ -211,8 +211,8 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, noted: list[_Noted])
     try:
         block.inner.__exit__(None, None, None)
     except BaseException as error:
-        if not committed.told:
-            client._drive((flows.left_to_check if work.stack.is_ambiguous(error) else flows.rolled_back)(work))
+        if not committed.was_called:
+            client._drive((flows.left_to_check if work.adapter.is_ambiguous(error) else flows.rolled_back)(work))
         raise
 
 
@@ -288,7 +288,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
     sent = outgoing(topic, body, compression=client.settings.compression, encoder=client.settings.encoder, **options)
     blocks = _blocks(connection)
     if blocks and blocks[0].outermost:
-        transaction.on_commit(_Noted(sent, client._timeout(timeout_s)), using=connection.alias, robust=True)
+        transaction.on_commit(_Queued(sent, client._timeout(timeout_s)), using=connection.alias, robust=True)
     else:
         _store_now(client, connection, sent, client._timeout(timeout_s))
 
@@ -306,7 +306,7 @@ def _need_no_other_block(connection: BaseDatabaseWrapper) -> None:
 
 
 def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float) -> None:
-    work, claim, told = _work(client, connection, timeout_s), Claim(), ""
+    work, claim, xact_header = _work(client, connection, timeout_s), Claim(), ""
     if any(isinstance(each, _Written) and each.is_in_outbox for _savepoints, each, *_ in connection.run_on_commit):
         # An earlier message is in the outbox, uncommitted, so the per-key order check cannot see it. Follow it.
         _defer(client, connection, sent)
@@ -318,9 +318,9 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
                 "transaction.atomic(): it may be rolled back alone, and PostgreSQL tells the outcome of the whole.",
                 hint="Let tallymq.django.atomic() be the outermost block, or publish outside of the inner one.",
             )
-        status.need_postgresql(work.stack.dialect)
-        told = drive(work.stack, connection, status.current())
-        sent = with_header(sent, PG_XACT_HEADER, told)
+        status.need_postgresql(work.adapter.dialect)
+        xact_header = drive(work.adapter, connection, status.current())
+        sent = with_header(sent, PG_XACT_HEADER, xact_header)
     try:
         work.opened[0] = client._drive(_prepared(sent, work.timeout_s, claim))
     except Deferred:
@@ -328,11 +328,11 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
         return
     try:
         if not client.by_status:
-            drive(work.stack, connection, steps.write_markers([work.opened[0].id]))
+            drive(work.adapter, connection, steps.write_markers([work.opened[0].id]))
     except BaseException:
         client._drive(flows.rolled_back(work))
         raise
-    transaction.on_commit(_Written(client, work, claim, told), using=connection.alias, robust=True)
+    transaction.on_commit(_Written(client, work, claim, xact_header), using=connection.alias, robust=True)
 
 
 def _is_in_savepoint(connection: BaseDatabaseWrapper) -> bool:
@@ -347,5 +347,5 @@ def _blocks_of_program(connection: BaseDatabaseWrapper) -> list[Any]:
 
 def _defer(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing) -> None:
     work = _work(client, connection, client.settings.timeout_s)
-    drive(work.stack, connection, outbox.defer(client.settings.group, [numbered(sent)]))
+    drive(work.adapter, connection, outbox.defer(client.settings.group, [numbered(sent)]))
     transaction.on_commit(_Written(client, work), using=connection.alias, robust=True)

@@ -217,7 +217,7 @@ class Broker:
             await asyncio.sleep(LOOK_S)
 
     def _busy(self, timeout_s: float) -> str:
-        with self._core.turn():
+        with self._core.locked():
             asked, leased = self._core.checks.asked, self._core.consumers.leased()
         return f"Not idle after {timeout_s:g} s: {asked} checks unanswered, {leased} messages not acknowledged."
 
@@ -268,7 +268,7 @@ class Broker:
         self._arm(faults.TWICE, (faults.TWICE,), times)
 
     def _arm(self, what: str, allowed: tuple[str, ...], times: int) -> None:
-        with self._core.turn():
+        with self._core.locked():
             self._core.state.faults.arm(what, allowed, times)
 
     @contextmanager
@@ -297,20 +297,20 @@ class Broker:
             The messages by queue and offset, with an `attempt` of 0. Empty for an unknown topic.
         """
         found: list[Message] = []
-        with self._core.turn():
+        with self._core.locked():
             for queue in range(self._core.state.queue_count(topic)):
                 offset = 0
                 while pieces := lookup.browse(self._core.state.shard.view, topic, queue, offset, PAGE):
                     offset = pieces[-1].first_offset + pieces[-1].count
-                    for piece in pieces:
-                        found += _messages(words.delivery(piece, self._core.state.shard.read(piece.reference)))
+                    for run in pieces:
+                        found += _messages(words.delivery(run, self._core.state.shard.read(run.reference)))
         return found
 
     def transactions(self) -> list[KnownTransaction]:
         """Return all known transactions, oldest first. Each is forgotten an hour after its decision."""
         found: list[KnownTransaction] = []
         after = (0, 0)
-        with self._core.turn():
+        with self._core.locked():
             while page := lookup.halves(self._core.state.shard.view, after, False, PAGE):
                 after = (page[-1].index, page[-1].batch)
                 for half in page:
@@ -334,7 +334,7 @@ class Broker:
         """
         found: list[DeadLetter] = []
         view = self._core.state.shard.view
-        with self._core.turn():
+        with self._core.locked():
             for queue in range(self._core.state.queue_count(topic)):
                 after = -1
                 while letters := lookup.dead_letters(view, group, topic, queue, after, PAGE):

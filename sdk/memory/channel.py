@@ -13,7 +13,7 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._transport.channel import Channels, NodeChannel, OpenStream, Reply
 from tallymq.exceptions import SimulatedCrash
 from tallymq.memory.core import Core
-from tallymq.memory.streams import Line, Party
+from tallymq.memory.streams import ReplyQueue, StreamHandler
 
 QUIET_MS_MAX = 3_600_000
 
@@ -21,10 +21,10 @@ QUIET_MS_MAX = 3_600_000
 class MemoryStream(OpenStream[Reply]):
     """A stream without a connection."""
 
-    def __init__(self, core: Core, party: Party, line: Line, reply_type: type[Reply]) -> None:
+    def __init__(self, core: Core, handler: StreamHandler, replies: ReplyQueue, reply_type: type[Reply]) -> None:
         self._core = core
-        self._party = party
-        self._line = line
+        self._party = handler
+        self._replies = replies
         self._reply_type = reply_type
 
     async def write(self, message: bytes | Protobuf) -> None:
@@ -34,11 +34,11 @@ class MemoryStream(OpenStream[Reply]):
     async def end(self) -> None:
         """Close the stream. Replies that are already queued can still be read."""
         self._core.leave(self._party)
-        self._line.end()
+        self._replies.end()
 
     async def read(self) -> Reply | None:
         """Return the next message, None at the end. Raises TallyError, or one of BROKEN."""
-        raw = await self._line.next()
+        raw = await self._replies.next()
         return None if raw is None else self._reply_type.FromString(raw)
 
 
@@ -47,7 +47,7 @@ class MemoryChannel(NodeChannel):
 
     def __init__(self, core: Core) -> None:
         self.address = core.address
-        self.parties: set[Party] = set()
+        self.handlers: set[StreamHandler] = set()
         """The open streams."""
         self._core = core
 
@@ -59,14 +59,14 @@ class MemoryChannel(NodeChannel):
     @asynccontextmanager
     async def stream(self, path: str, reply_type: type[Reply]) -> AsyncIterator[OpenStream[Reply]]:
         """Open a stream for the duration of the block. Raises one of BROKEN."""
-        line = Line()
-        party = self._core.join(path, line)
-        self.parties.add(party)
+        replies = ReplyQueue()
+        handler = self._core.join(path, replies)
+        self.handlers.add(handler)
         try:
-            yield MemoryStream(self._core, party, line, reply_type)
+            yield MemoryStream(self._core, handler, replies, reply_type)
         finally:
-            self.parties.discard(party)
-            self._core.leave(party)
+            self.handlers.discard(handler)
+            self._core.leave(handler)
 
     def close(self) -> None:
         """Do nothing: each stream is closed by its user."""
@@ -102,7 +102,7 @@ class MemoryChannels(Channels):
             # The client was never closed, but can no longer run.
             return True
         try:
-            return self._is_settled(sum(self._core.is_listening(party) for party in list(self._channel.parties)))
+            return self._is_settled(sum(self._core.is_listening(handler) for handler in list(self._channel.handlers)))
         except RuntimeError:
             # A collection changed during iteration, so the client is busy.
             return False
@@ -113,7 +113,7 @@ class MemoryChannels(Channels):
             raise SimulatedCrash(f"The program crashed here: {step}.")
 
     @property
-    def is_mine(self) -> bool:
+    def is_current_loop(self) -> bool:
         """Whether the caller runs on this client's event loop, which must not block."""
         return threading.get_ident() == self._thread and not self._loop.is_closed()
 
@@ -125,7 +125,7 @@ class MemoryChannels(Channels):
     def _set(self, delay_ms: int) -> None:
         self._cancel()
         if not self._is_closed:
-            self._timer = self._loop.call_later(delay_ms / 1_000, self._core.look_at_timers)
+            self._timer = self._loop.call_later(delay_ms / 1_000, self._core.run_timers)
 
     def _cancel(self) -> None:
         if self._timer is not None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from tallymq.memory import words
 from tallymq.memory.state import State
-from tallymq.memory.streams import Line
+from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.txn.messages.check_backoff import back_off_ms, unknown_wait_ms
 from tallymq.txn.model.answers import HalfInfo
@@ -21,7 +21,7 @@ from tallymq.txn.queries import lookup
 AT_ONCE = 256
 BUDGET = 128
 """The most unanswered checks per session."""
-NO_ROOM_WAIT_MS = 1_000
+BUSY_WAIT_MS = 1_000
 NO_JITTER = 1.0
 INSTANCES_MAX = 10_000
 
@@ -40,10 +40,10 @@ class _Asked:
 class Session:
     """One producer's check session."""
 
-    def __init__(self, state: State, checks: Checks, line: Line) -> None:
+    def __init__(self, state: State, checks: Checks, replies: ReplyQueue) -> None:
         self._state = state
         self._checks = checks
-        self._line = line
+        self._replies = replies
         self._number = 0
         self._open: dict[int, _Asked] = {}
         self.hello: messaging_pb2.SessionHello | None = None
@@ -79,7 +79,7 @@ class Session:
         request = messaging_pb2.SessionRequest.FromString(raw)
         if request.HasField("hello"):
             self.hello = request.hello
-            self._line.say(
+            self._replies.send(
                 frames_pb2.SessionReply(
                     welcome=messaging_pb2.SessionWelcome(node=self._state.node, cluster=self._state.node)
                 )
@@ -105,7 +105,7 @@ class Session:
             half.index, half.batch, half.instance, half.sequence, half.transactions_in_doubt
         )
         body = self._state.shard.read(half.reference) if self.hello.wants_records else None
-        self._line.say(frames_pb2.SessionReply(check=words.check(self._number, half, body)))
+        self._replies.send(frames_pb2.SessionReply(check=words.check(self._number, half, body)))
 
     def _answered(self, asked: _Asked, commit: int, roll_back: int) -> None:
         assert self.hello is not None
@@ -177,7 +177,7 @@ class Checks:
             candidates = [session for session in self._sessions if session.is_of(half.producer_group)]
         ready = [session for session in candidates if session.asked < BUDGET]
         if candidates and not ready:
-            return CheckSent(half.index, half.batch, now_ms + NO_ROOM_WAIT_MS, counted=False)
+            return CheckSent(half.index, half.batch, now_ms + BUSY_WAIT_MS, counted=False)
         who = half.asked if ready else ""
         if ready and not any(session.is_asked(half) for session in candidates):
             ready[0].ask(half)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.memory import groups, words
 from tallymq.memory.state import State
-from tallymq.memory.streams import Line
+from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.txn.model.commands import Lease
 from tallymq.txn.model.outcomes import Leased
@@ -18,10 +18,10 @@ RECORDS_DEFAULT = 1_024
 class Subscription:
     """One consumer's stream and its credit."""
 
-    def __init__(self, state: State, consumers: Consumers, line: Line) -> None:
+    def __init__(self, state: State, consumers: Consumers, replies: ReplyQueue) -> None:
         self._state = state
         self._consumers = consumers
-        self._line = line
+        self._replies = replies
         self._records = 0
         self._bytes = 0
         self._had_credit = False
@@ -74,11 +74,11 @@ class Subscription:
             result = self._state.apply(command)
             if not isinstance(result, Leased) or not result.pieces:
                 return
-            for piece in result.pieces:
-                delivery = words.delivery(piece, self._state.shard.read(piece.reference), result.ordered_by_key)
+            for run in result.pieces:
+                delivery = words.delivery(run, self._state.shard.read(run.reference), result.ordered_by_key)
                 self._records -= delivery.count
                 self._bytes -= len(delivery.records)
-                self._line.say(frames_pb2.SubscribeReply(delivery=delivery))
+                self._replies.send(frames_pb2.SubscribeReply(delivery=delivery))
 
 
 class Consumers:
@@ -95,9 +95,9 @@ class Consumers:
 
     def leave(self, subscription: Subscription) -> None:
         """Remove a subscription."""
-        for those in self._by_topic.values():
-            if subscription in those:
-                those.remove(subscription)
+        for subscriptions in self._by_topic.values():
+            if subscription in subscriptions:
+                subscriptions.remove(subscription)
 
     def end_all(self, topic: str) -> None:
         """End the subscriptions of a topic that was deleted."""
@@ -108,19 +108,19 @@ class Consumers:
         """Lease the messages of the woken topics to the subscriptions that have credit."""
         while self._state.woken:
             topic = self._state.woken.pop()
-            those = self._by_topic.get(topic, [])
+            subscriptions = self._by_topic.get(topic, [])
             for queue in range(self._state.queue_count(topic)):
                 # Rotate, so that a different subscription goes first for each queue.
-                those[:] = those[1:] + those[:1]
-                for subscription in list(those):
+                subscriptions[:] = subscriptions[1:] + subscriptions[:1]
+                for subscription in list(subscriptions):
                     subscription.lease_from(queue)
 
     def leased(self) -> int:
         """Return the number of leased messages in groups that have a subscriber."""
         places = {
             (each.start.consumer_group, each.start.topic)
-            for those in self._by_topic.values()
-            for each in those
+            for subscriptions in self._by_topic.values()
+            for each in subscriptions
             if each.start is not None
         }
         return sum(self._leased(group, topic) for group, topic in places)

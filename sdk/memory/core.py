@@ -21,9 +21,9 @@ from tallymq.memory import groups, joint, words
 from tallymq.memory.checks import Checks, Session
 from tallymq.memory.consumers import Consumers, Subscription
 from tallymq.memory.leases import acknowledge, extend, negative_acknowledge, release
-from tallymq.memory.produce import Producing
+from tallymq.memory.produce import ProduceStream
 from tallymq.memory.state import State
-from tallymq.memory.streams import Line, Party
+from tallymq.memory.streams import ReplyQueue, StreamHandler
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.txn.model.commands import (
     ConfirmDelete,
@@ -49,7 +49,7 @@ class Client(Protocol):
     """A connected client. Its event loop runs the broker's timers."""
 
     @property
-    def is_mine(self) -> bool:
+    def is_current_loop(self) -> bool:
         """Whether the caller runs on this client's event loop."""
 
     def is_settled(self) -> bool:
@@ -84,7 +84,7 @@ class Core:
         self.checks = Checks(self.state)
 
     @contextlib.contextmanager
-    def turn(self) -> Iterator[None]:
+    def locked(self) -> Iterator[None]:
         """Hold the lock for the block, then run all that is due. Raises ConfigurationError in a forked child."""
         if os.getpid() != self._pid:
             raise ConfigurationError(
@@ -94,10 +94,10 @@ class Core:
             try:
                 yield
             finally:
-                self._follow()
+                self._run_due()
 
-    def _follow(self) -> None:
-        while self._expire() or joint.carry(self.state) or self.checks.ask_due():
+    def _run_due(self) -> None:
+        while self._expire() or joint.resolve(self.state) or self.checks.ask_due():
             pass
         self.consumers.deliver()
         view = self.state.shard.view
@@ -119,28 +119,28 @@ class Core:
         # One millisecond late, so that the timer is certainly due.
         client.wake_in(max(0, self.state.armed_ms - self.state.now_ms) + 1)
 
-    def look_at_timers(self) -> None:
+    def run_timers(self) -> None:
         """Run what is due. A client's loop calls this when its timer fires."""
-        with self.turn():
+        with self.locked():
             self.state.armed_ms = 0
 
     def advance(self, seconds: float) -> None:
         """Advance the clock and run all that becomes due."""
-        with self.turn():
+        with self.locked():
             self.state.skip_ms(round(seconds * 1_000))
 
     # Clients and their streams.
 
     def attach(self, client: Client) -> None:
         """Add a client."""
-        with self.turn():
+        with self.locked():
             self._clients.append(client)
             if self.state.armed_ms:
                 self._wake(client)
 
     def detach(self, client: Client) -> None:
         """Remove a client. The remaining clients run the timers."""
-        with self.turn():
+        with self.locked():
             self._clients.remove(client)
 
     def crashes_after(self, step: str) -> bool:
@@ -148,34 +148,34 @@ class Core:
         with self._lock:
             return self.state.faults.take(step)
 
-    def join(self, path: str, line: Line) -> Party:
+    def join(self, path: str, replies: ReplyQueue) -> StreamHandler:
         """Open a stream. Raises ConnectionRefusedError while the broker is unreachable."""
-        with self.turn():
+        with self.locked():
             if not self._reachable:
                 raise ConnectionRefusedError("the broker in memory is out of reach, as the test asked")
-            party = _PARTIES[path](self, line)
-            self.state.streams[party] = line
-            return party
+            handler = _HANDLERS[path](self, replies)
+            self.state.streams[handler] = replies
+            return handler
 
-    def received(self, party: Party, raw: bytes) -> None:
+    def received(self, handler: StreamHandler, raw: bytes) -> None:
         """Pass a client's message to its stream's handler."""
-        with self.turn():
-            if party in self.state.streams:
-                party.received(raw)
+        with self.locked():
+            if handler in self.state.streams:
+                handler.received(raw)
 
-    def leave(self, party: Party) -> None:
+    def leave(self, handler: StreamHandler) -> None:
         """Close a stream. Idempotent."""
-        with self.turn():
-            if self.state.streams.pop(party, None) is not None:
-                party.left()
+        with self.locked():
+            if self.state.streams.pop(handler, None) is not None:
+                handler.left()
 
     def set_reachable(self, *, reachable: bool) -> None:
         """Break all connections and refuse new ones, or accept them again."""
-        with self.turn():
+        with self.locked():
             self._reachable = reachable
             if not reachable:
-                for party in list(self.state.streams):
-                    self.state.break_off(party)
+                for handler in list(self.state.streams):
+                    self.state.disconnect(handler)
 
     def is_idle(self) -> bool:
         """Return whether no work is in progress, apart from timers."""
@@ -190,22 +190,22 @@ class Core:
         with self._lock:
             return bool(self.checks.asked or self.consumers.leased())
 
-    def is_listening(self, party: Party) -> bool:
+    def is_listening(self, handler: StreamHandler) -> bool:
         """Return whether checks or messages can be sent on this stream."""
         with self._lock:
-            return party in self.state.streams and party.is_open and not isinstance(party, Producing)
+            return handler in self.state.streams and handler.is_open and not isinstance(handler, ProduceStream)
 
     def is_own_loop(self) -> bool:
         """Return whether the caller runs on a client's event loop, where blocking would deadlock."""
         with self._lock:
-            return any(client.is_mine for client in self._clients)
+            return any(client.is_current_loop for client in self._clients)
 
     # Topics.
 
     def create_topic(self, name: str, queues: int, *, ordered_by_key: bool = False) -> None:
         """Create a topic, unless an identical one exists. Raises IllegalName or TopicExists."""
         check_name(name, "Topic")
-        with self.turn():
+        with self.locked():
             shards = (self.state.shard.number,) * queues
             made = self.state.apply(CreateTopic(name, shards, KEPT_MS, 0, ordered_by_key))
             if not isinstance(made, TopicMade):
@@ -216,7 +216,7 @@ class Core:
 
     def delete_topic(self, name: str) -> None:
         """Delete a topic and end its subscriptions. Raises UnknownTopic, TallyError (TOPIC_IN_DOUBT)."""
-        with self.turn():
+        with self.locked():
             topic = lookup.topic(self.state.shard.view, name)
             if topic is None:
                 raise refusal_error("UNKNOWN_TOPIC")
@@ -239,7 +239,7 @@ class Core:
 
     def answer(self, path: str, raw: bytes) -> Protobuf:
         """Answer a call. Raises TallyError."""
-        with self.turn():
+        with self.locked():
             if not self._reachable:
                 raise Unavailable("The broker in memory is out of reach, as the test asked.")
             return _route(self, raw) if path == MESSAGING + "Route" else _CALLS[path](self.state, raw)
@@ -274,10 +274,10 @@ def _get_transaction(state: State, raw: bytes) -> admin_pb2.GetTransactionReply:
     return admin_pb2.GetTransactionReply(transaction=words.transaction(*found, identity))
 
 
-_PARTIES: dict[str, Callable[[Core, Line], Party]] = {
-    MESSAGING + "Produce": lambda core, line: Producing(core.state, line),
-    MESSAGING + "Session": lambda core, line: Session(core.state, core.checks, line),
-    MESSAGING + "Subscribe": lambda core, line: Subscription(core.state, core.consumers, line),
+_HANDLERS: dict[str, Callable[[Core, ReplyQueue], StreamHandler]] = {
+    MESSAGING + "Produce": lambda core, replies: ProduceStream(core.state, replies),
+    MESSAGING + "Session": lambda core, replies: Session(core.state, core.checks, replies),
+    MESSAGING + "Subscribe": lambda core, replies: Subscription(core.state, core.consumers, replies),
 }
 _CALLS: dict[str, Callable[[State, bytes], Protobuf]] = {
     MESSAGING + "Acknowledge": acknowledge,

@@ -15,10 +15,10 @@ NO_JITTER = 1.0
 
 def next_ms(state: State) -> int:
     """Return when a participant next inquires about its coordinator, or 0 if none is waiting."""
-    return min((line.next_ms for line in cross_shard.inquiry_lines(state.shard.view)), default=0)
+    return min((queue.next_ms for queue in cross_shard.inquiry_lines(state.shard.view)), default=0)
 
 
-def carry(state: State) -> bool:
+def resolve(state: State) -> bool:
     """Send decisions to participants and answer their inquiries. Return whether anything was due."""
     page = cross_shard.tellings(state.shard.view, words.SHARD, words.SHARD, PARTS_MAX)
     if page:

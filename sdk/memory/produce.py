@@ -5,19 +5,19 @@ from __future__ import annotations
 from tallymq.exceptions import TallyError
 from tallymq.memory import words
 from tallymq.memory.state import State
-from tallymq.memory.streams import Line
+from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.txn.model.outcomes import Result
 
 
-class Producing:
+class ProduceStream:
     """One client's stream of frames."""
 
     is_open = True
 
-    def __init__(self, state: State, line: Line) -> None:
+    def __init__(self, state: State, replies: ReplyQueue) -> None:
         self._state = state
-        self._line = line
+        self._replies = replies
 
     def received(self, raw: bytes) -> None:
         """Apply a frame and reply, unless a test has armed a lost reply."""
@@ -29,9 +29,9 @@ class Producing:
         except TallyError as error:
             reply = messaging_pb2.ProduceReply(correlation=request.correlation, refusal=words.refusal_of(error))
         if self._state.faults.take(_kind(request)):
-            self._state.break_off(self)
+            self._state.disconnect(self)
             return
-        self._line.say(reply)
+        self._replies.send(reply)
 
     def left(self) -> None:
         """Do nothing: a produce stream has no state."""

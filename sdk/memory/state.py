@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from tallymq.memory.faults import Faults
 from tallymq.memory.shard import Shard
-from tallymq.memory.streams import Line, Party
+from tallymq.memory.streams import ReplyQueue, StreamHandler
 from tallymq.proto import messaging_pb2
 from tallymq.txn.model.commands import Command
 from tallymq.txn.model.outcomes import Result
@@ -25,7 +25,7 @@ class State:
         self.orphan_after_ms = orphan_after_ms
         self.shard = Shard(bytes_max)
         self.faults = Faults()
-        self.streams: dict[Party, Line] = {}
+        self.streams: dict[StreamHandler, ReplyQueue] = {}
         self.woken: set[str] = set()
         """Topics that have new messages or new consumer credit."""
         self.armed_ms = 0
@@ -64,13 +64,13 @@ class State:
         """Return whether a queue has messages for the consumer's group."""
         return lookup.has_something(self.shard.view, start.consumer_group, start.topic, queue, self.now_ms)
 
-    def fail_stream(self, party: Party, error: BaseException) -> None:
+    def fail_stream(self, handler: StreamHandler, error: BaseException) -> None:
         """End a stream with an error, unless it has ended already."""
-        line = self.streams.pop(party, None)
-        if line is not None:
-            party.left()
-            line.fail(error)
+        replies = self.streams.pop(handler, None)
+        if replies is not None:
+            handler.left()
+            replies.fail(error)
 
-    def break_off(self, party: Party) -> None:
+    def disconnect(self, handler: StreamHandler) -> None:
         """Simulate the loss of a stream's connection."""
-        self.fail_stream(party, ConnectionResetError("the broker in memory lost the connection, as the test asked"))
+        self.fail_stream(handler, ConnectionResetError("the broker in memory lost the connection, as the test asked"))

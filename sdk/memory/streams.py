@@ -10,7 +10,7 @@ from typing import Protocol
 from google.protobuf.message import Message as Protobuf
 
 
-class Party(Protocol):
+class StreamHandler(Protocol):
     """The broker's handler of one open stream."""
 
     def received(self, raw: bytes) -> None:
@@ -24,7 +24,7 @@ class Party(Protocol):
         """Whether the stream has completed its opening exchange."""
 
 
-class Line:
+class ReplyQueue:
     """Carries the broker's replies to one stream's event loop. Windows and credit bound its size, as on a network."""
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class Line:
         self._thread = threading.get_ident()
         self._waiting: asyncio.Queue[bytes | BaseException | None] = asyncio.Queue()
 
-    def say(self, message: Protobuf) -> None:
+    def send(self, message: Protobuf) -> None:
         """Send a message, from any thread."""
         self._put(message.SerializeToString())
 

@@ -191,28 +191,28 @@ def produce_reply(correlation: int, result: Result, time_ms: int) -> messaging_p
     return reply
 
 
-def delivery(piece: LeasedPiece, body: bytes, ordered_by_key: bool = False) -> frames_pb2.Delivery:
+def delivery(run: LeasedPiece, body: bytes, ordered_by_key: bool = False) -> frames_pb2.Delivery:
     """Return the delivery of a leased or browsed range, with only that range's records."""
-    records, crc32c = visible(body, piece.reference.crc32c, piece.reference.count, piece.selected)
-    positions = positions_of(piece.selected)
+    records, crc32c = visible(body, run.reference.crc32c, run.reference.count, run.selected)
+    positions = positions_of(run.selected)
     return frames_pb2.Delivery(
-        topic=piece.topic,
-        queue=piece.queue,
-        first_offset=piece.first_offset,
-        count=piece.count,
-        attempt=piece.attempt,
-        lease=piece.lease,
-        lease_until_ms=piece.lease_until_ms,
-        instance=piece.instance,
-        sequence=piece.sequence,
-        positions=[] if are_consecutive(piece.selected) else [piece.first_position + each for each in positions],
-        first_position=piece.first_position + positions[0],
-        visible_time_ms=piece.visible_ms,
+        topic=run.topic,
+        queue=run.queue,
+        first_offset=run.first_offset,
+        count=run.count,
+        attempt=run.attempt,
+        lease=run.lease,
+        lease_until_ms=run.lease_until_ms,
+        instance=run.instance,
+        sequence=run.sequence,
+        positions=[] if are_consecutive(run.selected) else [run.first_position + each for each in positions],
+        first_position=run.first_position + positions[0],
+        visible_time_ms=run.visible_ms,
         crc32c=crc32c,
         records=records,
         ordered_by_key=ordered_by_key,
-        suspect=piece.suspect,
-        refundable=piece.refundable,
+        suspect=run.suspect,
+        refundable=run.refundable,
     )
 
 

@@ -49,12 +49,12 @@ async def test_a_leader_whose_time_is_not_that_of_the_node_asked_corrects_the_cl
     async with running(tmp_path, instant=True) as node:
         await node.create_topic(queue_count=1)
         node.host.now_ms = lambda: now_ms() + wrong_s * 1_000
-        told = ServiceClock.told
+        told = ServiceClock.reported
 
         def told_wrong(self: ServiceClock, time_ms: int, *, by_leader: bool) -> None:
             told(self, time_ms if by_leader else now_ms(), by_leader=by_leader)
 
-        monkeypatch.setattr(ServiceClock, "told", told_wrong)
+        monkeypatch.setattr(ServiceClock, "reported", told_wrong)
         async with AsyncTally(f"tally://{node.node.address}", group="bank-a") as tally:
             for body in (b"a", b"b"):
                 await tally.publish("transfers", body)
@@ -62,15 +62,15 @@ async def test_a_leader_whose_time_is_not_that_of_the_node_asked_corrects_the_cl
 
 
 def test_a_leader_is_believed_before_other_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tallymq._transport.clock._steady_ms", lambda: 1_000)
+    monkeypatch.setattr("tallymq._transport.clock._monotonic_ms", lambda: 1_000)
     clock = ServiceClock()
-    clock.told(0, by_leader=False)
+    clock.reported(0, by_leader=False)
     assert abs(clock.deadline_ms(clock.ahead_ms, 0) - now_ms()) < 60_000
-    clock.told(5_000, by_leader=False)
+    clock.reported(5_000, by_leader=False)
     before = clock.ahead_ms
     assert clock.deadline_ms(before, 2) == 7_000
     assert not clock.differs(before)
-    clock.told(9_000, by_leader=True)
+    clock.reported(9_000, by_leader=True)
     assert clock.differs(before)
-    clock.told(3_000, by_leader=False)
+    clock.reported(3_000, by_leader=False)
     assert clock.deadline_ms(clock.ahead_ms, 0) == 9_000

@@ -84,9 +84,9 @@ def test_those_that_are_forgotten_have_others_in_their_places_and_end_when_they_
             hanging = threads.submit(hang)
             assert started.acquire(timeout=60)
             assert not hanging.cancel()
-        assert (threads.hanging, threads.has_room) == (2, False)
+        assert (threads.hanging, threads.has_capacity) == (2, False)
         threads.forget_hanging()
-        assert (threads.hanging, threads.has_room) == (0, True)
+        assert (threads.hanging, threads.has_capacity) == (0, True)
     assert threads.submit(str, "run").result(60) == "run"
     finish.set()
     wait_for("no more threads than before", lambda: len(threads._threads) == 1)

@@ -15,7 +15,7 @@ import pytest
 from tallymq import ConfigurationError, Message, Reject, Retry, Tally
 from tallymq.databases import turns
 from tallymq.databases.schema import statements
-from tallymq.databases.stack import drive, stack_of
+from tallymq.databases.stack import adapter_of, drive
 from tallymq.memory import Broker
 from tests.sdk.conftest import Bank, ask, balance
 from tests.support.nodes import Cluster
@@ -200,7 +200,7 @@ def test_many_keys_together_wait_for_no_other_key() -> None:
         with one.cursor() as cursor:
             for sql in statements("mysql"):
                 cursor.execute(sql)
-        stack = stack_of(one)
+        stack = adapter_of(one)
 
         def take(connection: Any, token: int, *keys: int) -> list[turns.Turn]:
             return drive(stack, connection, turns.take("mysql", "g", "t", [turns.Turn(0, key, token) for key in keys]))

@@ -13,7 +13,7 @@ from tallymq._consume import inbox as _inbox
 from tallymq._consume.inbox import Inbox
 from tallymq.databases import steps, turns
 from tallymq.databases.sources import source_of
-from tallymq.databases.stack import drive, stack_of
+from tallymq.databases.stack import adapter_of, drive
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, delivered
 from tests.support.waiting import DEADLINE_S, wait_for
@@ -147,7 +147,7 @@ def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox):
     message = delivered(1, token=5)
     waiting = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'"
     with contextlib.closing(bank.connect()) as other, ThreadPoolExecutor(1) as thread:
-        stack = stack_of(other)
+        stack = adapter_of(other)
         # InnoDB aborts the transaction that has changed fewer rows.
         other.cursor().executemany("INSERT INTO account VALUES (%s, 0)", [(f"z{each}",) for each in range(20)])
         drive(stack, other, turns.take("mysql", "bank-b", "transfers", [turns.Turn(1, message.key_hash, 4)]))

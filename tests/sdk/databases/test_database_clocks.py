@@ -43,7 +43,10 @@ async def test_the_turn_of_an_outbox_is_neither_taken_early_nor_kept_for_long(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def claims(owner: str) -> bool:
-        return await checker.run(lambda dialect: outbox.claim(dialect, "bank", owner)) not in (None, outbox.ANOTHERS)
+        return await checker.run(lambda dialect: outbox.claim(dialect, "bank", owner)) not in (
+            None,
+            outbox.HELD_ELSEWHERE,
+        )
 
     stack, connection = begin(database)
     drive(stack, connection, outbox.defer("bank", [outgoing("t", b"")]))

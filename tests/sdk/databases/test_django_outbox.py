@@ -14,7 +14,7 @@ from tallymq._base.records import outgoing
 from tallymq._transactions.outbox import Outbox
 from tallymq.databases import outbox, steps
 from tallymq.databases.checker import Checker
-from tallymq.databases.stack import drive, stack_of
+from tallymq.databases.stack import adapter_of, drive
 from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
 from tests.sdk.outbox.test_checks import leave_unheard
 from tests.support.waiting import wait_for
@@ -59,7 +59,7 @@ def test_under_a_block_of_djangos_own_a_key_that_waits_is_not_overtaken(world: W
 
     connection = connections[world.alias]
     # Nobody ships for this group: so its row stays.
-    drive(stack_of(connection), connection, outbox.defer("others", [outgoing("transfers", "first", key="held")]))
+    drive(adapter_of(connection), connection, outbox.defer("others", [outgoing("transfers", "first", key="held")]))
     with transaction.atomic(using=world.alias):
         publish("transfers", "free", key="free")
         publish("transfers", "second", key="held")

@@ -13,7 +13,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq.databases import checker, schema, sources, steps
-from tallymq.databases.stack import drive, stack_of
+from tallymq.databases.stack import adapter_of, drive
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import Seen, client, put, spend
 from tests.sdk.transactions.test_markers import MARKERS
@@ -86,7 +86,7 @@ def test_when_too_many_hang_the_outbox_goes_on_as_soon_as_the_database_is_back(
 ) -> None:
     """A connection that was open when the database went away may hang for two hours after it is back."""
     monkeypatch.setattr(checker, "HANGING_MAX", 2)
-    monkeypatch.setattr(checker, "TRIAL_S", 0.1)
+    monkeypatch.setattr(checker, "RECOVERY_PROBE_S", 0.1)
     assert shipped(cluster, topic, hanging) == [1]
     assert hanging.hangs.is_set()
 
@@ -118,7 +118,7 @@ def test_a_transaction_of_the_clients_own_does_not_wait_for_a_backup_of_mysql_to
         cursor.execute("FLUSH TABLES WITH READ LOCK")
         own = sources.source_of(f"mysql://root@127.0.0.1:{mariadb.port}/bank").open_own()
         with contextlib.closing(own), pytest.raises(pymysql.OperationalError, match="Lock wait timeout"):
-            drive(stack_of(own), own, steps.fence("mysql", ["0" * 32]))
+            drive(adapter_of(own), own, steps.fence("mysql", ["0" * 32]))
 
 
 def test_a_check_does_not_wait_for_a_mysql_that_says_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

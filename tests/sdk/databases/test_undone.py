@@ -20,7 +20,7 @@ from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._consume.inbox import RolledBack
 from tallymq.databases import steps
 from tallymq.databases.sources import source_of
-from tallymq.databases.sqlite import SqliteStack
+from tallymq.databases.sqlite import SqliteAdapter
 from tallymq.databases.stack import drive
 from tallymq.memory import Broker
 from tests.sdk import adapters
@@ -186,7 +186,7 @@ async def test_another_consumers_claim_does_not_stand_for_one_that_was_rolled_ba
         # Its lease was lost meanwhile.
         with contextlib.closing(sqlite.connect()) as other, other:
             row = ("bank-b", message.id, message.topic, message.queue, message.offset)
-            drive(SqliteStack(), other, steps.claim("sqlite", [row], steps.now_ms() + 1_000))
+            drive(SqliteAdapter(), other, steps.claim("sqlite", [row], steps.now_ms() + 1_000))
 
     worker = Worker(
         ConsumerSpec("transfers", "bank-b", handler, None, 1, None, 30_000, True, source_of(sqlite.url())), 0

@@ -129,7 +129,7 @@ def test_time_goes_by_itself_too(place: Broker) -> None:
 class Listener:
     """A client of which only its loop's timer is of interest."""
 
-    is_mine = False
+    is_current_loop = False
 
     def __init__(self) -> None:
         self.delays_ms: list[int] = []

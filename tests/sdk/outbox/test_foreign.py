@@ -17,7 +17,7 @@ LEFT = "SELECT row_id, refusal FROM tallymq_outbox"
 
 @pytest.fixture(autouse=True)
 def short_rest(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay, "REST_S", 0.5)
+    monkeypatch.setattr(relay, "SKIP_S", 0.5)
 
 
 def name_as(path: object, transactions: list[tuple[str, int]]) -> None:

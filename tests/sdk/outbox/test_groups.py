@@ -6,7 +6,7 @@ from tallymq import Way
 from tallymq._base.records import outgoing
 from tallymq.databases import outbox
 from tallymq.databases.checker import Checker
-from tallymq.databases.stack import drive, stack_of
+from tallymq.databases.stack import adapter_of, drive
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, put, spend
 from tests.sdk.transactions.test_fence import Database, checker, database  # noqa: F401 - fixtures
@@ -33,7 +33,7 @@ def test_a_key_that_waits_in_the_outbox_of_another_group_is_not_overtaken(
 
 async def test_each_groups_turn_has_what_is_the_oldest_of_its_key(database: Database, checker: Checker) -> None:  # noqa: F811 - fixtures
     connection = database.connect()
-    stack = stack_of(connection)
+    stack = adapter_of(connection)
 
     def put_here(group: str, *keys: str) -> None:
         drive(stack, connection, outbox.defer(group, [outgoing("t", b"", key=key) for key in keys]))
@@ -70,7 +70,7 @@ async def test_a_page_behind_another_group_does_not_hide_what_comes_after_it(
     """Neither where all of the page is, nor where one row of it is free."""
     monkeypatch.setattr(outbox, "ROWS_MAX", page)
     connection = database.connect()
-    stack = stack_of(connection)
+    stack = adapter_of(connection)
     for group, keys in (("others", "x"), ("bank", "xxxyz")):
         drive(stack, connection, outbox.defer(group, [outgoing("t", b"", key=key) for key in keys]))
     stack.commit(connection)
@@ -82,7 +82,7 @@ async def test_a_page_behind_another_group_does_not_hide_what_comes_after_it(
 
 async def test_what_is_held_back_by_its_topic_does_not_hide_the_others(database: Database, checker: Checker) -> None:  # noqa: F811 - fixtures
     connection = database.connect()
-    stack = stack_of(connection)
+    stack = adapter_of(connection)
     drive(stack, connection, outbox.defer("bank", [outgoing(topic, b"") for topic in ("not-led", "led", "not-led")]))
     stack.commit(connection)
     connection.close()

@@ -18,7 +18,7 @@ from tallymq._transactions import relay as _relay
 from tallymq._transactions.outbox import Deferred
 from tallymq._transactions.relay import Relay
 from tallymq.databases import outbox, steps
-from tallymq.databases.aiosqlite import AiosqliteStack
+from tallymq.databases.aiosqlite import AiosqliteAdapter
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.sdk.conftest import Bank, ask
@@ -210,7 +210,7 @@ async def test_where_nothing_waits_it_is_looked_ever_more_rarely(bank: Bank, wai
             await asyncio.wait([relay._task])
             relay._idle_s, pauses = 0.0, []
             for _ in range(7):
-                assert not await relay.turn()
+                assert not await relay.step()
                 pauses.append(relay._idle_s)
     # None of its own: it is PAUSE_S then.
     assert pauses == ([0] * 7 if waits else [1, 2, 4, 8, 16, 30, 30])
@@ -224,9 +224,9 @@ async def test_what_a_client_writes_itself_is_shipped_however_rarely_it_looks(
     for name in ("PAUSE_S", "IDLE_S_MAX"):
         monkeypatch.setattr(_relay, name, 100 * WAIT_S)
 
-    commit = AiosqliteStack.commit
+    commit = AiosqliteAdapter.commit
 
-    async def commit_unheard(self: AiosqliteStack, connection: aiosqlite.Connection) -> None:
+    async def commit_unheard(self: AiosqliteAdapter, connection: aiosqlite.Connection) -> None:
         await commit(self, connection)
         raise ConnectionResetError
 
@@ -244,7 +244,7 @@ async def test_what_a_client_writes_itself_is_shipped_however_rarely_it_looks(
             await until(lambda: relay._idle_s, "a look")
             monkeypatch.setattr(outbox, "is_waiting", is_waiting)
             if not answered:
-                monkeypatch.setattr(AiosqliteStack, "commit", commit_unheard)
+                monkeypatch.setattr(AiosqliteAdapter, "commit", commit_unheard)
             with nullcontext() if answered else pytest.raises(ConnectionResetError):
                 async with aiosqlite.connect(path) as connection, tally.transaction(connection) as tx:
                     tx.publish("t", b"", key="k")

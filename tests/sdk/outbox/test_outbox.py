@@ -12,9 +12,9 @@ import pytest
 from tallymq import ConfigurationError, Message, Tally, UnknownTopic, Way
 from tallymq.databases import outbox, schema, steps
 from tallymq.databases.checker import KEPT_S_MAX, Checker
-from tallymq.databases.outbox import Turn
+from tallymq.databases.outbox import RelayLease
 from tallymq.databases.sources import source_of
-from tallymq.databases.sqlite import SqliteStack
+from tallymq.databases.sqlite import SqliteAdapter
 from tallymq.databases.stack import drive
 from tallymq.proto import admin_pb2, messaging_pb2
 from tests.sdk.conftest import Bank, ask, balance
@@ -49,7 +49,7 @@ def put(path: Path, group: str, *messages: tuple[str, object, str]) -> None:
 
     sent = [outgoing(topic, body, key=key) for topic, body, key in messages]
     with contextlib.closing(sqlite3.connect(path, timeout=FOR_EVER_S, isolation_level=None)) as connection:
-        drive(SqliteStack(), connection, outbox.defer(group, sent))
+        drive(SqliteAdapter(), connection, outbox.defer(group, sent))
 
 
 class Seen:
@@ -238,13 +238,13 @@ async def test_the_turn_is_one_relays_on_every_database(database: Database, chec
     stack.commit(connection)
     connection.close()
 
-    async def claim(owner: str) -> Turn | None:
+    async def claim(owner: str) -> RelayLease | None:
         return await checker.run(lambda dialect: outbox.claim(dialect, "bank", owner))
 
     turn = await claim("a" * 32)
     assert turn is not None
     assert [row.outgoing for row in turn.rows] == messages
-    assert await claim("b" * 32) is outbox.ANOTHERS
+    assert await claim("b" * 32) is outbox.HELD_ELSEWHERE
     again = await claim("a" * 32)
     assert again is not None
     assert again.token > turn.token

@@ -26,7 +26,7 @@ from tallymq import AsyncTally, Way
 from tallymq.databases import sources, steps
 from tallymq.databases.checker import Checker
 from tallymq.databases.sources import Source, source_of
-from tallymq.databases.stack import Stack, stack_of
+from tallymq.databases.stack import Stack, adapter_of
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.conftest import Bank
@@ -126,7 +126,7 @@ async def test_a_lost_connection_is_replaced_while_the_pool_has_none_left(pool: 
             for _ in range(2):
                 await reader.run(lambda _dialect: steps.probe())
                 lost = reader._kept.connection
-                await stack_of(lost).close(lost)
+                await adapter_of(lost).close(lost)
             await reader.run(lambda _dialect: steps.probe())
             assert reader._kept.connection is not lost
         await reader.close()

@@ -9,10 +9,10 @@ import pytest
 
 from tallymq._base.records import outgoing
 from tallymq.databases import outbox
-from tallymq.databases.outbox import Turn
-from tallymq.databases.pymysql import PyMySqlStack
+from tallymq.databases.outbox import RelayLease
+from tallymq.databases.pymysql import PyMySqlAdapter
 from tallymq.databases.schema import statements
-from tallymq.databases.sqlite import SqliteStack
+from tallymq.databases.sqlite import SqliteAdapter
 from tallymq.databases.stack import drive
 from tests.sdk.conftest import Bank
 from tests.support.servers import MariaDb
@@ -30,11 +30,11 @@ def connection(bank: Bank) -> Iterator[sqlite3.Connection]:
 
 def put(connection: sqlite3.Connection, topic: str, count: int) -> None:
     connection.execute("BEGIN")
-    drive(SqliteStack(), connection, outbox.defer("bank", [outgoing(topic, b"")] * count))
+    drive(SqliteAdapter(), connection, outbox.defer("bank", [outgoing(topic, b"")] * count))
     connection.execute("COMMIT")
 
 
-def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[Turn, int]:
+def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[RelayLease, int]:
     """The turn, and how much work it was."""
     work = [0]
 
@@ -42,7 +42,7 @@ def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[Turn, int]:
         work[0] += 1
 
     connection.set_progress_handler(count, STEPS)
-    turn = drive(SqliteStack(), connection, outbox.claim("sqlite", "bank", "a", held_back))
+    turn = drive(SqliteAdapter(), connection, outbox.claim("sqlite", "bank", "a", held_back))
     connection.set_progress_handler(None, 0)
     assert turn is not None
     return turn, work[0]
@@ -55,11 +55,11 @@ def test_a_turn_is_as_much_work_however_many_rows_wait(connection: sqlite3.Conne
         turn, work = claim(connection)
         assert len(turn.rows) == outbox.ROWS_MAX
         names = [(row.number, f"{row.number:032x}") for row in turn.rows]
-        assert drive(SqliteStack(), connection, outbox.ship("sqlite", "bank", "a", turn.token, names))
+        assert drive(SqliteAdapter(), connection, outbox.ship("sqlite", "bank", "a", turn.token, names))
         settled, more = claim(connection)
         assert settled.shipped == names
         works.append(work + more)
-        drive(SqliteStack(), connection, outbox.delete("sqlite", "bank", [name for _number, name in names]))
+        drive(SqliteAdapter(), connection, outbox.delete("sqlite", "bank", [name for _number, name in names]))
     assert works[1] < 2 * works[0]
 
 
@@ -79,7 +79,7 @@ def test_what_was_refused_is_not_passed_over_with_each_turn(connection: sqlite3.
     works = []
     for count in (FEW, MANY):
         put(connection, "gone", count)
-        drive(SqliteStack(), connection, outbox.set_topic_aside("sqlite", "bank", "gone", "UNKNOWN_TOPIC"))
+        drive(SqliteAdapter(), connection, outbox.set_topic_aside("sqlite", "bank", "gone", "UNKNOWN_TOPIC"))
         put(connection, "led", 1)
         turn, work = claim(connection)
         assert {row.outgoing.topic for row in turn.rows} == {"led"}
@@ -91,7 +91,7 @@ def test_what_was_refused_is_not_passed_over_with_each_turn(connection: sqlite3.
 def test_nor_is_it_on_mysql(mariadb: MariaDb) -> None:
     """Whose indexes have all rows, and whose statements tell how many they read."""
     settings = {"host": "127.0.0.1", "port": mariadb.port, "user": "root", "database": "bank"}
-    stack = PyMySqlStack()
+    stack = PyMySqlAdapter()
     with pymysql.connect(**settings, autocommit=True) as made, made.cursor() as cursor:
         for sql in statements("mysql"):
             cursor.execute(sql)
@@ -126,7 +126,7 @@ def test_of_thousands_of_topics_no_more_is_kept_than_is_shipped(
                 return stop.value
             read.append(len(rows.rows))
 
-    turn = drive(SqliteStack(), connection, noting())
+    turn = drive(SqliteAdapter(), connection, noting())
     assert [row.outgoing.topic for row in turn.rows] == ["led-00"] * 10
     # The page of the first topic, and the rows themselves; the rest are single answers.
     assert [count for count in read if count > 1] == [10, 10]
@@ -134,5 +134,5 @@ def test_of_thousands_of_topics_no_more_is_kept_than_is_shipped(
 
 def test_where_nothing_waits_nothing_is_written(connection: sqlite3.Connection) -> None:
     """Every client looks, for ever."""
-    assert drive(SqliteStack(), connection, outbox.claim("sqlite", "bank", "a")) is None
+    assert drive(SqliteAdapter(), connection, outbox.claim("sqlite", "bank", "a")) is None
     assert connection.total_changes == 0

@@ -14,7 +14,7 @@ from tallymq import Message, Tally, Unavailable, Way
 from tallymq._base.records import Outgoing
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
-from tallymq._transactions.cross_shard import JointPreparing
+from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.relay import Relay
 from tallymq.databases import outbox
 from tallymq.exceptions import refusal_error
@@ -78,7 +78,7 @@ def test_a_key_whose_halves_were_stored_out_of_order_is_shipped_again(
 
     async def unsupported(*_: object) -> None: ...
 
-    monkeypatch.setattr(JointPreparing, "prepare", unsupported)
+    monkeypatch.setattr(CrossShardPreparer, "prepare", unsupported)
     monkeypatch.setattr(Engine, "prepare", prepare_first_last)
     with Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
@@ -98,7 +98,7 @@ def test_a_relay_that_dies_half_way_is_followed_by_one_that_sends_nothing_twice_
         cluster.create_topic(topic, order=order)
     put(path, "bank", *((topic, ["a", n], "a") for n in range(5)))
     # The second waits for the end of the dead one's turn.
-    monkeypatch.setattr(outbox, "TURN_MS", 2_000)
+    monkeypatch.setattr(outbox, "LEASE_MS", 2_000)
     with Seen(cluster, topic) as seen:
         with client(cluster, path) as first:
             reached = dies(step)

@@ -11,10 +11,10 @@ import pytest
 
 from tallymq import Unavailable
 from tallymq._base.records import Outgoing, outgoing
-from tallymq._produce.batcher import HalfHandle, Item, Joint
+from tallymq._produce.batcher import CrossShardRole, HalfHandle, Item
 from tallymq._produce.engine import Engine
 from tallymq._transactions import relay
-from tallymq._transactions.cross_shard import JointPreparing
+from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.relay import Relay
 from tallymq.databases import outbox
 from tallymq.databases.checker import Checker
@@ -36,15 +36,17 @@ def test_no_transaction_of_a_relay_is_over_several_shards(
     for name in topics[1:]:
         cluster.create_topic(name)
     put(path, "bank", *((name, [key, 0], key) for name in topics for key in ("", "", "a", "b", "c")))
-    send = Engine.send_joint
+    send = Engine.send_cross_shard
     parts: list[int] = []
 
-    async def send_and_note(self: Engine, shard: int, items: list[Item], joint: Joint) -> tuple[list[HalfHandle], bool]:
+    async def send_and_note(
+        self: Engine, shard: int, items: list[Item], joint: CrossShardRole
+    ) -> tuple[list[HalfHandle], bool]:
         if joint.coordinator is not None and joint.coordinator.shard != shard:
             parts.append(shard)
         return await send(self, shard, items, joint)
 
-    monkeypatch.setattr(Engine, "send_joint", send_and_note)
+    monkeypatch.setattr(Engine, "send_cross_shard", send_and_note)
     with client(cluster, path) as tally:
         tally.start()
         wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
@@ -68,7 +70,7 @@ def test_a_shipment_of_which_nobody_says_what_became_holds_up_its_own_topics_alo
         await settle(self, identity)
 
     monkeypatch.setattr(Relay, "_settle_one", settle_later)
-    monkeypatch.setattr(relay, "REST_S", 3.0)
+    monkeypatch.setattr(relay, "SKIP_S", 3.0)
     with Seen(cluster, other) as of_other, Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         assert of_other.wait(1) == [3]
@@ -83,14 +85,14 @@ def test_what_is_too_much_at_once_goes_in_parts(
 ) -> None:
     path = bank("lilei")
     put(path, "bank", *((topic, ["a", number], "a") for number in range(30)))
-    prepare = JointPreparing.prepare
+    prepare = CrossShardPreparer.prepare
 
-    async def prepare_few(self: JointPreparing, sent: Sequence[Outgoing], deadline: float) -> HalfHandle | None:
+    async def prepare_few(self: CrossShardPreparer, sent: Sequence[Outgoing], deadline: float) -> HalfHandle | None:
         if len(sent) > 20:
             raise Unavailable("It was not stored in time.")
         return await prepare(self, sent, deadline)
 
-    monkeypatch.setattr(JointPreparing, "prepare", prepare_few)
+    monkeypatch.setattr(CrossShardPreparer, "prepare", prepare_few)
     with Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         assert seen.wait(30) == [["a", number] for number in range(30)]

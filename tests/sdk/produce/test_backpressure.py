@@ -18,7 +18,7 @@ async def full_engine(tally: AsyncTally) -> Engine:
 
 def end_the_large_one(engine: Engine) -> None:
     engine._held_bytes -= HELD_BYTES_MAX
-    engine._let_in()
+    engine._wake_waiter()
 
 
 async def test_behind_a_large_message_all_small_ones_go_together() -> None:

@@ -7,7 +7,7 @@ import xxhash
 from tallymq import AlreadyRolledBack
 from tallymq._base.records import bit_positions, bits_of, message_id, outgoing, queue_of_key
 from tallymq._produce import answers, batcher
-from tallymq._produce.batcher import BYTES_MAX, RECORDS_MAX, WINDOW, Frame, HalfHandle, Item, Lane
+from tallymq._produce.batcher import BYTES_MAX, RECORDS_MAX, WINDOW, BatchAccumulator, Frame, HalfHandle, Item
 from tallymq.proto import frames_pb2, messaging_pb2
 
 
@@ -18,8 +18,8 @@ def item(body: bytes = b"x", queue: int = 0, deadline: float = 1e9) -> Item:
     return made
 
 
-def lane(sent: list[Frame]) -> Lane:
-    return Lane(0, "publish", asyncio.get_running_loop(), sent.append)
+def lane(sent: list[Frame]) -> BatchAccumulator:
+    return BatchAccumulator(0, "publish", asyncio.get_running_loop(), sent.append)
 
 
 def of_topic(topic: str, deadline: float = 1e9) -> Item:
@@ -82,8 +82,8 @@ async def test_only_those_whose_time_is_over_are_taken_out() -> None:
     early, late = item(deadline=1.0), item(deadline=5.0)
     joined.add(early)
     joined.add(late)
-    assert joined.take_late(0.5) == []
-    assert joined.take_late(2.0) == [early]
+    assert joined.take_expired(0.5) == []
+    assert joined.take_expired(2.0) == [early]
     assert len(joined) == 1
 
 
@@ -97,7 +97,7 @@ async def test_behind_a_frame_that_is_set_aside_only_messages_of_its_topics_wait
     others = [of_topic("b"), of_topic("c")]
     for each in (behind[0], others[0], behind[1]):
         joined.add(each)
-    joined.set_aside(sent[0])
+    joined.park(sent[0])
     await asyncio.sleep(0)
     assert [frame.items for frame in sent] == [[first], others[:1]]
     joined.finished(sent[1])
@@ -120,11 +120,11 @@ async def test_what_waits_behind_a_frame_that_is_set_aside_is_taken_out_like_all
     joined.add(first)
     await asyncio.sleep(0)
     sent[0].batches = [[first]]
-    joined.set_aside(sent[0])
+    joined.park(sent[0])
     for each in (hasty, patient):
         joined.add(each)
     await asyncio.sleep(0)
-    assert joined.take_late(2.0) == [hasty]
+    assert joined.take_expired(2.0) == [hasty]
     joined.add(last)
     await asyncio.sleep(0)
     assert joined.take_topic("b") == []
@@ -157,7 +157,7 @@ async def test_decisions_for_one_half_batch_are_one_by_bits() -> None:
         made.handle = HalfHandle(message_id(5, 6, bit), 0, 11, 1, bit, 5, 6, 0)
         made.commit = commit
         items.append(made)
-    frame = Frame(Lane(0, "decide", asyncio.get_running_loop(), lambda _: None), items)
+    frame = Frame(BatchAccumulator(0, "decide", asyncio.get_running_loop(), lambda _: None), items)
     batcher.encode_decisions(frame, "bank")
     (decision,) = frames_pb2.ProduceRequest.FromString(frame.data).decide.decisions
     assert (decision.index, decision.batch, decision.instance, decision.sequence) == (11, 1, 5, 6)
@@ -171,7 +171,7 @@ async def test_who_rolls_back_what_was_rolled_back_before_is_not_told_that_it_co
     for each in (commits, rolls_back):
         each.handle = HalfHandle(message_id(5, 6, 0), 0, 11, 1, 0, 5, 6, 0)
     commits.commit = True
-    frame = Frame(Lane(0, "decide", asyncio.get_running_loop(), lambda _: None), [commits, rolls_back])
+    frame = Frame(BatchAccumulator(0, "decide", asyncio.get_running_loop(), lambda _: None), [commits, rolls_back])
     batcher.encode_decisions(frame, "bank")
     reply = messaging_pb2.ProduceReply()
     reply.decide.results.add(already_rolled_back_bits=b"\x01")

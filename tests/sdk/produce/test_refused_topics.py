@@ -15,7 +15,7 @@ from tallymq import AsyncTally, OutcomeUnknown, Tally, TallyError, Unavailable, 
 from tallymq._base.records import outgoing, queue_of_key
 from tallymq._produce import batcher, dispatch
 from tallymq._produce import engine as _engine
-from tallymq._produce.dispatch import OF_TOPIC
+from tallymq._produce.dispatch import TOPIC_ERRORS
 from tallymq._transport.routes import Routes
 from tallymq.memory import Broker, produce, words
 from tallymq.proto import admin_pb2, admin_pb2_grpc, frames_pb2, messaging_pb2
@@ -40,8 +40,8 @@ class Refusing:
         self.seen: list[set[str]] = []
         self.held: list[Callable[[], None]] | None = None
         """Refusals that are yet to be said, while it is a list."""
-        self._received = produce.Producing.received
-        monkeypatch.setattr(produce.Producing, "received", lambda *frame: self._take(*frame))
+        self._received = produce.ProduceStream.received
+        monkeypatch.setattr(produce.ProduceStream, "received", lambda *frame: self._take(*frame))
 
     def _take(self, producing: Any, raw: bytes) -> None:
         request = frames_pb2.ProduceRequest.FromString(raw)
@@ -51,7 +51,7 @@ class Refusing:
         if "a" in topics and self.names:
             refusal = words.refusal(self.names.pop())
             reply = messaging_pb2.ProduceReply(correlation=request.correlation, refusal=refusal)
-            say = functools.partial(producing._line.say, reply)
+            say = functools.partial(producing._replies.send, reply)
             if self.held is None:
                 say()
             else:
@@ -68,7 +68,7 @@ def broker() -> Iterator[Broker]:
         yield made
 
 
-@pytest.mark.parametrize("name", sorted(OF_TOPIC))
+@pytest.mark.parametrize("name", sorted(TOPIC_ERRORS))
 async def test_a_message_of_another_topic_leaves_the_frame_that_is_refused(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
@@ -193,7 +193,7 @@ def test_a_transaction_that_waits_for_its_topics_holds_up_no_other_and_is_stored
         async def both() -> None:
             runtime = runtime_of(tally)
             messages = [outgoing(topic, b"") for topic in ("a", "b")]
-            joint = asyncio.create_task(runtime._joint.prepare(messages, engine.loop.time() + PATIENCE_S))
+            joint = asyncio.create_task(runtime._cross_shard.prepare(messages, engine.loop.time() + PATIENCE_S))
             await until(lambda: {"a", "b"} in refusing.seen or {"a"} in refusing.seen)
             alone = await asyncio.wait_for(engine.prepare(outgoing("b", b""), engine.loop.time() + PATIENCE_S), SOON_S)
             assert not joint.done()
@@ -262,7 +262,7 @@ async def test_messages_that_were_refused_before_their_topic_moved_do_not_go_to_
     three: Cluster, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Of two leaders one names the other, and whoever is asked who leads the shard names the first."""
-    monkeypatch.setattr(dispatch, "FOLLOWED_AT_ONCE", 0)
+    monkeypatch.setattr(dispatch, "IMMEDIATE_REDIRECTS", 0)
     places = tuple(three.create_topic("a", QUEUES).queue_shards)
     leaders = three.wait_leaders()
     wrong = next(each for each in places if leaders[each] != leaders[places[0]])
@@ -297,7 +297,7 @@ async def test_what_waits_behind_messages_whose_topic_moved_goes_in_frames_of_th
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The service takes no larger ones."""
-    monkeypatch.setattr(dispatch, "FOLLOWED_AT_ONCE", 0)
+    monkeypatch.setattr(dispatch, "IMMEDIATE_REDIRECTS", 0)
     monkeypatch.setattr(batcher, "RECORDS_MAX", 4)
     sizes, encode = [], _engine.encode_messages
 

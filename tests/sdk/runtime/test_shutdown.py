@@ -357,7 +357,7 @@ async def placed_anew(tally: AsyncTally) -> tuple[Engine, Item]:
     engine = (await tally._opened()).engine
     item = Item(engine.loop.create_future(), engine.loop.time() + 60)
     item.outgoing = outgoing("t", b"")
-    engine._place_anew(Frame(engine._lane(0, "publish"), [item]), "QUEUE_COUNT_CHANGED", TallyError("Refused."))
+    engine._reroute(Frame(engine._accumulator(0, "publish"), [item]), "QUEUE_COUNT_CHANGED", TallyError("Refused."))
     assert not engine.idle
     return engine, item
 

@@ -63,10 +63,10 @@ def test_a_lost_reply_changes_nothing(broker: Broker, lilei: Path) -> None:
         assert [each.state for each in broker.transactions()] == ["committed"] * 2
 
 
-def older(received: Callable[[produce.Producing, bytes], None]) -> Callable[[produce.Producing, bytes], None]:
+def older(received: Callable[[produce.ProduceStream, bytes], None]) -> Callable[[produce.ProduceStream, bytes], None]:
     """What a service of the version before makes of a frame: it does not look at what it does not know."""
 
-    def without(self: produce.Producing, raw: bytes) -> None:
+    def without(self: produce.ProduceStream, raw: bytes) -> None:
         request = frames_pb2.ProduceRequest.FromString(raw)
         if request.WhichOneof("request") == "prepare":
             request.prepare.ClearField("participants")
@@ -78,7 +78,7 @@ def older(received: Callable[[produce.Producing, bytes], None]) -> Callable[[pro
 def test_an_older_service_is_given_a_half_for_each_and_takes_back_what_it_misunderstood(
     broker: Broker, lilei: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(produce.Producing, "received", older(produce.Producing.received))
+    monkeypatch.setattr(produce.ProduceStream, "received", older(produce.ProduceStream.received))
     with Tally(broker.url, group="bank", checker=f"sqlite:///{lilei}") as tally:
         for _ in range(2):
             transfer(tally, lilei, ["a", "b"])
@@ -96,11 +96,11 @@ class Produced:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, kinds: set[str], answer: str, frames_max: int = 1_000) -> None:
         self.seen: list[str] = []
-        self._received = produce.Producing.received
+        self._received = produce.ProduceStream.received
         self._kinds = kinds
         self._answer = answer
         self._frames_max = frames_max
-        monkeypatch.setattr(produce.Producing, "received", lambda *frame: self._take(*frame))
+        monkeypatch.setattr(produce.ProduceStream, "received", lambda *frame: self._take(*frame))
 
     def _take(self, producing: Any, raw: bytes) -> None:
         request = frames_pb2.ProduceRequest.FromString(raw)
@@ -109,21 +109,21 @@ class Produced:
             self._received(producing, raw)
             return
         self.seen.append(kind)
-        line, producing._line = producing._line, Silence()
+        line, producing._replies = producing._replies, Silence()
         try:
             if self._answer:
                 refusal = words.refusal(self._answer)
-                line.say(messaging_pb2.ProduceReply(correlation=request.correlation, refusal=refusal))
+                line.send(messaging_pb2.ProduceReply(correlation=request.correlation, refusal=refusal))
             else:
                 self._received(producing, raw)
         finally:
-            producing._line = line
+            producing._replies = line
 
 
 class Silence:
-    """A line on which nothing is heard."""
+    """A reply queue that drops every reply."""
 
-    def say(self, _message: object) -> None:
+    def send(self, _message: object) -> None:
         pass
 
 
@@ -155,7 +155,7 @@ def test_a_service_that_is_not_of_this_version_everywhere_is_given_a_half_for_ea
             transfer(tally, lilei, ["a", "b"])
         assert len(produced.seen) == 1
         # The while is over.
-        runtime_of(tally)._joint._unsupported_until = 0.0
+        runtime_of(tally)._cross_shard._unsupported_until = 0.0
         transfer(tally, lilei, ["a", "b"])
         assert len(produced.seen) == 2
         broker.wait_until_idle(WAIT_S)

@@ -115,16 +115,16 @@ async def test_what_is_placed_anew_leaves_out_who_gave_up(cluster: Cluster, topi
     async with AsyncTally(cluster.url) as tally:
         await tally.publish(topic, b"finds the way", key="one queue")
         dispatcher = dispatcher_of(tally)
-        place_anew = dispatcher._place_anew
+        place_anew = dispatcher._reroute
         tasks: list[asyncio.Task[Receipt]] = []
 
         def give_up_first(frame: Frame, name: str, error: TallyError) -> None:
             tasks[0].cancel()
             place_anew(frame, name, error)
 
-        dispatcher._place_anew = give_up_first
+        dispatcher._reroute = give_up_first
         # Far behind: the first frame is refused as late, and its callers' messages are sent in another.
-        dispatcher._routes.clock._told_ahead_ms = 0
+        dispatcher._routes.clock._reported_ahead_ms = 0
         tasks += [asyncio.create_task(tally.publish(topic, b"", key="one queue")) for _ in range(2)]
         assert (await tasks[1]).offset == 1
         with pytest.raises(asyncio.CancelledError):

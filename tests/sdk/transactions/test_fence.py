@@ -19,7 +19,7 @@ from tallymq.databases import schema, steps
 from tallymq.databases.checker import Checker
 from tallymq.databases.schema import statements, table_names
 from tallymq.databases.sources import source_of
-from tallymq.databases.stack import drive, stack_of
+from tallymq.databases.stack import adapter_of, drive
 from tests.sdk import adapters
 from tests.sdk.databases.test_adapters import bank_of
 from tests.support.servers import MariaDb
@@ -113,7 +113,7 @@ def checker(database: Database) -> Iterator[Checker]:
 
 def begin(database: Database) -> tuple[Any, Any]:
     connection = database.connect()
-    stack = stack_of(connection)
+    stack = adapter_of(connection)
     stack.begin(connection)
     return stack, connection
 
@@ -233,7 +233,7 @@ async def test_cleaning_up_and_the_users_transactions_do_not_wait_for_one_anothe
         cursor.executemany(insert, [(each, state) for each in old])
         # A slow request that has published: its marker is written and not committed.
         user.begin()
-        drive(stack_of(user), user, steps.write_markers([OTHER]))
+        drive(adapter_of(user), user, steps.write_markers([OTHER]))
         checker = Checker(source_of(f"mysql://root@127.0.0.1:{mariadb.port}/bank"), executor)
         cleaner = MarkerCleaner(cast("Engine", None), checker)
         if state == schema.COMMITTED:
@@ -249,7 +249,7 @@ async def test_cleaning_up_and_the_users_transactions_do_not_wait_for_one_anothe
 
         await until(waits_or_is_done, "the cleaner")
         cursor.execute("SET innodb_lock_wait_timeout = 3")
-        drive(stack_of(other), other, steps.write_markers([ID]))
+        drive(adapter_of(other), other, steps.write_markers([ID]))
         await cleaning
         cursor.execute("SELECT txn_id FROM tallymq_txn")
         assert cursor.fetchall() == ((ID,),)
@@ -267,7 +267,7 @@ async def test_a_marker_that_is_not_committed_is_not_believed_though_the_server_
         other.cursor() as cursor,
     ):
         user.begin()
-        drive(stack_of(user), user, steps.write_markers([ID]))
+        drive(adapter_of(user), user, steps.write_markers([ID]))
         checker = Checker(source_of(f"mysql://root@127.0.0.1:{mariadb.port}/bank"), executor)
         cursor.execute(f"{isolation} READ UNCOMMITTED")
         try:

@@ -14,7 +14,7 @@ from tallymq import Tally
 from tallymq._produce import engine as _engine
 from tallymq._transactions import markers
 from tallymq.databases import schema, steps
-from tallymq.databases.sqlite import SqliteStack
+from tallymq.databases.sqlite import SqliteAdapter
 from tallymq.databases.stack import drive
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank, ask, balance
@@ -28,7 +28,7 @@ MARKERS = "SELECT txn_id, state FROM tallymq_txn"
 def mark(path: Path, *ids: str) -> None:
     """Markers as a transaction leaves them that committed."""
     with contextlib.closing(sqlite3.connect(path, timeout=30, isolation_level=None)) as connection:
-        drive(SqliteStack(), connection, steps.write_markers(ids))
+        drive(SqliteAdapter(), connection, steps.write_markers(ids))
 
 
 def sweep(tally: Tally) -> None:

@@ -99,7 +99,7 @@ async def test_checks_are_answered_again_when_the_database_is_back_though_all_th
         return sqlite3.connect(path, timeout=5, isolation_level=None)
 
     monkeypatch.setattr(checker, "ANSWER_S", 0.5)
-    monkeypatch.setattr(checker, "TRIAL_S", 0.0)
+    monkeypatch.setattr(checker, "RECOVERY_PROBE_S", 0.0)
     unknown = "0" * 32
     asked = checker.Checker(Source(connect), DaemonThreads(1, "test"))
     hangs.set()
@@ -109,7 +109,7 @@ async def test_checks_are_answered_again_when_the_database_is_back_though_all_th
         hangs.clear()
         async with asyncio.timeout(DEADLINE_S):
             while not (outcomes := await asked.outcomes([unknown])):
-                await asyncio.wait([asked._trial])
+                await asyncio.wait([asked._recovery_task])
         assert outcomes == {unknown: False}
     finally:
         go_on.set()
@@ -123,8 +123,8 @@ async def ask_until_it_hangs(asked: checker.Checker, hanging: list[str]) -> None
     await until(lambda: len(hanging) > before or asking.done(), "hanging or refused")
     asking.cancel()
     await asyncio.wait([asking])
-    if asked._trial is not None:
-        await asyncio.wait([asked._trial])
+    if asked._recovery_task is not None:
+        await asyncio.wait([asked._recovery_task])
 
 
 @pytest.mark.parametrize("driver", [sqlite3, aiosqlite])
@@ -149,9 +149,9 @@ async def test_ever_fewer_hang_where_the_database_answers_reads_and_no_writes(
                 await ask_until_it_hangs(asked, hanging)
             # Each trial makes room for two more, and comes two minutes later than the one before.
             assert len(hanging) == 2 * (round_number + 2)
-            pause_s = asked._trial_time - asyncio.get_running_loop().time()
-            assert round(pause_s / checker.TRIAL_S) == 1 + 2 * round_number
-            asked._trial_time = 0.0
+            pause_s = asked._recovery_time - asyncio.get_running_loop().time()
+            assert round(pause_s / checker.RECOVERY_PROBE_S) == 1 + 2 * round_number
+            asked._recovery_time = 0.0
         go_on.set()
         await until(lambda: asked._hanging() == 0, "all moving")
         assert await asked.outcomes([UNKNOWN]) == {UNKNOWN: False}
@@ -174,7 +174,7 @@ async def test_a_database_that_takes_no_more_connections_does_not_count_as_back(
     try:
         for _ in range(2):
             await ask_until_it_hangs(asked, hanging)
-        assert asked._trial is not None
+        assert asked._recovery_task is not None
         assert asked._hanging() == 1
     finally:
         go_on.set()

@@ -11,7 +11,7 @@ import pytest
 from tallymq import AsyncTally, ConfigurationError, Message, Tally
 from tallymq._base.threads import DaemonThreads
 from tallymq.databases import status
-from tallymq.databases.psycopg import PsycopgStack
+from tallymq.databases.psycopg import PsycopgAdapter
 from tallymq.databases.sources import source_of
 from tallymq.databases.stack import drive
 from tallymq.databases.status import StatusChecker
@@ -48,7 +48,7 @@ def checker(bank: Bank) -> StatusChecker:
 
 def carried(connection: "psycopg.Connection[tuple[object, ...]]") -> str:
     """What a half of the open transaction carries."""
-    return drive(PsycopgStack(), connection, status.current())
+    return drive(PsycopgAdapter(), connection, status.current())
 
 
 async def test_checks_are_answered_without_a_table(kit: Kit, place: Broker) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from tallymq import AsyncTally, TallyError, Unavailable
 from tallymq._produce import connection
-from tallymq._produce.batcher import Frame, Item, Lane
+from tallymq._produce.batcher import BatchAccumulator, Frame, Item
 from tallymq._produce.dispatch import STUCK_S, Dispatcher
 from tallymq._transport import routes as _routes
 from tallymq._transport.channel import ADMIN, MESSAGING, Channels, NodeChannel
@@ -257,7 +257,7 @@ async def test_what_a_node_led_is_forgotten_with_its_stream_and_who_leads_by_now
         routes = Routes((address,), channels)
         dispatcher = Dispatcher(loop, routes, channels, lambda *_placed_anew: None)
         routes.leaders = {0: address, 1: address}
-        frame = Frame(Lane(0, "decide", loop, dispatcher.send), [Item(loop.create_future(), deadline=1e9)])
+        frame = Frame(BatchAccumulator(0, "decide", loop, dispatcher.send), [Item(loop.create_future(), deadline=1e9)])
         frame.correlation, frame.data = 1, messaging_pb2.ProduceRequest(correlation=1).SerializeToString()
         dispatcher.send(frame)
         await asyncio.wait_for(found.wait(), 60)
@@ -278,9 +278,9 @@ async def test_a_message_after_a_long_pause_needs_no_question(
         await tally.publish(topic, b"")
         engine = (await tally._opened()).engine
         await until(lambda: all(link._task.done() for link in engine._dispatcher._links.values()))
-        asked = engine.routes._questions
+        asked = engine.routes._request_count
         await tally.publish(topic, b"")
-        assert engine.routes._questions == asked
+        assert engine.routes._request_count == asked
 
 
 async def test_a_topic_that_others_forget_once_it_is_found_is_not_said_to_be_unknown(
@@ -344,11 +344,11 @@ async def test_a_leader_that_hangs_is_asked_after_once_a_second_and_not_with_eve
     routes = Routes(("127.0.0.1:9",), channels)
     dispatcher = Dispatcher(loop, routes, channels, lambda *_placed_anew: None)
     asked: list[float] = []
-    frame = Frame(Lane(0, "decide", loop, dispatcher.send), [Item(loop.create_future(), deadline=1e9)])
+    frame = Frame(BatchAccumulator(0, "decide", loop, dispatcher.send), [Item(loop.create_future(), deadline=1e9)])
     frame.address = routes.leaders[0] = "127.0.0.1:9"
     for tick in range(100):
         now = STUCK_S + 1 + tick * 0.05
         routes.refresh_soon = lambda now=now: asked.append(now)
-        dispatcher.look_after(frame, now)
+        dispatcher.check_timeouts(frame, now)
     channels.close()
     assert 5 <= len(asked) <= 12
