@@ -20,7 +20,6 @@ from tallymq.proto import frames_pb2, messaging_pb2
 RECORDS_MAX = 1_024
 BYTES_MAX = 256 * 1024
 BATCHES_MAX = 256
-DECISIONS_MAX = 1_024
 WINDOW = 4
 
 Kind = Literal["publish", "prepare", "decide"]

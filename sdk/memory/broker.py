@@ -18,7 +18,7 @@ from tallymq._base.settings import MEMORY, Settings
 from tallymq._consume.received import message_of
 from tallymq._transport.channel import Channels
 from tallymq.exceptions import ConfigurationError, DecodeError, Refused
-from tallymq.memory import faults, words
+from tallymq.memory import faults, wire
 from tallymq.memory.channel import MemoryChannels
 from tallymq.memory.core import Core
 from tallymq.proto import frames_pb2, messaging_pb2
@@ -303,7 +303,7 @@ class Broker:
                 while pieces := lookup.browse(self._core.state.shard.view, topic, queue, offset, PAGE):
                     offset = pieces[-1].first_offset + pieces[-1].count
                     for run in pieces:
-                        found += _messages(words.delivery(run, self._core.state.shard.read(run.reference)))
+                        found += _messages(wire.delivery(run, self._core.state.shard.read(run.reference)))
         return found
 
     def transactions(self) -> list[KnownTransaction]:
@@ -340,7 +340,7 @@ class Broker:
                 while letters := lookup.dead_letters(view, group, topic, queue, after, PAGE):
                     after = letters[-1].offset
                     for letter in letters:
-                        delivery = words.dead_letter(letter, self._core.state.shard.read(letter.reference))
+                        delivery = wire.dead_letter(letter, self._core.state.shard.read(letter.reference))
                         found += [DeadLetter(each, letter.attempts, letter.reason) for each in _messages(delivery)]
         return found
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 
-from tallymq.memory import words
+from tallymq.memory import wire
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import frames_pb2, messaging_pb2
@@ -88,7 +88,7 @@ class Session:
         elif request.HasField("answer"):
             asked = self._open.pop(request.answer.check, None)
             if asked is not None:
-                self._answered(asked, *words.answer_of(request.answer))
+                self._answered(asked, *wire.answer_of(request.answer))
 
     def left(self) -> None:
         """Reschedule the unanswered checks for after the orphan delay."""
@@ -105,13 +105,13 @@ class Session:
             half.index, half.batch, half.instance, half.sequence, half.transactions_in_doubt
         )
         body = self._state.shard.read(half.reference) if self.hello.wants_records else None
-        self._replies.send(frames_pb2.SessionReply(check=words.check(self._number, half, body)))
+        self._replies.send(frames_pb2.SessionReply(check=wire.check(self._number, half, body)))
 
     def _answered(self, asked: _Asked, commit: int, roll_back: int) -> None:
         assert self.hello is not None
         if commit | roll_back:
             decision = Decision(asked.index, asked.batch, asked.instance, asked.sequence, commit, roll_back)
-            self._state.apply(Decide(self.hello.producer_group, words.PRINCIPAL, f"check {self.who}", (decision,)))
+            self._state.apply(Decide(self.hello.producer_group, wire.PRINCIPAL, f"check {self.who}", (decision,)))
         if asked.bits & ~(commit | roll_back):
             self._again(asked, unknown_wait_ms(NO_JITTER), answered=True)
 

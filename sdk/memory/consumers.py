@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tallymq.exceptions import TallyError, refusal_error
-from tallymq.memory import groups, words
+from tallymq.memory import groups, wire
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import frames_pb2, messaging_pb2
@@ -75,7 +75,7 @@ class Subscription:
             if not isinstance(result, Leased) or not result.pieces:
                 return
             for run in result.pieces:
-                delivery = words.delivery(run, self._state.shard.read(run.reference), result.ordered_by_key)
+                delivery = wire.delivery(run, self._state.shard.read(run.reference), result.ordered_by_key)
                 self._records -= delivery.count
                 self._bytes -= len(delivery.records)
                 self._replies.send(frames_pb2.SubscribeReply(delivery=delivery))

@@ -17,7 +17,7 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._base.records import check_name
 from tallymq._transport.channel import ADMIN, MESSAGING
 from tallymq.exceptions import ConfigurationError, Unavailable, refusal_error
-from tallymq.memory import groups, joint, words
+from tallymq.memory import cross_shard, groups, wire
 from tallymq.memory.checks import Checks, Session
 from tallymq.memory.consumers import Consumers, Subscription
 from tallymq.memory.leases import acknowledge, extend, negative_acknowledge, release
@@ -97,11 +97,11 @@ class Core:
                 self._run_due()
 
     def _run_due(self) -> None:
-        while self._expire() or joint.resolve(self.state) or self.checks.ask_due():
+        while self._expire() or cross_shard.resolve(self.state) or self.checks.ask_due():
             pass
         self.consumers.deliver()
         view = self.state.shard.view
-        times = (lookup.next_timer_ms(view), lookup.next_check_ms(view), joint.next_ms(self.state))
+        times = (lookup.next_timer_ms(view), lookup.next_check_ms(view), cross_shard.next_ms(self.state))
         due_ms = min((each for each in times if each), default=0)
         if due_ms and (self.state.armed_ms == 0 or due_ms < self.state.armed_ms):
             self.state.armed_ms = due_ms
@@ -271,7 +271,7 @@ def _get_transaction(state: State, raw: bytes) -> admin_pb2.GetTransactionReply:
     found = lookup.transaction(state.shard.view, identity)
     if found is None:
         raise refusal_error("UNKNOWN_TRANSACTION")
-    return admin_pb2.GetTransactionReply(transaction=words.transaction(*found, identity))
+    return admin_pb2.GetTransactionReply(transaction=wire.transaction(*found, identity))
 
 
 _HANDLERS: dict[str, Callable[[Core, ReplyQueue], StreamHandler]] = {

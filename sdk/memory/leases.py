@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tallymq.exceptions import refusal_error
-from tallymq.memory import faults, words
+from tallymq.memory import faults, wire
 from tallymq.memory.state import State
 from tallymq.proto import messaging_pb2
 from tallymq.txn.model.commands import Acknowledge, Command, Extend, LeasedRange, NegativeAcknowledge, Release
@@ -54,7 +54,7 @@ def release(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
 
 
 def _ranges(given: Sequence[messaging_pb2.LeasedRange]) -> tuple[LeasedRange, ...]:
-    return tuple(words.range_of(each) for each in given)
+    return tuple(wire.range_of(each) for each in given)
 
 
 def _lose_one(state: State, group: str, leased: LeasedRange) -> tuple[LeasedRange, ...]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tallymq.exceptions import TallyError
-from tallymq.memory import words
+from tallymq.memory import wire
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import frames_pb2, messaging_pb2
@@ -23,11 +23,11 @@ class ProduceStream:
         """Apply a frame and reply, unless a test has armed a lost reply."""
         request = frames_pb2.ProduceRequest.FromString(raw)
         try:
-            reply = words.produce_reply(request.correlation, self._do(request), self._state.now_ms)
+            reply = wire.produce_reply(request.correlation, self._do(request), self._state.now_ms)
             if request.WhichOneof("request") == "prepare" and reply.HasField("prepare"):
                 reply.prepare.joint = request.prepare.WhichOneof("joint") is not None
         except TallyError as error:
-            reply = messaging_pb2.ProduceReply(correlation=request.correlation, refusal=words.refusal_of(error))
+            reply = messaging_pb2.ProduceReply(correlation=request.correlation, refusal=wire.refusal_of(error))
         if self._state.faults.take(_kind(request)):
             self._state.disconnect(self)
             return
@@ -39,12 +39,12 @@ class ProduceStream:
     def _do(self, request: frames_pb2.ProduceRequest) -> Result:
         kind = request.WhichOneof("request")
         if kind == "publish":
-            published = words.publish_of(request.publish, self._state.is_ordered_by_key)
+            published = wire.publish_of(request.publish, self._state.is_ordered_by_key)
             return self._state.apply(published, _bodies(request.publish))
         if kind == "prepare":
-            command = words.prepare_of(request.prepare, self._state.check_after_ms, self._state.is_ordered_by_key)
+            command = wire.prepare_of(request.prepare, self._state.check_after_ms, self._state.is_ordered_by_key)
             return self._state.apply(command, _bodies(request.prepare))
-        return self._state.apply(words.decide_of(request.decide))
+        return self._state.apply(wire.decide_of(request.decide))
 
 
 def _bodies(request: frames_pb2.PublishRequest | frames_pb2.PrepareRequest) -> list[bytes]:

@@ -12,7 +12,7 @@ from tallymq._produce.batcher import Frame
 from tallymq._produce.dispatch import Dispatcher
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import MemoryFull, OutcomeUnknown, Refused, SimulatedCrash
-from tallymq.memory import Broker, produce, words
+from tallymq.memory import Broker, produce, wire
 from tallymq.proto import frames_pb2, messaging_pb2
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.cross_shard import WAIT_S, WITHDRAW, bodies, runtime_of, transfer
@@ -112,7 +112,7 @@ class Produced:
         line, producing._replies = producing._replies, Silence()
         try:
             if self._answer:
-                refusal = words.refusal(self._answer)
+                refusal = wire.refusal(self._answer)
                 line.send(messaging_pb2.ProduceReply(correlation=request.correlation, refusal=refusal))
             else:
                 self._received(producing, raw)
