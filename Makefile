@@ -20,9 +20,9 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The tests start hundreds of programs. Without cached bytecode each of them would compile all of TallyMQ.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long simulate \
-	mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE soak long-tests long-faults \
-	long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator soak-chaos
+.PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
+	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE soak long-tests \
+	long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator soak-chaos
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -71,7 +71,7 @@ mysqlclient: .venv/installed ## Add mysqlclient to .venv for its tests (needs a 
 
 # The environment imports TallyMQ from the development install's links, so it never goes stale.
 python312: .venv/installed ## Create build/python312 for the tests that need Python 3.12 or newer (PYTHON312=path)
-	@$(PYTHON312) -m venv --without-pip build/python312
+	@$(PYTHON312) -m venv --clear --without-pip build/python312
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.support.environments build/python312 --constraint constraints.txt \
 		--extras aiosqlite,django,memory,sqlalchemy
 
@@ -82,7 +82,7 @@ demo: $(or $(wildcard .venv/installed),.venv/runs) ## Transfers between two SQLi
 demo-cluster: .venv/installed ## Transfers on three nodes, PostgreSQL and MariaDB (LONG=1: the long run)
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.transfers $(if $(LONG),--long)
 
-bank: .venv/installed ## Two banks that send each other money while processes are killed (LONG=1: 100,000 transfers, 504 kills)
+bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1: 100,000 transfers, 504 kills)
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.two_banks $(if $(LONG),--long)
 
 # Each file runs in one process, so that its tests share their servers.
@@ -210,7 +210,7 @@ mutants: .venv/installed ## Check that the tests catch each deliberate bug (ARGS
 bench: .venv/installed ## Benchmark this machine (ARGS="--seconds 10"); writes build/bench/
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m benchmarks $(ARGS)
 
-# Counts calls or instructions, which do not depend on load. ARGS="--functions 40" lists functions, --profile times them.
+# Counts calls or instructions, which load does not affect. ARGS="--functions 40" lists functions, --profile times them.
 hot-path: .venv/installed ## Compare the cost per frame with the saved baseline (ARGS=--instructions, --save)
 	@PYTHONPATH='$(CURDIR)' PYTHONHASHSEED=0 $(BIN)/python -m tests.hotpath $(ARGS)
 

@@ -40,13 +40,18 @@ def tree(path: Path) -> ast.Module:
     return ast.parse(text(path), filename=str(path))
 
 
+@cache
+def walk(node: ast.AST) -> tuple[ast.AST, ...]:
+    return tuple(ast.walk(node))
+
+
 def faults(paths: Iterable[Path], rule: Callable[[Path], Iterator[str]]) -> list[str]:
     """What a rule has to say against any of these files: one test for a rule, for there are too many files."""
     return [f"{path.relative_to(ROOT)}: {fault}" for path in paths for fault in rule(path)]
 
 
 def functions(module: ast.Module) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in ast.walk(module):
+    for node in walk(module):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node
 
@@ -79,7 +84,7 @@ def test_a_function_does_one_thing() -> None:
 
 
 def wrongly_imported(path: Path) -> Iterator[str]:
-    for node in ast.walk(tree(path)):
+    for node in walk(tree(path)):
         names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
         if isinstance(node, ast.ImportFrom):
             if node.level:
@@ -95,7 +100,7 @@ def test_imports_are_absolute_and_by_one_name() -> None:
 
 
 def running_text(path: Path) -> Iterator[str]:
-    for node in ast.walk(tree(path)):
+    for node in walk(tree(path)):
         if isinstance(node, ast.Import):
             yield from (f"line {node.lineno}: {alias.name}" for alias in node.names if alias.name in PICKLES)
         if isinstance(node, ast.ImportFrom) and node.module in PICKLES:
@@ -112,7 +117,7 @@ def test_nothing_runs_text_as_code() -> None:
 
 
 def sleeping(path: Path) -> Iterator[str]:
-    for node in ast.walk(tree(path)):
+    for node in walk(tree(path)):
         if called(node) in {"time.sleep", "sleep"}:
             yield f"line {node.lineno}"
 
@@ -134,7 +139,7 @@ def test_every_test_can_fail() -> None:
 
 def able_to_fail(module: ast.Module) -> set[str]:
     """The functions of a file that can find something wrong, by themselves or by what they call there."""
-    calls = {one.name: {called(node).split(".")[-1] for node in ast.walk(one)} for one in functions(module)}
+    calls = {one.name: {called(node).split(".")[-1] for node in walk(one)} for one in functions(module)}
     able = {function.name for function in functions(module) if holds(function)}
     able |= {
         name for name, names in calls.items() if any(one.startswith(("check", "assert", "expect")) for one in names)
@@ -147,7 +152,7 @@ def able_to_fail(module: ast.Module) -> set[str]:
 def holds(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
     """True if the function itself can find something wrong: it asserts, fails, or waits for what must come."""
     waits = ("pytest.raises", "pytest.fail", ".raises", "wait_for", "wait_until", "eventually", "until")
-    return any(isinstance(node, ast.Assert) or called(node).endswith(waits) for node in ast.walk(function))
+    return any(isinstance(node, ast.Assert) or called(node).endswith(waits) for node in walk(function))
 
 
 def too_wide(path: Path) -> Iterator[str]:

@@ -15,7 +15,8 @@ PAGE = Path(__file__).resolve().parents[3] / "docs/metrics.md"
 def told() -> list[list[str]]:
     """The rows of the page: name, kind, unit, labels, meaning, what to do."""
     lines = PAGE.read_text(encoding="utf-8").splitlines()
-    return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines if line.startswith("| `")]
+    rows = [line for line in lines if line.startswith("| `") and not line.startswith("| `TallyMQ")]  # Not the alerts.
+    return [[cell.strip() for cell in line.strip("|").split("|")] for line in rows]
 
 
 async def test_the_page_about_the_metrics_has_each_that_a_node_shows(tmp_path: Path) -> None:
