@@ -1,25 +1,24 @@
-"""The memory: what makes a decision of the rules survive.
+"""The replicated log: makes the state machine's commands durable on a majority of nodes.
 
-Entries come in as proposals, are appended to the node's one log, sent to the peers, synced, and applied by `txn`; what
-that changes goes into the store. This room knows no topic, no consumer and no gRPC.
+Proposals are batched into entries, appended to the node's single log, replicated, synced and applied by `txn`. The
+resulting effects are written to the store. This package does not implement topics, consumers or gRPC.
 
-Rules of this room, kept by the files named:
+Invariants:
 
-Rule 1 (sync). Nothing that promises an entry counts before its round is synced: an answer to the leader, the leader's
-    own count, a vote (`log`, `raft.outbox`, `raft.raft`).
-Rule 2 (once). The effects of an entry, its applied index and its place in the log are written as one (`replica`).
-Rule 3 (damage). What was synced and cannot be read is damage, and is said to be. Only what follows the last mark known
-    to be synced may be cut (`recovery`). Single bodies are repaired from other nodes (`repair`).
-Rule 4 (no guess). Bytes of a newer version, or that do not verify, stop their shard or the node; they are never
-    skipped (`codec`, `records`).
-Rule 5 (bound). Every queue, buffer and retry has a bound: a proposal beyond it is refused (`proposals`, `links`).
-Rule 6 (doors). Loop, threads, sockets and files are known to `host`, the links and the real disk alone; one file
-    imports pysyncobj (`raft.adapter`), one rocksdict (`rocks`). All else is driven by ticks, messages and synced
-    rounds.
+- An append reply, the leader's own match index and a vote count only after their group commit is synced (`wal.log`,
+  `raft.outbox`, `raft.raft`).
+- An entry's effects, applied index and log location are written atomically (`apply.replica`).
+- Synced data that cannot be read is reported as damage. Only data after the last known sync point may be truncated
+  (`wal.recovery`). Damaged bodies are repaired from peers (`snapshot.repair`).
+- Data that fails verification or comes from a newer version stops its shard or the node. It is never skipped
+  (`transport.codec`, `wal.records`).
+- Every queue, buffer and retry is bounded, and excess proposals are rejected (`apply.proposals`, `transport.links`).
+- Only `node`, `transport` and the disk layer of `storage` use the event loop, threads, sockets or files. Only
+  `raft.adapter` imports pysyncobj and only `storage.rocks` imports rocksdict. The rest is driven by ticks, messages and
+  completed syncs.
 
-On the way of each message calls are saved, also in odd forms, such as `type(...) is` and a list inside `sum`:
-`make hot-path` counts them.
+The per-message path avoids function calls, which explains forms such as `type(...) is` and a list inside `sum`. `make
+hot-path` counts those calls.
 
-Reading order: `log` and `records` (bytes on a disk), `recovery`, `raft` (which lists its modules), `replica`,
-`snapshot` (which lists its own), `host`.
+Suggested reading order: `wal`, `raft`, `apply`, `snapshot`, `node`.
 """

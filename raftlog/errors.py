@@ -1,4 +1,4 @@
-"""What can go wrong when something is to be remembered. Each says whether it certainly did not happen."""
+"""Errors of the replicated log. "Definite" means that the operation certainly did not take effect."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from enum import Enum
 
 
 class RaftLogError(Exception):
-    """Base of every error of this room that a caller may meet."""
+    """Base class of this package's errors."""
 
 
 class EngineRefused(RaftLogError):
-    """The installed pysyncobj is not the one this room repairs. Nothing was started."""
+    """The installed pysyncobj is not the version that our overrides support. Nothing was started."""
 
 
 class NotLeader(RaftLogError):
-    """This node does not lead the shard; `leader` names the node that does, "" if unknown. Definite."""
+    """This node does not lead the shard. `leader` is the node that does, or "" if unknown. Definite."""
 
     def __init__(self, leader: str = "") -> None:
         self.leader = leader
@@ -22,25 +22,25 @@ class NotLeader(RaftLogError):
 
 
 class Overloaded(RaftLogError):
-    """More is waiting to be stored than is accepted. Definite."""
+    """Too many requests are waiting. Definite."""
 
 
 class ShardStopped(RaftLogError):
-    """The shard does not serve on this node; the message says why. Definite."""
+    """The shard is unavailable on this node; the message says why. Definite."""
 
 
 class Taken(Enum):
-    """What a node with little room still takes."""
+    """The commands that a node still accepts when it is low on disk space."""
 
     NOTHING = 0
     FREEING = 1
-    """What lets room become free."""
+    """Only commands that free space."""
     KNOWN = 2
-    """What is about messages that are stored already, too: decisions, leases, acknowledgements."""
+    """All commands that add no new data, including decisions, leases and acknowledgements."""
 
 
 class DiskFull(RaftLogError):
-    """The disk is full, or nearly; reads go on. Definite. `taken`: what is not refused all the same."""
+    """The disk is full or nearly full; reads continue. `taken` says which commands are still accepted. Definite."""
 
     def __init__(self, message: str = "", taken: Taken = Taken.NOTHING) -> None:
         self.taken = taken
@@ -48,47 +48,47 @@ class DiskFull(RaftLogError):
 
 
 class OutcomeUnknown(RaftLogError):
-    """Leadership was lost after the entry was appended: it may have happened."""
+    """Leadership was lost after the entry was appended. It may still be committed."""
 
 
 class BodyDamaged(RaftLogError):
-    """Stored bytes failed their checksum and are not served."""
+    """Stored bytes are unreadable or failed their checksum, and are not served."""
 
 
 class LogFull(RaftLogError):
-    """The disk has no room for the open round. Nothing of it counts; `write_round` may be called again. Definite."""
+    """The disk has no space for the open batch. None of it is durable, and `write_round` may be retried. Definite."""
 
 
 class LogWriteFailed(RaftLogError):
-    """The disk refused a write for another reason than room: the node must stop. It may have happened."""
+    """A write failed for a reason other than space. The node must stop. The write may have taken effect."""
 
 
 class SyncFailed(RaftLogError):
-    """The disk did not confirm a sync: the node must stop, a retry would prove nothing. It may have happened."""
+    """A sync failed. The node must stop, because a successful retry would prove nothing. The data may be durable."""
 
 
 class LogDamaged(RaftLogError):
-    """Bytes that had been synced are no longer what was written. Nothing was changed; the node must not start."""
+    """Synced log data is corrupt. Nothing was changed, and the node must not start."""
 
 
 class StoreFull(RaftLogError):
-    """The disk has no room for the store. What was written before is unharmed; free room and start the node again."""
+    """The disk has no space for the store. Earlier writes are intact; free some space and restart the node."""
 
 
 class StoreFailed(RaftLogError):
-    """The store cannot be opened, read or written: the node must stop. It may have happened."""
+    """The store cannot be opened, read or written. The node must stop. A write may have taken effect."""
 
 
 class TooManyTombstones(RaftLogError):
-    """More was deleted between two keys than this reader passes over in one go. Ask with a later one."""
+    """A range read hit more deleted keys than one call may skip. Retry from a later key."""
 
 
 class DirectoryRefused(RaftLogError):
-    """The data directory cannot be used by this node; the message is one sentence: why, and what to do. Definite."""
+    """This node cannot use the data directory. The message says why and what to do. Definite."""
 
 
 class DirectoryInUse(DirectoryRefused):
-    """Another process holds the data directory."""
+    """Another process has locked the data directory."""
 
 
 class DirectoryOfAnotherNode(DirectoryRefused):
@@ -96,19 +96,19 @@ class DirectoryOfAnotherNode(DirectoryRefused):
 
 
 class DirectoryFormatUnknown(DirectoryRefused):
-    """The data directory is of a format that this version does not read, or not one of ours."""
+    """The directory has a format that this version cannot read, or is not a TallyMQ data directory."""
 
 
 class DirectoryDamaged(DirectoryFormatUnknown):
-    """A file that says what the data directory is does not say it any more. What to do, `open_node` adds."""
+    """A file that identifies the data directory is damaged. `open_node` appends the recovery advice."""
 
 
 class DirectoryFull(DirectoryRefused):
-    """The disk has too little room for a node to start."""
+    """The disk has too little free space for the node to start."""
 
 
 def how_to_replace(node: str) -> str:
-    """Return the end of a sentence that says how a node goes on whose data directory is of no more use."""
+    """Return the closing clause of an error message that explains how to replace a node's unusable data directory."""
     return (
         f"run `tallymq node replace {node} {node}`, and start it anew with the command that this prints, with an empty "
         "data directory"

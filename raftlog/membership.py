@@ -1,15 +1,15 @@
-"""Who the members of a shard are: the configuration, its encoding, and the rules by which one follows another.
+"""A shard's Raft configuration: its members, its encoding and the allowed changes.
 
-Rule 1. A change touches one member. Two configurations that follow each other then have majorities that overlap, so no
-two leaders can be elected by strangers to each other (Ongaro's dissertation, 4.1).
-Rule 2. Who comes is a learner first: it is sent everything and counts for nothing.
-Rule 3. A member id is never used twice. A founding member's id is its node's name; whoever is added is `node+K`, K
-being the index of the entry that added it. A node that lost its disk comes back under another id, so that what its
-former self promised cannot be confused with what it knows now.
-Rule 5. A node that lost part of what it had said in a shard draws a number, its memory, and is only the member that was
-added for that memory: no id that it may have had before counts for it any more.
-Rule 4. Nothing is guessed: bytes that are no sound configuration are refused whole.
-Rule 6. Whose data directory is not known yet is bound to the one it shows, once; then it is that directory or nobody.
+- A change affects the vote of at most one member, so the majorities of consecutive configurations overlap and cannot
+  elect two leaders (Ongaro's dissertation, 4.1).
+- A new member starts as a learner, which receives all entries but is not part of any quorum.
+- Member IDs are never reused. A bootstrap member's ID is its node name. An added member's is `node+K`, where K is the
+  index of the entry that added it. A node that lost its disk returns under a new ID, so its old votes and
+  acknowledgements are never attributed to it.
+- A node that loses part of a shard's acknowledged state draws a new storage ID. From then on it acts only as the member
+  that was added for that storage ID.
+- A member with an unknown data directory is bound once to the directory it presents, and no other is accepted later.
+- An invalid encoded configuration is rejected as a whole.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ from tallymq.proto import replicated_pb2
 
 VOTERS_MAX = 5
 NODES_MAX = 16
-"""Of a cluster that has its shards on some of them; where all have all of them, so many as may vote in one."""
+"""Maximum cluster size if shards live on a subset of the nodes. Otherwise the maximum is `VOTERS_MAX`."""
 LEARNERS_MAX = NODES_MAX
 MARK = b"\xff\xff\xff\xff"
-"""How the payload of a configuration entry begins: as a header's length it is more than any entry may have."""
+"""Prefix of a configuration entry's payload. Read as a header length, it is too large for any ordinary entry."""
 MARK_BYTES = len(MARK)
 FORMAT_VERSION = 1
 CONFIGURATION_BYTES_MAX = 64 * 1024
-"""Several times what the longest names take. Without it a frame of 16 MB could become 1.7 GB of members."""
+"""Several times the largest valid size. Without a limit, a 16 MB frame could decode to 1.7 GB of members."""
 HOST_LENGTH_MAX = 255
 _IDS_MAX = 1024
-"""Ids whose parts are kept in memory: each message is read for some, and they are few."""
+"""Size of the caches of parsed member IDs. There are few IDs, and every message needs some parsed."""
 NODE_LENGTH_MAX = 63
 DIRECTORY_BYTES = 16
 
 Membership = Literal["voter", "learner", "none"]
-"""What a node is in a shard."""
+"""A node's role in a shard."""
 
 
 class Refusal(Enum):
-    """Why nothing was done. Each is definite: no entry was appended."""
+    """Why a membership change or leadership transfer was rejected. Each is definite: no entry was appended."""
 
     NOT_LEADER = "this node does not lead the shard"
     NOT_READY = "the leader has not applied an entry of its own term yet; try again"
@@ -67,13 +67,14 @@ class Refusal(Enum):
 
 
 class ConfigurationDamaged(ValueError):
-    """These bytes are no configuration that this version knows; the shard must not go on with a guess."""
+    """The bytes are not a configuration that this version can read. The shard must stop."""
 
 
 class Place(msgspec.Struct, frozen=True):
-    """A member, the node it lives on, and where that node's peers reach it.
+    """A member of a shard: its ID, its node and the node's peer address.
 
-    `memory` is the node's that the id is for, 0 if it never lost any. `returning`: a learner that voted before it did.
+    `storage_id` is the storage ID for which the member was added; 0 if the node never lost state. `returning` marks a
+    learner that was a voter before it lost state, and is due to regain its vote.
     """
 
     member: str
@@ -83,11 +84,11 @@ class Place(msgspec.Struct, frozen=True):
     memory: int = 0
     returning: bool = False
     directory: bytes = b""
-    """Id of the data directory it was added with or bound to, b"" where that is not known."""
+    """ID of the data directory to which the member is bound; b"" if it is unbound."""
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """The members of a shard: those that vote and count, and those that only listen. Sorted by member id."""
+    """A shard's voters and learners, each sorted by member ID."""
 
     voters: tuple[Place, ...] = ()
     learners: tuple[Place, ...] = ()
@@ -99,31 +100,31 @@ class Configuration(msgspec.Struct, frozen=True):
 
     @property
     def voter_names(self) -> frozenset[str]:
-        """Ids of those that count."""
+        """The voters' IDs."""
         return frozenset(place.member for place in self.voters)
 
     @property
     def names(self) -> frozenset[str]:
-        """Ids of all members."""
+        """The IDs of all members."""
         return frozenset(place.member for place in self.places)
 
     def place(self, member: str) -> Place | None:
-        """Return where a member is, None if it is none."""
+        """Return the member with this ID, or None."""
         return next((place for place in self.places if place.member == member), None)
 
     def place_on(self, node: str) -> Place | None:
-        """Return the member that lives on a node, None if none does."""
+        """Return the member on `node`, or None."""
         return next((place for place in self.places if place.node == node), None)
 
     def member_on(self, node: str) -> str:
-        """Return the id of the member that lives on a node, "" if none does."""
+        """Return the ID of the member on `node`, or ""."""
         place = self.place_on(node)
         return "" if place is None else place.member
 
 
 @dataclass(frozen=True, slots=True)
 class AddLearner:
-    """Let a node listen, under an id made from the index of this very entry."""
+    """Add a node as a learner. Its ID is derived from this entry's index."""
 
     node: str
     host: str
@@ -140,23 +141,23 @@ class Promote:
 
 @dataclass(frozen=True, slots=True)
 class Demote:
-    """Make a voter a learner, or let one that was promised its vote back do without it."""
+    """Make a voter a learner, or make a returning learner a permanent one."""
 
     member: str
 
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Take a member out for good: its id is never used again."""
+    """Remove a member permanently. Its ID is never reused."""
 
     member: str
 
 
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """A member's node lost what it had said: let it listen under an id made from the index of this very entry.
+    """Re-add a member that lost state as a learner, with an ID derived from this entry's index.
 
-    That takes a voter's vote away, and promises to give it back.
+    A voter becomes a returning learner, which regains its vote after catching up.
     """
 
     member: str
@@ -165,7 +166,7 @@ class Renew:
 
 @dataclass(frozen=True, slots=True)
 class Bind:
-    """Enter the data directories (id by member) of members of which none is known; who counts stays as it is."""
+    """Bind unbound members to data directories (directory ID by member ID). The voters do not change."""
 
     directories: Mapping[str, bytes]
 
@@ -175,16 +176,16 @@ Change = AddLearner | Promote | Demote | Remove | Renew | Bind
 
 @lru_cache(_IDS_MAX)
 def node_of(member: str) -> str:
-    """Return the name of the node a member lives on; '+' cannot be in a node's name."""
+    """Return a member's node name. Node names cannot contain '+'."""
     return member.partition("+")[0]
 
 
 @lru_cache(_IDS_MAX)
 def incarnation_of(member: str) -> int:
-    """Return the index of the entry that added the member, 0 for a founding one, -1 for what is no member id."""
+    """Return the index of the entry that added the member; 0 for a bootstrap member, -1 for an invalid ID."""
     node, plus, digits = member.partition("+")
     if not node or "@" in node:
-        # An `address` is none: whoever took it for one would read its other part, which nobody has looked at.
+        # Reject the form that `address` returns: its storage ID would be parsed later without validation.
         return -1
     if not plus:
         return 0
@@ -192,29 +193,29 @@ def incarnation_of(member: str) -> int:
 
 
 def address(member: str, memory: int) -> str:
-    """Return how a member is called where it matters for which memory of its node it was added."""
+    """Return a member ID qualified with its storage ID, if it has one."""
     return f"{member}@{memory:x}" if memory else member
 
 
 @lru_cache(_IDS_MAX)
 def member_and_memory(addressed: str) -> tuple[str, int]:
-    """Return the two parts of an `address`; '@' cannot be in a node's name."""
+    """Split an `address` into member ID and storage ID. Node names cannot contain '@'."""
     member, _, memory = addressed.partition("@")
     return member, int(memory, 16) if memory else 0
 
 
 def founding(voters: tuple[Place, ...], learners: tuple[Place, ...] = ()) -> Configuration:
-    """Return the configuration that a shard begins with."""
+    """Return a shard's initial configuration."""
     return Configuration(_sorted(voters), _sorted(learners))
 
 
 def nodes_max(copies: int) -> int:
-    """Return how many nodes a cluster may have whose shards are on so many of them each."""
+    """Return the maximum cluster size for a replication factor."""
     return VOTERS_MAX if copies == VOTERS_MAX else NODES_MAX
 
 
 def changed(now: Configuration, change: Change, index: int) -> Configuration | Refusal:
-    """Return what a change at log index `index` makes of a configuration, or by which rule it is refused."""
+    """Return the configuration after applying `change` at log index `index`, or the reason for rejecting it."""
     if isinstance(change, AddLearner):
         return _added(now, change, index)
     if isinstance(change, Bind):
@@ -241,7 +242,7 @@ def changed(now: Configuration, change: Change, index: int) -> Configuration | R
 
 def _bound(now: Configuration, change: Bind) -> Configuration | Refusal:
     if len(now.voters) > VOTERS_MAX:
-        # Founders by their settings, in a cluster that was made before that was refused: no entry can name them all.
+        # Earlier versions allowed more bootstrap members than a configuration entry can list.
         return Refusal.TOO_MANY_VOTERS
 
     def bound(place: Place) -> Place:
@@ -293,7 +294,7 @@ def is_configuration(payload: bytes | memoryview) -> bool:
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Return the payload of the entry, and what a log's base holds: the same members give the same bytes."""
+    """Encode a configuration deterministically, for an entry's payload or the log's base."""
     message = replicated_pb2.Configuration(
         format_version=FORMAT_VERSION,
         voters=[_packed(place) for place in configuration.voters],
@@ -315,7 +316,7 @@ def _packed(place: Place) -> replicated_pb2.Place:
 
 
 def decode_configuration(payload: bytes | memoryview) -> Configuration:
-    """Read what `encode_configuration` wrote. Raises ConfigurationDamaged."""
+    """Decode the output of `encode_configuration`. Raises ConfigurationDamaged."""
     if not is_configuration(payload):
         raise ConfigurationDamaged("not the beginning of a configuration")
     if len(payload) > CONFIGURATION_BYTES_MAX:

@@ -1,4 +1,4 @@
-"""What a node is told about itself, its cluster and its limits. Checked once, before anything is opened."""
+"""A node's identity, cluster and limits. They are validated once, before anything is opened."""
 
 from __future__ import annotations
 
@@ -10,29 +10,31 @@ from tallymq.raftlog.membership import VOTERS_MAX
 
 SHARDS_MAX = 4096
 METADATA_SHARD = 0
-"""The shard that holds the true list of topics and groups."""
+"""The shard that holds the authoritative list of topics and groups."""
 FRAME_BYTES_MAX = 16 * 1024 * 1024
-"""Greatest payload of one peer frame."""
+"""Maximum payload of a peer frame."""
 PAYLOAD_BYTES_MAX = FRAME_BYTES_MAX - 64 * 1024
-"""Greatest payload of one entry: it must fit one peer frame with the header of its message."""
+"""Maximum payload of an entry. It must fit in one peer frame together with the message header."""
 FLUSH_LOG_ENTRIES = 200_000
-"""Entries of the log after which the store is flushed, however small they are: a start reads every entry after the last
-flush's mark, about 8 us each, and applies what was not flushed. So many of them keep a start under five seconds."""
+"""Flush the store after this many entries, however small they are.
+
+Recovery reads every entry since the last flush (about 8 us each) and reapplies it. This limit keeps startup under five
+seconds.
+"""
 HEARTBEAT_MS = 250
-"""The rarer, the less an idle node computes. The shortest silence before an election still has four of them, so that a
-leader is not missed for a few that come late."""
+"""A longer interval saves CPU when idle. Four fit in the minimum election timeout, so a few may arrive late."""
 
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 class SettingsRefused(ValueError):
-    """A setting is impossible; the text says which and why. Nothing was opened or changed."""
+    """A setting is invalid; the message says which and why. Nothing was opened or changed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One voter of the cluster and where its peer port is."""
+    """A cluster node and its peer address."""
 
     node: str
     host: str
@@ -41,9 +43,9 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """PEM files for mutual TLS. The certificate's common name must be the node's name; `ca` signs all nodes.
+    """PEM files for mutual TLS. The certificate's common name must be the node's name, and `ca` signs all nodes.
 
-    `signs_clients`: and others, too, so that not everybody with a certificate of it is a node.
+    `signs_clients` means that `ca` also signs client certificates, so its signature alone does not identify a node.
     """
 
     certificate: Path
@@ -54,21 +56,26 @@ class TlsFiles:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostSettings:
-    """Everything `Host.start` needs. Times in milliseconds, sizes in bytes.
+    """The settings for `Host.start`. Times are in milliseconds and sizes in bytes.
 
-    `rebuilds_damaged`: whether a shard whose log is damaged is given up and rebuilt from the others while the node runs
-    (decision 0016); otherwise the node does not start. `copies`: how many nodes vote in each shard but the metadata
-    shard, which is on all of them. `members` are the founding ones: they count until the log names
-    others. Empty means one node alone, which opens no port. With `joins` they are nodes to talk with, this one need not
-    be among them, and its shards have no members until a leader's entries or a snapshot name some. `reached`: where
-    clients and peers reach this node, host:port, as it is to tell the others; opaque here; `admits`: that it can let
-    machines in. `queue_bytes_max` bounds, for each shard, the proposals waiting or not yet answered; `free_bytes_min`
-    is the free disk space below which proposals are refused; `snapshot_bytes_per_second` bounds what this node sends of
-    snapshots, to all nodes together. `carry_share_percent` of the oldest files may be needed still and copied to give
-    the files back, at most so many bytes a second; the newest `log_kept_bytes` of the log are kept whole for followers
-    that are behind. The scrub reads `scrub_bytes_per_second` (0: never), and all of the log again `scrub_interval_ms`
-    after it has; `ballast_bytes` are kept in reserve, and given up on a full disk so that what frees room can still be
-    written.
+    Attributes:
+        copies: The replication factor: voters per shard. The metadata shard has a replica on every node.
+        members: The bootstrap members, used until the log holds a configuration. Empty means a single node with no peer
+            port.
+        joins: Treat `members` only as nodes to contact. This node need not be among them, and its shards have no
+            members until entries or a snapshot bring a configuration.
+        reached: The (client, peer) addresses to advertise, as host:port. This package does not interpret them.
+        admits: Whether to advertise that this node can admit joining nodes.
+        rebuilds_damaged: Discard a shard with a damaged log and rebuild it from peers, instead of failing to start.
+        queue_bytes_max: Per-shard limit on queued and in-flight proposals.
+        free_bytes_min: Free disk space below which proposals are rejected.
+        snapshot_bytes_per_second: Limit on the snapshot data sent to all peers together.
+        carry_share_percent: Share of live data up to which the oldest segments are compacted.
+        carry_bytes_per_second: Rate limit for segment compaction.
+        log_kept_bytes: How much of the newest log is kept intact for lagging followers.
+        scrub_bytes_per_second: Rate limit for scrubbing; 0 disables it.
+        scrub_interval_ms: Pause between scrubbing passes.
+        ballast_bytes: Reserved space, released on a full disk so that commands which free space can be written.
     """
 
     node: str
@@ -115,17 +122,17 @@ class HostSettings:
 
     @property
     def alone(self) -> bool:
-        """Whether this node is its own majority, as far as its settings know."""
+        """Whether the settings describe a single-node cluster."""
         return len(self.members) <= 1 and not self.joins
 
     @property
     def is_linked(self) -> bool:
-        """Whether this node has a peer port. One alone has it, so that others can join, only where no stranger can."""
+        """Whether this node opens a peer port. A single node does so, to allow joins, only with TLS or on loopback."""
         return not self.alone or (bool(self.members) and (self.tls is not None or self.listen_host in _LOOPBACK))
 
     @property
     def is_everywhere(self) -> bool:
-        """Whether all nodes are to have copies of all shards: `copies` is as many as may vote in one."""
+        """Whether every node holds every shard, which is so at the maximum replication factor."""
         return self.copies == VOTERS_MAX
 
     @property
@@ -135,12 +142,12 @@ class HostSettings:
 
     @property
     def founders(self) -> tuple[str, ...]:
-        """Names of the nodes that founded the cluster, as far as this node is to know: none where it joined."""
+        """The bootstrap members' names; empty if this node joined an existing cluster."""
         return () if self.joins else self.member_names
 
     @property
     def member_names(self) -> tuple[str, ...]:
-        """All voters by name, this node among them, in the same order on every node."""
+        """The sorted names of this node and all `members`."""
         return tuple(sorted({member.node for member in self.members} | {self.node}))
 
 

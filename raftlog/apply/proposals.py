@@ -1,10 +1,10 @@
-"""Proposals of one shard: many callers, one Raft entry. Pure: no clock, no loop.
+"""A shard's proposal queue, which batches many commands into one Raft entry. It uses no clock or event loop.
 
-Rule 1: what is waiting and what is in flight together stay within `queue_bytes_max`; more is refused.
-Rule 2: an entry takes callers in the order they came until `entry_bytes_max`, a number of commands, or as much effort
-as applying an entry may take is reached; a command is never split, so one that is larger makes an entry of its own.
+It replaces pysyncobj's command queue.
 
-This is override O11, proposals (decision 0003).
+- Queued and in-flight proposals together stay within `queue_bytes_max`. Further ones are rejected.
+- An entry takes proposals in arrival order, up to `entry_bytes_max`, `COMMANDS_MAX` and the apply cost limit. A command
+  is never split, so one that exceeds a limit gets its own entry.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tallymq.txn.queries.apply_cost import EFFORT_MAX
 Body = bytes | memoryview
 
 COMMANDS_MAX = 512
-"""In one entry: applying them is one turn of the loop, and heartbeats must get their turn too."""
+"""Maximum commands per entry. An entry is applied without yielding, and must not hold up heartbeats."""
 
 _COMMAND_BYTES = 96
 _PART_BYTES = 64
@@ -30,9 +30,9 @@ W = TypeVar("W")
 
 
 class Proposal(msgspec.Struct, Generic[W], frozen=True):
-    """One caller's command, the bodies of its batches, who waits for the answer, and about how many bytes it takes.
+    """A command with its batch bodies, its waiter, its approximate size in bytes and its apply cost.
 
-    `effort`: as `txn.queries_effort` counts it.
+    The cost is in the units of `txn.queries.apply_cost`.
     """
 
     command: Command
@@ -43,29 +43,28 @@ class Proposal(msgspec.Struct, Generic[W], frozen=True):
 
 
 class Proposals(Generic[W]):
-    """The queue of one shard."""
+    """The proposal queue of one shard."""
 
     def __init__(self, entry_bytes_max: int, queue_bytes_max: int) -> None:
         self._entry_bytes_max = entry_bytes_max
         self._queue_bytes_max = queue_bytes_max
         self._waiting: deque[Proposal[W]] = deque()
         self.held_bytes = 0
-        """Waiting and in flight."""
+        """The size of all queued and in-flight proposals."""
         self.waiting_bytes = 0
 
     def __len__(self) -> int:
-        """Return how many wait."""
+        """Return the number of queued proposals."""
         return len(self._waiting)
 
     def has_room(self, size: int) -> bool:
-        """Whether a command of `size` bytes would be queued. A queue that is empty takes any command."""
+        """Return whether a command of `size` bytes would be accepted. With nothing queued or in flight, any size is."""
         return not self.held_bytes or self.held_bytes + size <= self._queue_bytes_max
 
     def add(self, command: Command, bodies: Sequence[Body], waiter: W, size: int = 0, effort: int = 0) -> bool:
-        """Queue a command; False if there is no room: nothing was queued.
+        """Queue a command. Return False, without queuing it, if the queue is full.
 
-        `size`: what `proposal_bytes` says, if the caller has asked already. `effort`: where it is more than the records
-        that the command names.
+        `size` defaults to `proposal_bytes`, and the apply cost to the number of records that the command names.
         """
         size = size or proposal_bytes(command, bodies)
         if not self.has_room(size):
@@ -76,7 +75,7 @@ class Proposals(Generic[W]):
         return True
 
     def take(self) -> list[Proposal[W]]:
-        """Remove what makes one entry; its bytes stay counted until `release`."""
+        """Dequeue the proposals for one entry. They count against the limit until `release`."""
         taken: list[Proposal[W]] = []
         entry_bytes = effort = 0
         while self._waiting and len(taken) < COMMANDS_MAX:
@@ -89,11 +88,11 @@ class Proposals(Generic[W]):
         return taken
 
     def release(self, proposals: Sequence[Proposal[W]]) -> None:
-        """These are answered: their bytes count no more."""
+        """Stop counting answered proposals against the limit."""
         self.held_bytes -= sum(proposal.size for proposal in proposals)
 
     def withdraw(self) -> list[Proposal[W]]:
-        """Remove and release everything that was not taken."""
+        """Remove, release and return all queued proposals."""
         withdrawn = list(self._waiting)
         self._waiting.clear()
         self.waiting_bytes = 0
@@ -102,12 +101,12 @@ class Proposals(Generic[W]):
 
 
 def proposal_bytes(command: Command, bodies: Sequence[Body]) -> int:
-    """About how many bytes of an entry a command takes with its bodies."""
+    """Estimate the size of a command and its bodies in an entry."""
     return command_bytes(command) + sum(map(len, bodies))
 
 
 def command_bytes(command: Command) -> int:
-    """About how many bytes the command takes in an entry's header, rather too many than too few."""
+    """Estimate a command's size in an entry's header, erring on the high side."""
     if isinstance(command, Publish | Prepare):
         return _COMMAND_BYTES + sum(
             _PART_BYTES + len(batch.topic) + 9 * len(batch.delivery_times_ms) + 8 * len(batch.key_hashes)

@@ -1,12 +1,12 @@
-"""The state of one shard on one node: entries in, effects out to the store, a view for whoever reads.
+"""A shard's local state: applies committed entries, writes their effects to the store and serves reads.
 
-Rule 1: the effects of an entry, the applied index and the place of the entry in the log are written as one, so a
-restart neither repeats nor loses an effect.
-Rule 2: a store that is stalled makes nobody wait: effects lie on top of it, readers see them, and they are written
-entry by entry as soon as it takes them. How much may lie there is bounded; then nothing more is applied for now. What
-that costs does not grow with how much lies there: a store may be stalled for as long as its disk is slow.
+It replaces pysyncobj's apply step.
 
-This is override O6, applying (decision 0003).
+- An entry's effects, the applied index and the entry's log location are written atomically, so a restart neither
+  repeats nor loses an effect.
+- A write stall in the store blocks no caller. Effects go to an in-memory overlay, where readers see them, and are
+  written entry by entry when the stall ends. Applying pauses while the overlay is full. A stall lasts as long as the
+  disk is slow, so the cost of an operation must not grow with the overlay's size.
 """
 
 from __future__ import annotations
@@ -40,22 +40,25 @@ from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import REFUNDS_VERSION, Delete, Effect, Put
 
 PENDING_BYTES_MAX = 32 << 20
-"""Of effects on top of a stalled store: some rounds, so that a stall of seconds is not felt."""
+"""Maximum size of the overlay. It holds several group commits, enough to hide a stall of a few seconds."""
 
 CONFIGURATIONS_PAGE = 100
 
 FIRST_LOOKS_MAX = 1_024
-"""Into the store for the next key: 10 ms of the loop."""
+"""Maximum store seeks when searching for a single key: about 10 ms of loop time."""
 LOOKS_MAX = 32
-"""Into the store for one page. Each costs as much as passing over dozens of deleted keys, and gaps may be thousands:
-behind so many the rest is read in one go. Who looks for the next key makes one gap of all those before it."""
+"""Maximum store seeks for one page, after which the rest is read in a single scan.
+
+A seek costs as much as skipping dozens of tombstones, and there may be thousands of cached empty ranges. A search for
+the first key merges all the empty ranges before it.
+"""
 
 _ROUGH_PAIR_BYTES = 200
-"""What a pair takes in memory beside its bytes."""
+"""Approximate memory overhead of a key-value pair."""
 
 
 class Overlay:
-    """What is not yet in the store: newest value of each key, None for deleted ones."""
+    """Writes not yet in the store, layered over it: each key's latest value, or None if it was deleted."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -68,7 +71,7 @@ class Overlay:
         return len(self._values)
 
     def put(self, pairs: Sequence[Pair]) -> None:
-        """Lay a batch on top; later ones win."""
+        """Add a batch of writes. Later writes override earlier ones."""
         for key, value in pairs:
             if key not in self._values:
                 insort(self._keys, key)
@@ -77,9 +80,9 @@ class Overlay:
         self._batches.append(pairs)
 
     def write(self) -> bool:
-        """Write batch by batch, as they came; False if the store is stalled before the last, and the rest is left.
+        """Write the batches to the store in order. Return False, keeping the rest, if the store stalls.
 
-        One that is refused costs little. So it is asked again with every entry.
+        A rejected write is cheap, so this is retried after every entry.
         """
         while self._batches:
             if not self._store.write(self._batches[0]):
@@ -91,7 +94,7 @@ class Overlay:
         return True
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the newest value."""
+        """Return the latest value of `key`, or None."""
         if key in self._values:
             return self._values[key]
         return self._store.get(key)
@@ -109,7 +112,7 @@ class Overlay:
             changed[key] = value = self._values[key]
             deleted += value is None
             if len(changed) - deleted == limit:
-                # These are enough, whatever the store has before them.
+                # The overlay alone fills the limit, so no later key can be in the result.
                 end = key + b"\0"
                 break
         merged: dict[bytes, bytes | None] = dict(self._store.range(start, end, limit + deleted))
@@ -119,7 +122,7 @@ class Overlay:
 
 
 class ShardView:
-    """One shard's keys, without the shard's prefix."""
+    """A read view of one shard's state. Keys omit the shard's prefix."""
 
     def __init__(self, overlay: Overlay, shard: int, generation: int, gaps: Gaps) -> None:
         self._overlay = overlay
@@ -128,7 +131,7 @@ class ShardView:
         self._gaps = gaps
 
     def switch(self, generation: int) -> None:
-        """Show a later generation from now on, also to whoever holds this view already."""
+        """Switch to a later generation. Existing holders of this view see the change."""
         self._prefix = state_key(self._shard, generation, b"")
 
     def get(self, key: bytes) -> bytes | None:
@@ -143,7 +146,7 @@ class ShardView:
         return [(key[cut:], value) for key, value in read(prefix + start, prefix + end, limit)]
 
     def _search(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Read a range of the store's keys, and pass over what is known to be empty."""
+        """Read a range of store keys, skipping ranges that are cached as empty."""
         known, until = self._gaps.between(start, end)
         pairs, looks = self._overlay.range(known, until, limit), 1
         looks_max = FIRST_LOOKS_MAX if limit == 1 else LOOKS_MAX
@@ -158,11 +161,11 @@ class ShardView:
 
 
 class Replica:
-    """Applies entries of one shard. `on_notices` gets what others want to know, after it is readable.
+    """Applies one shard's entries. `on_notices` receives an entry's notices once its effects are readable.
 
-    `applied_index` and `stamped_ms` (the newest time stamped up to it, 0 if none) are read from the store at start:
-    a leader whose newest body is damaged must still know what time it may not go back behind. `gaps` are those of the
-    store, which its shards share.
+    `applied_index` and `stamped_ms` (the latest applied timestamp, or 0) are restored from the store rather than the
+    log, so that a leader whose last entry is damaged still keeps time monotonic. `gaps` is the store's empty-range
+    cache, shared by all shards.
     """
 
     def __init__(
@@ -195,7 +198,7 @@ class Replica:
         self.stamped_ms = max(self.stamped_ms, decode_stamped(applied))
 
     def switch(self, generation: int) -> None:
-        """Go on from another generation, which a snapshot brought and the log's base names; nothing may be pending."""
+        """Switch to the generation that a snapshot installed and the log's base names. The overlay must be empty."""
         if len(self._overlay):
             raise ValueError(f"effects of shard {self.shard} are not in the store yet")
         self.generation = generation
@@ -203,9 +206,9 @@ class Replica:
         self.view.switch(generation)
 
     def apply(self, index: int, term: int, payload: Payload) -> tuple[Result, ...]:
-        """Apply the next entry; return one result for each of its commands. Whatever it raises stops the shard.
+        """Apply the next entry and return one result per command. Any exception stops the shard.
 
-        `term` is for the record only: an entry means the same in whatever term it was appended.
+        `term` is unused: an entry's meaning does not depend on it.
         """
         if index != self.applied_index + 1:
             raise ValueError(f"entry {index} after {self.applied_index}")
@@ -213,7 +216,7 @@ class Replica:
         effects: tuple[Effect, ...] = ()
         more: list[Pair] = []
         if is_configuration(payload):
-            # Nothing for the rules: it is kept so that a restart knows who counted without reading the whole log.
+            # Store configurations outside the state machine, so that a restart need not scan the log for them.
             more = [(configuration_key(self.shard, self.generation, index), bytes(payload))]
         elif len(payload):
             entry = decode_entry(index, payload)
@@ -231,7 +234,7 @@ class Replica:
         return results
 
     def configurations(self) -> list[tuple[int, bytes]]:
-        """Return index and payload of each applied entry of this generation that said who the members are, in order."""
+        """Return the index and payload of each applied configuration entry of this generation, in order."""
         start = configuration_key(self.shard, self.generation, 0)
         end = configuration_key(self.shard, self.generation, INDEX_MAX)
         found: list[tuple[int, bytes]] = []
@@ -241,7 +244,7 @@ class Replica:
         return found
 
     def _pairs(self, index: int, effects: Sequence[Effect], more: list[Pair]) -> tuple[list[Pair], list[Effect]]:
-        """Return what an entry writes, with its place and the applied index, and the notices among its effects."""
+        """Return an entry's store writes, including its log location and the applied index, and its notices."""
         pairs: list[Pair] = more
         notices: list[Effect] = []
         prefix = state_key(self.shard, self.generation, b"")
@@ -259,7 +262,7 @@ class Replica:
         return pairs, notices
 
     def _write(self, pairs: list[Pair], index: int) -> None:
-        """Write them as one batch; where the store is stalled, or was and still has some to take, on top of it."""
+        """Write one atomic batch to the store, or to the overlay if the store is stalled or has a backlog."""
         was_stalled = len(self._overlay) > 0
         if not was_stalled and self._store.write(pairs):
             self.applied_index = index
@@ -271,20 +274,20 @@ class Replica:
             self.flush_writes()
 
     def flush_writes(self) -> bool:
-        """Write what a stalled store did not take; True if nothing is left."""
+        """Write the overlay to the store. Return whether the overlay is now empty."""
         if len(self._overlay) == 0:
             return True
         if not self._overlay.write():
             return False
-        # From here on the store knows where the entries are, and the log need not hold them in memory.
+        # The store now has the entries' locations, so the log can drop them from memory.
         self._log.applied(self.shard, self.applied_index)
         return True
 
     def may_apply(self) -> bool:
-        """Return whether the next entry may be applied: not while too much lies on top of a stalled store."""
+        """Return whether the next entry may be applied, which is not so while the overlay is full."""
         return self._overlay.size_bytes < self._pending_bytes_max or self.flush_writes()
 
     @property
     def pending_bytes(self) -> int:
-        """How much lies on top of the store."""
+        """The size of the overlay."""
         return self._overlay.size_bytes

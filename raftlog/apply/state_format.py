@@ -1,33 +1,18 @@
-"""What the states in a store hold, as a number; a store of an earlier one is brought up to date at start.
+"""The format version of the states in a store, checked and raised at startup.
 
-Format 1: nothing says so. Format 2: how often the bodies of each Raft entry are referred to is counted (txn, rule 10).
-Format 3: checks stand in a line for each group (txn, rule 12). Both follow from the rest of a state alone, so each node
-works them out for itself, at whatever index it stands: they are what the rules would have left, and the same on every
-node that has applied as much.
+The number keeps older versions from opening a store or snapshot that they would misinterpret. A state of format 3 or
+later is valid in every later format as it is. Formats 1 and 2 are no longer supported.
 
-Format 4: queues may be ordered by key (txn, rule 13). A state of format 3 is one of format 4 as it is; the number keeps
-a version that would take no notice of the lines of keys from a state that has some, in a store or in a snapshot.
-
-Format 5: half batches may be parts of a transaction (txn, rules 15 and 16). A state of format 3 or 4 is one of it as it
-is; the number keeps it from a version that would decide such parts one by one.
-
-Format 6: a lease may hold several messages of a key (txn, rule 14), and groups may be deleted (txn, rule 18). A state
-of format 3, 4 or 5 is one of it as it is; the number keeps it from a version that would let those behind a failure
-overtake it, and take what is remembered of a deleted group for a group.
-
-Format 7: the leases of a queue that is made again are counted on (rules version 8). A state of format 3 to 6 is one of
-it as it is; the number keeps it from a version that would count them from the beginning, unlike the other copies.
-
-Format 8: the cluster may have more than five nodes (rules version 9). Only a store that took an entry which says so is
-of it, and one that a snapshot of such a state came to, or that was made for such a cluster: the number keeps it from a
-version whose leaders would take the sixth node's copies away. All others stay of format 7, and can go back.
-
-Format 9: leases may be refunded and groups may have topic policies (rules version 11). A state of an earlier format is
-valid as it is. A store gets this number when one of its shards raises its rules version to 11, or from a snapshot; it
-keeps out a version that would ignore the new fields and count attempts differently from the other replicas.
-
-An earlier version would go on without counting, and what it stored would then be taken for what nobody needs. So the
-log's mark, of which such a version refuses the present format, is brought up to date in the same write.
+- 4: queues may be ordered by key.
+- 5: half batches may be parts of a cross-shard transaction.
+- 6: a lease may hold several messages of one key, and groups may be deleted.
+- 7: lease numbers continue when a queue is recreated (state machine version 8).
+- 8: the cluster may have more than five nodes (version 9). An older leader would remove the sixth node's replicas. A
+  store gets this number only if it is created for such a cluster, or from an entry or snapshot of one. Other stores
+  stay at 7 and can be downgraded.
+- 9: leases may be refunded and groups may have topic policies (version 11). An older version would count attempts
+  differently from the other replicas. A store gets this number when one of its shards is raised to version 11, or from
+  a snapshot.
 """
 
 from __future__ import annotations
@@ -47,7 +32,7 @@ MORE_NODES_FORMAT = 8
 REFUNDS_FORMAT = 9
 STATE_FORMAT_MAX = REFUNDS_FORMAT
 STATE_FORMAT_MIN = 3
-"""The earliest that a snapshot may bring: what is in it needs no bringing up to date."""
+"""The oldest format accepted in a store or a snapshot."""
 _FORMAT = struct.Struct("<I")
 _BATCH_PAIRS = 1_000
 _WRITES_MAX = 100
@@ -69,26 +54,25 @@ class _StateView:
 
 
 def format_pair(number: int) -> Pair:
-    """Return what says in a store that its states are of this format."""
+    """Return the key-value pair that records a store's format."""
     return state_format_key(), _FORMAT.pack(number)
 
 
 def format_of(store: Store) -> int:
-    """Return the format of the states in a store that is up to date."""
+    """Return the format of a store that `bring_up_to_date` has checked."""
     return max(_found(store), STATE_FORMAT)
 
 
 def raised_to(store: Store, number: int) -> list[Pair]:
-    """Return the write that raises a store's format to `number`; nothing if it is as high already."""
+    """Return the write that raises a store's format to `number`, or no write if it is already that high."""
     return [format_pair(number)] if number > format_of(store) else []
 
 
 def bring_up_to_date(store: Store, wanted: int = STATE_FORMAT) -> None:
-    """Make every state of a store of this version's format; blocking, reads all of an older one once.
+    """Check a store's format and raise it to at least `wanted`. Blocks.
 
-    `wanted`: `MORE_NODES_FORMAT` for a new store of a cluster that more than five nodes found.
-    Killed at any moment it begins again: the number is written last. Raises DirectoryFormatUnknown where a later
-    version wrote the store, LogDamaged where its number or its mark is none.
+    `wanted` is `MORE_NODES_FORMAT` for the new store of a cluster with more than five bootstrap members. Raises
+    DirectoryFormatUnknown if the format is too old or too new, and LogDamaged if the stored number is malformed.
     """
     found = _found(store)
     if found > STATE_FORMAT_MAX:
@@ -132,6 +116,6 @@ def _write(store: Store, pairs: Sequence[Pair]) -> None:
     for _ in range(_WRITES_MAX):
         if store.write(pairs):
             return
-        # A flush is what a stalled store waits for.
+        # A flush ends a write stall.
         store.flush()
     raise StoreFailed("The store takes no writes: it could not be brought up to this version's format.")

@@ -1,13 +1,12 @@
-"""The time a leader stamps into entries. Pure: every clock is passed in.
+"""The timestamps that a leader writes into entries. All clocks are passed in.
 
-Rule 1: stamped time never goes back, also across leaders.
-Rule 2: within a leadership it follows the wall clock, but never strays more than a bound from the elapsed monotonic
-time, but for rule 4: a clock set an hour ahead does not end leases, nor does one set an hour back keep them from it.
-Rule 3: once, at its start, a leadership may go forward to the median clock of a majority: where time had stood still
-(nobody led for an hour) it catches up, and one wrong clock cannot move it.
-Rule 4: time that is ahead of the clocks all the same, or behind them (most were wrong, or the only one), comes back to
-them: until it is there it goes a tenth more slowly than the monotonic clock, or faster, whoever leads. Leases end as
-much later, or earlier, and no more.
+- Timestamps never decrease, even across leaders.
+- Within a leadership they follow the wall clock, but stay within a bound of the elapsed monotonic time. A clock that
+  jumps by an hour therefore neither expires leases nor extends them.
+- At the start of a leadership they may jump forward once, to the median clock of a majority. This catches up after a
+  period without a leader, and one wrong clock cannot cause it.
+- If timestamps are still ahead of or behind the clocks, because most clocks were wrong, they slew back by running 10%
+  slower or faster than the monotonic clock, under any leader. Lease durations change by at most that much.
 """
 
 from __future__ import annotations
@@ -15,12 +14,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 STRAY_MS_MAX = 500
-"""How far stamped time may stray from the monotonic clock over a leadership: what clock slewing amounts to."""
+"""How far timestamps may deviate from monotonic time within a leadership. This allows for ordinary clock slewing."""
 SLEWED_PART = 10
-"""Time that comes back leaves out, or adds, one in so many milliseconds: an hour takes ten hours, and a lease of 30 s
-lasts 33 s, or 27 s."""
+"""Slewing adds or drops one millisecond in N. Correcting an hour takes ten hours, and a 30 s lease lasts 27 to 33 s."""
 LOOK_MS = 1_000
-"""How often the clocks are compared at most."""
+"""Minimum interval between comparisons with the replicas' clocks."""
 
 
 def median_ms(clocks_ms: Sequence[int]) -> int:
@@ -29,9 +27,9 @@ def median_ms(clocks_ms: Sequence[int]) -> int:
 
 
 class Stamps:
-    """Stamped time of one shard, in Unix milliseconds; call `lead` whenever a leadership begins.
+    """Generates one shard's timestamps, in Unix milliseconds. Call `lead` at the start of each leadership.
 
-    `wall_ms`: this node's clock, which may jump. `monotonic_ms`: its clock that never goes back.
+    `wall_ms` is the node's wall clock, which may jump, and `monotonic_ms` its monotonic clock.
     """
 
     def __init__(self, wall_ms: Callable[[], int], monotonic_ms: Callable[[], int]) -> None:
@@ -40,9 +38,9 @@ class Stamps:
         self.lead(0, lambda: (wall_ms(),))
 
     def lead(self, stamped_ms: int, clocks_ms: Callable[[], Sequence[int]]) -> None:
-        """Begin a leadership behind an entry stamped `stamped_ms` (0: none has a stamp).
+        """Start a leadership after an entry with timestamp `stamped_ms` (0 if there is none).
 
-        `clocks_ms` gives the wall clocks of a majority, the leader's among them; it is asked now and later.
+        `clocks_ms` returns the wall clocks of a majority that includes the leader. It is called now and periodically.
         """
         self._clocks_ms = clocks_ms
         self.last_ms = max(stamped_ms, median_ms(clocks_ms()))
@@ -50,7 +48,7 @@ class Stamps:
         self._monotonic_start_ms = self._monotonic_ms()
 
     def next_ms(self) -> int:
-        """Return the time of an entry appended now."""
+        """Return the timestamp for an entry appended now."""
         passed_ms = max(0, self._monotonic_ms() - self._monotonic_start_ms)
         if passed_ms >= LOOK_MS:
             self._start_ms += passed_ms + self._slewed_ms(passed_ms)
@@ -62,9 +60,9 @@ class Stamps:
         return self.last_ms
 
     def _slewed_ms(self, passed_ms: int) -> int:
-        """Return how much is added to the time that passed, for stamped time is behind the clocks; negative: ahead."""
+        """Return the slew for `passed_ms`: positive if timestamps are behind the clocks, negative if ahead."""
         clocks_ms = sorted(self._clocks_ms())
-        # Both medians: where two clocks differ nobody knows which is wrong, and neither must draw time to itself.
+        # Use both medians: if two clocks disagree, either may be wrong, so neither may pull the time toward itself.
         lower_ms, upper_ms = median_ms(clocks_ms), clocks_ms[len(clocks_ms) // 2]
         steady_ms, most_ms = self._start_ms + passed_ms, passed_ms // SLEWED_PART
         near_ms = min(max(steady_ms, lower_ms - STRAY_MS_MAX), upper_ms + STRAY_MS_MAX)

@@ -1,1 +1,6 @@
-"""A running node: connects the log, the store, the peers and the Raft groups to the event loop."""
+"""A running node: connects the log, the store, the peers and the Raft groups to the event loop.
+
+Start with `host`, which owns everything else, then `shard` (the API for proposals and reads) and `group_commit` (the
+write path). `opening`, `shard_builder` and `bootstrap` run at startup. `upkeep`, `reclaimer`, `scrubber` and
+`snapshots` drive background work. `members` selects the peers to connect to, and `placement` plans membership changes.
+"""

@@ -1,15 +1,17 @@
-"""What keeps the founders of a cluster from founding a shard twice.
+"""Prevents a shard from being bootstrapped twice.
 
-Where shards are on some of the nodes, who votes in one at first follows from the names of all founders. With other
-`members` others vote: a few nodes could be a majority of a shard that the other founders have already.
+When shards are replicated on a subset of the nodes, a shard's initial voters are derived from the names of all
+bootstrap members. Nodes with a different `members` setting derive different voters, and could form a second majority
+for a shard that already exists. A node therefore takes part in a shard's first election only if:
 
-Rule 1: the first leader of a shard is elected only by nodes that reach more than half of all founders each.
-Rule 2: and only by nodes that know of no founder with other `members`. Founders say in their hello a digest of those
-names; a node of the cluster tells it to whoever names others and is none of it.
-Rule 3: while a founder cannot be reached, a node that has just started waits for as long as either may take to dial the
-other: it may be about to hear that the cluster is there already.
-A shard of one copy is founded without asking: nothing is written to it before there is a metadata shard. Where all
-nodes have all shards no rule is needed: a majority of the voters is one of the founders.
+- It is connected to a majority of all bootstrap members, counting itself.
+- It knows of no bootstrap member with a different `members` setting. Bootstrap members send a digest of the names in
+  their hello, and a cluster node reports a mismatch to an outsider that sends a different one.
+- It is connected to every bootstrap member, or has run long enough for either side to dial the other. The missing
+  member may be about to report that the cluster already exists.
+
+A shard with one replica skips these checks, because nothing is written to it before the metadata shard exists. They are
+also unnecessary when every node holds every shard: a majority of voters is then a majority of bootstrap members.
 """
 
 from __future__ import annotations
@@ -24,13 +26,13 @@ from tallymq.raftlog.transport.handshake import ID_BYTES_MAX, Greeting
 LOG = logging.getLogger(__name__)
 
 DIALLED_IDLES = 2
-"""Times `peer_idle_ms_max` after which each of two nodes has dialled the other, whichever was to do it."""
+"""Multiples of `peer_idle_ms_max` after which two nodes have each tried to dial the other."""
 SAID_IDLES = 6
-"""The same until a node says that it waits: founders are not all started in the same moment."""
+"""Multiples of `peer_idle_ms_max` before a node logs that it is waiting. Bootstrap members rarely start together."""
 
 
 class Founding:
-    """One node's, from its start. `is_connected(node)` says whether another one can be reached."""
+    """Decides whether this node may bootstrap shards. `is_connected(node)` says whether a peer is connected."""
 
     def __init__(self, settings: HostSettings, is_connected: Callable[[str], bool], now_s: Callable[[], float]) -> None:
         self._node = settings.node
@@ -44,7 +46,7 @@ class Founding:
         self._said = False
 
     def may_found(self) -> bool:
-        """Return whether a shard may get its first leader now; say once why not, if that does not soon pass."""
+        """Return whether a shard may elect its first leader now. Warn once if a majority stays unreachable."""
         if self._others:
             return False
         missing = [node for node in self._founders if node != self._node and not self._is_connected(node)]
@@ -59,11 +61,11 @@ class Founding:
         return False
 
     def names_others(self, greeting: Greeting) -> bool:
-        """Return whether a node names other founders."""
+        """Return whether the peer reports a different set of bootstrap members."""
         return bool(greeting.founders) and greeting.founders != self.digest
 
     def note_founders(self, greeting: Greeting, *, has_data: bool) -> None:
-        """Take note of whom a node names; others matter where this node's `members` have it. See `disagree`."""
+        """Record or clear a mismatch. Only peers in this node's own `members` setting can cause one."""
         if self.names_others(greeting):
             if greeting.node in self._founders:
                 self.disagree(greeting.node, has_data=has_data)
@@ -71,14 +73,14 @@ class Founding:
             self._others.discard(greeting.node)
 
     def disagree(self, peer: str, *, has_data: bool) -> None:
-        """Found nothing from now on, for a peer has other founders; `has_data`: this node is in a cluster."""
+        """Block bootstrapping because `peer` has different bootstrap members. `has_data`: this node is in a cluster."""
         if peer not in self._others:
             self._others.add(peer)
             LOG.warning("%s", (_two_minds if has_data else _founds_nothing)(self._node, peer))
 
 
 def digest_of_founders(settings: HostSettings) -> bytes:
-    """Return what this node says of the founders' names; b"" where it joined, or where all nodes have all shards."""
+    """Return a digest of the bootstrap members' names; b"" if this node joined or every node holds every shard."""
     names = _founders(settings)
     return hashlib.sha256("\n".join(names).encode()).digest()[:ID_BYTES_MAX] if names else b""
 

@@ -16,7 +16,14 @@ from tallymq.raftlog.raft.consensus import Consensus, Done, ProposalKind, Propos
 
 
 class MemberChanges:
-    """One shard's. `ended` is told on the loop whenever a change came to its end, `wake` that there is one to store."""
+    """Submits one shard's membership changes, and binds its members to their data directories.
+
+    Bootstrap members come from settings, which do not identify a disk. The leader binds each one to the directory it
+    reports once it is connected, except during a leadership transfer. Changes requested while a bind is in flight are
+    queued rather than rejected, because their callers do not know about the bind.
+
+    `ended` is called on the loop when a change finishes, and `wake` when there is one to write.
+    """
 
     def __init__(self, consensus: Consensus, ended: Callable[[], None], wake: Callable[[], None]) -> None:
         self._consensus = consensus
@@ -25,7 +32,7 @@ class MemberChanges:
         self._waiting: list[tuple[Change, Done]] | None = None
 
     def ask(self, change: Change, done: Done) -> None:
-        """Change a member; `done` as with `Consensus.propose_configuration`."""
+        """Request a membership change. `done` is called as for `Consensus.propose_configuration`."""
         if self._waiting is not None:
             self._waiting.append((change, done))
         else:
@@ -33,14 +40,14 @@ class MemberChanges:
             self._wake()
 
     def maybe_bind(self, directory_of: Callable[[str], bytes]) -> None:
-        """Bind the members that show a directory (by node, b"" where it shows none) and have none yet."""
+        """Bind the unbound members whose directory is known. `directory_of(node)` returns b"" if it is not."""
         consensus = self._consensus
         is_settled = consensus.configuration_index <= consensus.applied_index
         if self._waiting is not None or not is_settled or not consensus.is_ready or consensus.is_transferring:
             return
         unbound = [place for place in consensus.configuration.places if not place.directory]
         shown = {place.member: directory_of(place.node) for place in unbound}
-        # What is no id of a directory would have the whole entry refused.
+        # One malformed directory ID would get the whole entry rejected.
         found = {member: directory for member, directory in shown.items() if len(directory) == DIRECTORY_BYTES}
         if found:
             self._waiting = []
@@ -52,7 +59,7 @@ class MemberChanges:
         self._ended()
 
     def _bound(self, outcome: ProposalOutcome) -> None:
-        # Not within the shard's own turn: what waited is asked in the next one.
+        # Submit the queued changes in the next loop iteration, to avoid re-entering Raft.
         asyncio.get_running_loop().call_soon(self._go_on, outcome.kind is ProposalKind.APPLIED)
 
     def _go_on(self, is_bound: bool) -> None:
@@ -60,5 +67,5 @@ class MemberChanges:
         for change, done in waiting:
             self.ask(change, done)
         if is_bound:
-            # Else it would be asked again at once, and refused again.
+            # Only on success: a rejected bind would be retried at once and rejected again.
             self._ended()

@@ -1,4 +1,4 @@
-"""How busy a thread is, counted by the system: what it ran, and what it would have run had there been a processor."""
+"""Measures a thread's CPU load from the kernel's counts of run time and run-queue wait time."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ import threading
 import time
 
 LOOK_S = 0.1
-"""How old the figure may be."""
+"""Minimum interval between samples."""
 CROWDED = 0.05
-"""Of the time: a thread that waits so long for a processor shares it with others."""
+"""A thread that spends this fraction of its time waiting for a CPU is CPU-contended."""
 CROWDED_S = 1.0
-"""How long it counts as crowded then: to spare followers shortens the waits, and would put an end to itself."""
+"""How long the contended state lasts. Deferring followers shortens the waits, so without this it would oscillate."""
 
 
 class Processor:
-    """Of the thread that makes it, which is then the only one to ask."""
+    """Monitors the thread that creates it. Only that thread may use it."""
 
     def __init__(self) -> None:
         self.is_crowded = False
-        """Whether the thread had to wait for a processor lately; as old as `share`."""
+        """Whether the thread recently had to wait for a CPU. Updated by `share`."""
         self._crowded_until_s = 0.0
         self._share = 0.0
         self._looked_s = time.monotonic()
@@ -27,15 +27,15 @@ class Processor:
             path = f"/proc/self/task/{threading.get_native_id()}/schedstat"
             self._file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         except OSError:
-            # Not Linux, or a kernel that does not count how long threads wait.
+            # Not Linux, or a kernel without scheduler statistics.
             self._file = -1
         if self._file >= 0 and not any(self._times()):
-            # This thread has run, so the kernel was told not to count.
+            # This thread has run, so all zeros means that the statistics are disabled.
             self.close()
         self._ran_s, self._waited_s = self._times()
 
     def share(self, now_s: float) -> float:
-        """Return which part of the time, 0 to 1, the thread ran or waited for a processor lately."""
+        """Return the fraction of recent time, 0 to 1, that the thread ran or waited for a CPU."""
         passed_s = now_s - self._looked_s
         if passed_s >= LOOK_S:
             ran_s, waited_s = self._times()
@@ -48,14 +48,14 @@ class Processor:
         return self._share
 
     def _times(self) -> tuple[float, float]:
-        """Return the seconds that the thread ran, and those that it stood ready to."""
+        """Return the thread's total run time and run-queue wait time, in seconds."""
         if self._file < 0:
             return time.thread_time(), 0.0
         ran_ns, waited_ns, _ = os.pread(self._file, 100, 0).split()
         return int(ran_ns) / 1e9, int(waited_ns) / 1e9
 
     def close(self) -> None:
-        """Give the file back."""
+        """Close the statistics file."""
         if self._file >= 0:
             os.close(self._file)
             self._file = -1

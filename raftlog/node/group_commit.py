@@ -1,11 +1,12 @@
-"""The rounds of a node: gather what all shards have, write it at once, sync it in a thread, gather meanwhile.
+"""Group commit: collects the entries of all shards, writes them together and syncs them in a thread.
 
-Rule 1: at most one sync is under way; what arrives during it becomes the next round.
-Rule 2: nothing counts before its round is synced: `synced` of each shard that is in the round is called then, and not
-earlier.
-Rule 3: any failure of the log ends the rounds for good.
-Rule 4: a shard is asked for entries while its callers wait, and when it is due once something happened to it: many that
-stand still cost nothing. Whoever does not know what happened to which of them wakes all.
+The log calls one such batch a round.
+
+- At most one sync is in flight. Whatever arrives during it forms the next batch.
+- Nothing is acknowledged before its batch is synced. Only then is `synced` called on each shard in the batch.
+- Any log failure other than a full disk stops group commit permanently.
+- A shard is polled for entries only while it has proposals, and its deadline is recomputed only after it was woken, so
+  idle shards cost nothing. A caller that does not know which shard changed wakes all of them.
 """
 
 from __future__ import annotations
@@ -27,22 +28,23 @@ LOG = logging.getLogger(__name__)
 FULL_RETRY_S = 0.25
 IDLE_MS_MAX = 60_000
 SENT_FIRST_BYTES_MAX = 64 * 1024
-"""Sending more takes longer than it saves: links copy and encrypt it, and that time is had during the sync."""
+"""Larger batches are sent during the sync, not before the write: copying and encrypting them would delay it too much.
+"""
 
 
 class Gathering(Protocol):
-    """What makes entries of what its callers proposed."""
+    """A shard's queue of proposals, as group commit sees it."""
 
     @property
     def callers(self) -> tuple[int, int]:
-        """How many wait to be taken into a round, and their bytes."""
+        """The number of queued proposals and their size in bytes."""
 
     def gather(self) -> bool:
-        """Append to the open round; return whether anybody still waits."""
+        """Append queued proposals to the open batch. Return whether any remain queued."""
 
 
 class Rounds:
-    """Drives all shards of a node. Everything runs on the loop but the sync."""
+    """Drives the writes and Raft timers of all shards. Everything except the sync runs on the event loop."""
 
     def __init__(
         self,
@@ -83,12 +85,12 @@ class Rounds:
         self._stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_ms = 0
-        # Of all members, as they stood after the last turn, and the least of them.
+        # Each shard's next Raft deadline as of the last step, and the earliest of them.
         self._due_ms: dict[int, int] = {}
         self._deadline_ms = 0
-        # Since then something happened to these.
+        # Shards whose deadline may have changed since the last step.
         self._changed = set(members)
-        # Their callers wait to be taken into a round, in this order.
+        # Shards with queued proposals, in arrival order.
         self._asking: dict[int, Gathering] = {}
         self._seal_timer: asyncio.TimerHandle | None = None
         self._seal_due_s = 0.0
@@ -99,24 +101,21 @@ class Rounds:
 
     @property
     def is_syncing(self) -> bool:
-        """Whether a round is on its way to the disk."""
+        """Whether a sync is in flight."""
         return self._syncing is not None
 
     @property
     def sync_ms(self) -> int:
-        """How long the round on its way to the disk has been there, 0 if none is."""
+        """How long the current sync has been in flight; 0 if there is none."""
         return 0 if self._syncing is None else self._now_ms() - self._written_ms
 
     @property
     def is_stopped(self) -> bool:
-        """Whether there will be no further round."""
+        """Whether group commit has stopped permanently."""
         return self._stopped
 
     def wake(self, shard: int | None = None) -> None:
-        """Something may be due or appended, in this shard or in any: see to it in this turn of the loop.
-
-        Once for all who call.
-        """
+        """Schedule a step because `shard` (None: any shard) may have new entries or deadlines. Calls are coalesced."""
         if shard is None:
             self._changed.update(self._members)
         else:
@@ -126,12 +125,12 @@ class Rounds:
             self._loop.call_soon(self._turn)
 
     def proposed(self, shard: int) -> None:
-        """Somebody waits to be taken into a round."""
+        """Note that `shard` has queued proposals."""
         self._asking[shard] = self._shards[shard]
         self.wake(shard)
 
     def stop(self) -> None:
-        """No further turn; a sync under way ends, and nobody is told."""
+        """Stop permanently. A sync in flight completes, but the shards are not notified."""
         self._stopped = True
         self._processor.close()
         for timer in (self._timer, self._seal_timer, self._full_timer, self._company_timer):
@@ -148,7 +147,7 @@ class Rounds:
                 if self._asking:
                     self._gather()
                 self._write()
-        except Exception as error:  # noqa: BLE001 - whatever it is, this node must not go on as if nothing were
+        except Exception as error:  # noqa: BLE001 - any failure here must stop the node
             self._broken(error)
             return
         self._set_timer()
@@ -160,11 +159,11 @@ class Rounds:
             if not shard.gather():
                 del self._asking[number]
         if self._log.open_bytes <= SENT_FIRST_BYTES_MAX:
-            # Followers have the longer way: theirs begins before this node writes.
+            # Replication takes longer than the local write, so start it first.
             self._flush()
 
     def _waits(self) -> bool:
-        """Whether the round is to begin later, for more callers. What others asked this node to store waits with it."""
+        """Return whether to delay the batch for more proposals. Entries received as a follower are delayed with it."""
         now_s = self._loop.time()
         if self._processor.share(now_s) < BUSY:
             return False
@@ -189,7 +188,7 @@ class Rounds:
                 )
             self._on_slow()
         if now_ms < self._deadline_ms:
-            # What a message made due since is seen at the end of this turn, and gets the next one.
+            # A deadline that a message moved earlier is picked up at the end of this step and handled in the next.
             return
         for number, due_ms in self._due_ms.items():
             if due_ms <= now_ms:
@@ -198,12 +197,12 @@ class Rounds:
 
     def _write(self) -> None:
         if self._full_timer is not None:
-            # Each attempt goes through all that waits, and has a file made and removed again.
+            # Wait for the retry timer: each attempt scans the whole batch and creates and deletes a file.
             return
         try:
             written = self._log.write_round(self._is_followed)
         except LogFull:
-            # The round stays open; nothing of it was promised to anyone.
+            # The batch stays open. Nothing in it has been acknowledged.
             self._on_full()
             self._full_timer = self._loop.call_later(FULL_RETRY_S, self._try_again)
             return
@@ -232,28 +231,28 @@ class Rounds:
             self._changed |= shards
             for shard in sorted(shards):
                 self._members[shard].synced()
-            # A leader waits for this answer, and nobody for what a follower applies.
+            # Send the replies before applying: the leader waits for them, but not for a follower's apply.
             self._flush()
             for shard in shards:
                 self._members[shard].advance()
             self._after_round()
-        except Exception as failure:  # noqa: BLE001 - as above
+        except Exception as failure:  # noqa: BLE001 - any failure here must stop the node
             self._broken(failure)
             return
-        # One timer is put off: to set one for each round costs more.
+        # Postponing one timer is cheaper than creating one per batch.
         self._seal_due_s = self._loop.time() + self._seal_idle_s
         if self._seal_timer is None:
             self._seal_timer = self._loop.call_later(self._seal_idle_s, self._seal)
         self._turn()
 
     def _seal(self) -> None:
-        """Seal the log if no round came for a while."""
+        """Seal the log once it has been idle for `seal_idle_ms`."""
         self._seal_timer = None
         left_s = self._seal_due_s - self._loop.time()
         if left_s > CLOCK_S:
             self._seal_timer = self._loop.call_later(left_s, self._seal)
             return
-        # Does nothing while a round is under way; that round's end sets the timer again.
+        # This is a no-op while a batch is in flight; the end of that batch restarts the timer.
         self._log.seal()
         self._turn()
 
@@ -271,11 +270,11 @@ class Rounds:
         now_ms = self._now_ms()
         wait_ms = min(max(self._deadline_ms - now_ms, 0), IDLE_MS_MAX)
         if wait_ms > self._tick_grid_ms:
-            # On a grid, so that the heartbeats of all shards leave in one write.
+            # Align to a grid so that the heartbeats of all shards go out in one write.
             wait_ms += -(now_ms + wait_ms) % self._tick_grid_ms
         if self._timer is not None:
             if self._timer_due_ms <= now_ms + wait_ms:
-                # One that comes too early finds nothing due. Elections are put off with every message of a leader.
+                # Keep the earlier timer. Firing early is harmless, and every leader message postpones an election.
                 return
             self._timer.cancel()
         self._timer_due_ms = now_ms + wait_ms

@@ -1,8 +1,8 @@
-"""The host of a node: opens what is on the disk, starts every shard, and ties loop, threads, peers and log together.
+"""The host: opens a node's data, starts its shards and connects them to the log, the peers and the event loop.
 
-Rule 1: one loop owns everything; threads only sync the log and flush the store, and speak through the loop.
-Rule 2: a node whose disk failed answers nobody from that moment on: links closed, callers told "unknown".
-Rule 3: what is wrong with one shard stays with that shard.
+- One event loop owns all state. Threads only do blocking disk I/O and report back through the loop.
+- After a disk failure the node stops responding at once: links close and in-flight proposals get OutcomeUnknown.
+- A fault in one shard does not affect the others.
 """
 
 from __future__ import annotations
@@ -39,16 +39,15 @@ __all__ = ["Host", "HostListener", "HostSettings", "ShardHandle"]
 LOG = logging.getLogger(__name__)
 
 TRANSFER_SHARE = 0.2
-"""Of the time a clean stop may take, for handing leaderships over."""
+"""Fraction of `stop_ms_max` allowed for leadership transfers."""
 DRAIN_SHARE = 0.5
-"""Of the time a clean stop may take, for rounds under way; the rest is for the last flush."""
+"""Fraction of `stop_ms_max` allowed for draining proposals, and again for the final flush."""
 
 
 class Host:
-    """A running node. Make it with `start`."""
+    """A running node. Create it with `start`."""
 
     def __init__(self, settings: HostSettings, listener: HostListener, opened: Opened, software_version: str) -> None:
-        """Use `start`."""
         self._loop = loop = asyncio.get_running_loop()
         self._settings = settings
         self._listener = listener
@@ -107,15 +106,15 @@ class Host:
             on_slow=self._tell_space,
             on_failed=self.fail,
         )
-        # Before anybody can ask for anything: it may have started on a full disk.
+        # The disk may already be full, so check before accepting any request.
         self._space(opened.disk.free_bytes())
 
     @classmethod
     async def start(cls, settings: HostSettings, listener: HostListener, software_version: str = "") -> Host:
-        """Open the data directory, recover, listen, dial.
+        """Open the data directory, recover the log, listen for peers and dial them.
 
-        Raises SettingsRefused, DirectoryRefused, LogDamaged, LogFull, StoreFailed, StoreFull, OSError (the port):
-        nothing runs then.
+        Raises SettingsRefused, DirectoryRefused, LogDamaged, LogFull, StoreFailed, StoreFull or OSError (the port is
+        unavailable). Nothing is left running in that case.
         """
         opened = await asyncio.to_thread(open_node, settings)
         host: Host | None = None
@@ -140,60 +139,60 @@ class Host:
                 LOG.warning("shard %d: %s", shard.number, shard.health)
         return host
 
-    # What service asks
+    # Called by the service
 
     @property
     def refusal(self) -> RaftLogError | None:
-        """Why no proposal is accepted now, on whatever shard; None if they are."""
+        """The error with which all shards currently reject proposals, or None."""
         return self._failure or self._full
 
     @property
     def rounds(self) -> int:
-        """How many rounds were synced since the start."""
+        """The number of group commits since startup."""
         return self._rounds.count
 
     @property
     def flushes(self) -> int:
-        """How many times the store was flushed since the start."""
+        """The number of store flushes since startup."""
         return self._upkeep.flushes
 
     @property
     def free_bytes(self) -> int:
-        """Free space on the disk of the data directory, as last looked at; 0: not yet, or the store found none."""
+        """Free disk space at the last check. 0 if the log or the store ran out of space."""
         return self._free_bytes
 
     @property
     def log_bytes(self) -> int:
-        """Room that the files of the log take on the disk."""
+        """Disk space used by the log's segments."""
         return self.reclaiming.log_bytes
 
     def connected_peers(self) -> frozenset[str]:
-        """Names of the members that can be reached now."""
+        """Return the names of the connected peers."""
         return self._links.connected
 
     def rules_version_of(self, node: str) -> int:
-        """Return the greatest version of the rules that a connected node knows, as it told; 0: it told none."""
+        """Return the highest state machine version that a connected peer supports; 0 if unknown."""
         greeting = self._links.greeting(node)
         return greeting.rules_version if greeting is not None else 0
 
     def reached(self, node: str) -> tuple[str, str]:
-        """Return where clients and peers reach this node or a connected one, by its own word; "" where it has none."""
+        """Return the advertised (client, peer) addresses of this node or a connected peer; "" where unknown."""
         if node == self._settings.node:
             return self._settings.reached
         greeting = self._links.greeting(node)
         return greeting.reached if greeting is not None else ("", "")
 
     def admits(self, node: str) -> bool:
-        """Return whether a connected node says that it can let a machine in."""
+        """Return whether a connected peer reports that it can admit joining nodes."""
         greeting = self._links.greeting(node)
         return greeting is not None and greeting.admits
 
     def tell(self, peer: str, payload: bytes) -> bool:
-        """Tell the service of another node something; False, and nothing happens, if it cannot hear that now."""
+        """Send a message to a peer's service. Return False, without sending, if that is not possible now."""
         return self._takes_service(peer) and self._links.send(peer, 0, (payload,), urgent=False, kind=KIND_SERVICE)
 
     def services(self) -> frozenset[str]:
-        """Names of the nodes whose services can be told something now."""
+        """Return the names of the connected peers that accept service messages."""
         return frozenset(filter(self._takes_service, self._links.connected))
 
     def _takes_service(self, peer: str) -> bool:
@@ -201,20 +200,20 @@ class Host:
         return greeting is not None and greeting.takes_service
 
     def set_peers(self, members: Sequence[Member]) -> None:
-        """Talk also with these nodes, of which some may be about to join; here is where each node is reached by now."""
+        """Set the registered nodes and their current addresses. This may include nodes that are about to join."""
         self._membership.set_peers(members)
 
     def membership(self, shard: int) -> Membership:
-        """Return what this node is in a shard."""
+        """Return whether this node is a voter, a learner or no member of a shard."""
         return self._members[shard].membership
 
     @property
     def is_removed(self) -> bool:
-        """Whether this node was a member and is one of no shard any more: it may be stopped, and has no way back."""
+        """Whether this node was permanently removed from every shard and can be shut down."""
         return self._membership.is_removed
 
     async def stop(self) -> None:
-        """Take no more proposals, finish those under way, flush, close; bounded by `stop_ms_max`. Idempotent."""
+        """Reject new proposals, finish those in flight, flush and close. Bounded by `stop_ms_max`; idempotent."""
         if self._stopping is None:
             failed = self._failure is not None
             if self._failure is None:
@@ -222,18 +221,18 @@ class Host:
             self._stopping = asyncio.create_task(self._stop(self._failure, clean=not failed))
         await asyncio.shield(self._stopping)
 
-    # What shards, rounds and links ask
+    # Called by the shards, group commit and the links
 
     def wake(self, shard: int | None = None) -> None:
-        """There may be something for the next round, of this shard or of any."""
+        """Schedule a group commit step for `shard`, or for all shards."""
         self._rounds.wake(shard)
 
     def proposed(self, shard: int) -> None:
-        """Somebody waits for a round to take what is proposed to a shard."""
+        """Note that `shard` has queued proposals."""
         self._rounds.proposed(shard)
 
     def fail(self, reason: str) -> None:
-        """End this node's part in everything, at once; the process should exit."""
+        """Stop all activity on this node immediately. The process should then exit."""
         if self._failure is not None:
             return
         self._shut(ShardStopped(f"this node stopped: {reason}"))
@@ -241,12 +240,12 @@ class Host:
         self._listener.stopped(reason)
 
     def directory_of(self, shard: int, node: str) -> bytes:
-        """Return by which data directory a shard may know this node or a connected one, b"" where none is known."""
+        """Return the data directory ID to which a shard may bind this node or a connected peer; b"" if unknown."""
         own = node == self._settings.node
         return self._opened.start.directory if own else self._membership.directory_of(shard, node)
 
     def send(self, shard: int, peer: str, message: Message) -> None:
-        """Give a message of one shard to the links; entries may be dropped, what is small and urgent goes first."""
+        """Send a Raft message. It may be dropped; messages without entries are sent first."""
         if not self._membership.may_hear(shard, peer):
             return
         carries_entries = type(message) is AppendEntries and bool(message.entries)
@@ -254,29 +253,29 @@ class Host:
         self._links.send(node_of(peer), shard, frame, urgent=not carries_entries)
 
     def behind(self, shard: int, peer: str) -> None:
-        """A follower of this leader needs a snapshot."""
+        """Start a snapshot for a follower that is behind the start of the log."""
         self.snapshots.behind(shard, peer)
 
     def damaged(self, shard: int, index: int) -> None:
-        """A leader cannot read an applied entry that a follower lacks."""
+        """Request repair of an applied entry that the leader cannot read and a follower needs."""
         self.snapshots.unreadable(shard, index)
 
     def configured(self, shard: int) -> None:
-        """The members of a shard may have changed."""
+        """Note that a shard's configuration may have changed."""
         self._membership.wake(shard)
 
     def notices(self, shard: int, effects: Sequence[Effect]) -> None:
-        """Pass on what an applied entry brought about."""
+        """Forward an applied entry's notices to the listener."""
         pass_on(self._listener.effects, shard, effects)
 
     def role(self, shard: int, is_leader: bool) -> None:
-        """Pass on who leads."""
+        """Log a leadership change and forward it to the listener."""
         LOG.info("node %s %s shard %d", self._settings.node, "leads" if is_leader else "no longer leads", shard)
         self._membership.wake(shard)
         pass_on(self._listener.leadership, shard, is_leader)
 
     def _bind(self, shards: Sequence[int]) -> None:
-        """On what this node leads of these: enter whose data directory is not known yet."""
+        """In those of `shards` that this node leads, bind unbound members to their data directories."""
         if self._settings.is_linked and self._failure is None:
             for number in shards:
                 self.shards[number].changes.maybe_bind(partial(self.directory_of, number))
@@ -287,7 +286,7 @@ class Host:
             pass_on(self._listener.membership_changed, shard)
 
     def peer_connected(self, peer: str) -> None:
-        """A peer can be reached."""
+        """Tell the shards, the snapshots and the listener that a peer connected."""
         for member in self._members.values():
             member.connected(peer)
         self.snapshots.connected(peer)
@@ -297,14 +296,14 @@ class Host:
         self.wake()
 
     def peer_disconnected(self, peer: str) -> None:
-        """A peer cannot be reached."""
+        """Tell the shards and the listener that a peer disconnected."""
         for member in self._members.values():
             member.disconnected(peer)
         pass_on(self._listener.peer_disconnected, peer)
         self.wake()
 
     def peer_frames(self, peer: str, frames: list[Frame]) -> None:
-        """Messages came: each to its shard."""
+        """Dispatch a peer's frames to the service, the snapshots or Raft."""
         for frame in frames:
             try:
                 if frame.kind == KIND_SERVICE:
@@ -329,7 +328,7 @@ class Host:
                 return
             self._rounds.wake(shard)
 
-    # Inside
+    # Internals
 
     def _after_round(self) -> None:
         self.snapshots.synced()
@@ -395,6 +394,6 @@ class Host:
                 await self._upkeep.flush()
             except RaftLogError as error:
                 LOG.warning("the last flush failed, the next start reads more of the log: %s", error)
-        # After what the threads may still be at: neither files nor store must go away under a sync or a flush.
+        # Queue behind the workers' pending jobs: the log and the store must stay open during a sync or flush.
         await self._keeper.call(lambda: None)
         await self._syncer.call(partial(close, self._opened))

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 
 class ToldLeader:
-    """Of one shard. A leader's word counts until that of a later term, or until its node cannot be reached."""
+    """The announced leader of a shard that has no replica on this node, which therefore receives no heartbeats.
+
+    An announcement holds until one for the same or a later term arrives, or the leader disconnects.
+    """
 
     def __init__(self) -> None:
         self.leader = ""
-        """Name of the node that said so last, "" where nobody is known."""
+        """The node that last announced its leadership; "" if unknown."""
         self.term = 0
 
     def leads(self, node: str, term: int) -> None:
-        """Take a node's word that it leads in a term; a word that comes late changes nothing."""
+        """Record that `node` leads in `term`. Announcements for earlier terms are ignored."""
         if term >= self.term:
             self.leader, self.term = node, term
 
     def gone(self, node: str) -> None:
-        """Forget a node that cannot be reached, and the term that it told; it tells again once it can."""
+        """Forget a disconnected leader and its term. It announces itself again when it reconnects."""
         if self.leader == node:
             self.leader, self.term = "", 0

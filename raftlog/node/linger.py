@@ -8,17 +8,22 @@ could begin waits as long as more keep coming, up to a bound, or until there is 
 from __future__ import annotations
 
 BUSY = 0.7
-"""Of the time: from there on the loop has none to spare."""
+"""CPU load from which the event loop counts as busy and batches linger."""
 SILENCE_S = 0.003
-"""Nobody came for so long: nobody will."""
+"""Close the batch if no proposal arrives within this interval."""
 WAIT_S_MAX = 0.02
 ENOUGH_BYTES = 64 << 10
 CLOCK_S = 0.0005
-"""Less is no time to wait: a loop's clock may count whole milliseconds."""
+"""Shorter waits count as zero, because the loop's clock may have only millisecond resolution."""
 
 
 class Company:
-    """Of one node."""
+    """Decides how long a batch waits for more proposals on a busy node. The caller supplies the time.
+
+    A group commit has a fixed cost on every node. With spare CPU a batch starts at once. Without it, that cost delays
+    requests that have not been read yet, so the batch stays open while proposals keep arriving, until it is
+    `WAIT_S_MAX` old or holds `ENOUGH_BYTES`.
+    """
 
     def __init__(self) -> None:
         self._callers = 0
@@ -26,9 +31,9 @@ class Company:
         self._last_s = 0.0
 
     def wait_s(self, callers: int, size_bytes: int, now_s: float) -> float:
-        """Return how long these callers are to wait for others, 0: not at all; asked again when somebody came.
+        """Return how long to keep the batch open; 0 closes it. Call again when a proposal arrives.
 
-        `size_bytes`: of all that is to be in the round.
+        `callers` is the number of queued proposals and `size_bytes` the size of the whole batch.
         """
         if callers and not self._callers:
             self._first_s = now_s

@@ -14,32 +14,32 @@ What = ParamSpec("What")
 
 
 class HostListener(Protocol):
-    """Who is told what happens; called on the loop, must return quickly."""
+    """Receives a host's events. Methods are called on the event loop and must return quickly."""
 
     def effects(self, shard: int, effects: Sequence[Effect]) -> None:
-        """Notices of an applied entry (no Put, no Delete)."""
+        """An entry was applied and produced these notices (its effects other than Put and Delete)."""
 
     def leadership(self, shard: int, is_leader: bool) -> None:
-        """This node now leads the shard, with a state that lacks nothing acknowledged; or no longer does."""
+        """This node lost leadership, or gained it and has applied every acknowledged entry."""
 
     def membership_changed(self, shard: int) -> None:
-        """Who the shard's members are has changed, or this node heard that it is none any more."""
+        """The shard's members changed, or this node learned that it was removed from the shard."""
 
     def peer_connected(self, peer: str) -> None:
-        """The service of this node can be told something from now on: nothing that was told before arrives any more."""
+        """The peer's service can now receive messages. Nothing sent on an earlier connection will still arrive."""
 
     def peer_disconnected(self, peer: str) -> None:
-        """It cannot be told anything any more."""
+        """The peer's service can no longer receive messages."""
 
     def peer_told(self, peer: str, payload: bytes | memoryview) -> None:
-        """The service of that node told this one something, in the order it was told."""
+        """The peer's service sent a message. Messages arrive in the order sent."""
 
     def stopped(self, reason: str) -> None:
-        """The node must exit: it answers nobody any more."""
+        """The node has failed and no longer responds. The process must exit."""
 
 
 def pass_on(listen: Callable[What, None], *what: What.args, **more: What.kwargs) -> None:
-    """Tell a listener; one that fails must not bring down what it is told of, nor make it look otherwise."""
+    """Call a listener and log any exception, so that a faulty listener cannot affect the host."""
     try:
         listen(*what, **more)
     except Exception:

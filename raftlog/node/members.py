@@ -1,19 +1,19 @@
-"""Who this node talks to: the members of its shards, by their logs, and the nodes that are about to be or just were.
+"""Selects this node's peers: the members of its shards, plus nodes that are joining or were just removed.
 
-Rule 1: a shard whose log names no members yet goes by the settings; from then on these only say where else to look.
-Rule 2: who has gone stays connected until the change is applied here, and a while longer, so that it hears of it.
-Rule 3: a member that is known by one data directory is not talked to where it shows another one, and is told so. A
-founder that is told so ends: its disk is not the one by which it promised anything.
-Rule 4: a node that was told to go, in every shard, talks to nobody.
-Rule 5: of shards that this node has no copy of it knows what was long ago, and goes by none of it. It has the metadata
-shard's, which names all nodes.
-Rule 6: a node of the cluster that nothing here names is heard for a while where it says that it was added after all
-that is known here: this node was away meanwhile, and learns who the members are. Who has nothing to tell is nobody.
-Where clients have certificates of the nodes' authority, that of such a node must say that it is one. While this node
-knows who leads the metadata, the entry that is claimed must be one that this leader has spoken of, and that it lacks.
-Rule 7: a founder that names other founders is talked to where it is known by its directory, or nothing is known yet.
-Rule 8: a node that a member tells of another copy of its directory ends, and notes it there: peers that are started
-again have forgotten whom they met.
+- A shard whose log has no configuration yet uses the settings. After that, the settings only supply extra addresses.
+- A removed member stays connected until the change is applied here, and a little longer so that it learns of it.
+- A member bound to one data directory is rejected, and told why, if it presents another. A bootstrap member that gets
+  this rejection stops, because its disk lacks the votes and entries it acknowledged.
+- A node that was removed from every shard connects to no peers.
+- Configurations of shards without a local replica are stale and are ignored. The metadata shard lists all nodes.
+- An unknown node of this cluster is accepted temporarily if it claims to have been added after the last configuration
+  applied here, so that a node that was offline can learn the current members. If the nodes' CA also signs client
+  certificates, the newcomer needs a node certificate. If the metadata leader is known, the claimed entry must be
+  committed by that leader and not yet applied here.
+- A bootstrap member with a different `members` setting is accepted only if it is known by its directory, or if this
+  node has no data yet.
+- When a member reports having met another copy of this node's data directory, this node stops and records the fact in
+  the directory, because peers forget it when they restart.
 """
 
 from __future__ import annotations
@@ -45,29 +45,30 @@ from tallymq.raftlog.transport.links import Roster
 LOG = logging.getLogger(__name__)
 
 LINGER_ELECTIONS = 4
-"""Election time-outs for which one that has gone stays connected: in two of them it asks for votes, and hears."""
+"""Election timeouts for which a removed member stays connected. It requests votes within two, and is then notified."""
 
 NEWCOMERS_MAX = VOTERS_MAX + LEARNERS_MAX
-"""That are heard at the same time before anything here names them."""
+"""Maximum number of unknown nodes accepted temporarily at one time."""
 
 
 class PeerLinks(Protocol):
-    """The links, as far as the members matter to them."""
+    """The part of `Links` that this module uses."""
 
     roster: Roster
 
     def greeting(self, peer: str) -> Greeting | None:
-        """What a connected peer said of itself."""
+        """Return a connected peer's hello, or None."""
 
     def set_peers(self, peers: Addresses) -> None:
-        """Talk with these nodes, and with nobody else."""
+        """Replace the set of peers."""
 
 
 class HostMembers:
-    """One node's. `changed(shards)` is called on the loop after who the members of these are has changed.
+    """Keeps the links' peer set in step with the shards' configurations.
 
-    `ended(reason)`: this node must not go on, for it is not whom the others know under its name. `looked(shards)`: of
-    these it may lead others than before, or have other members, or reach them.
+    Callbacks run on the event loop. `changed(shards)`: their members changed. `ended(reason)`: this node must stop,
+    because its peers know a different data directory under its name. `looked(shards)`: their leadership, members or
+    connections may have changed.
     """
 
     def __init__(
@@ -94,30 +95,31 @@ class HostMembers:
         self._leaving: dict[str, float] = {}
         self._newcomers: dict[str, float] = {}
         self._seen: dict[int, tuple[Configuration, bool]] = {}
-        # Of each shard's newest configuration the members whose directory is known, by id: each message asks.
+        # Per shard, the latest configuration and its bound members by ID. Cached because every send checks it.
         self._bound: dict[int, tuple[Configuration, dict[str, Place]]] = {}
-        # Something may have happened to these since the last turn, and to what does not follow from them alone.
+        # Shards to re-check in the next step, and whether a node-wide change requires checking all.
         self._to_check: set[int] = set()
         self._check_all = False
         self._woken = self._stopped = self._said_removed = False
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, shards: Mapping[int, Consensus]) -> None:
-        """Tell the links whom these shards' members live with; nobody is told of a change."""
+        """Give the links their initial peers. No callback is invoked."""
         self._shards = shards
         self._seen = {number: _seen(shard) for number, shard in shards.items()}
         self._look()
 
     def stop(self) -> None:
-        """Change nothing any more."""
+        """Stop updating the peer set."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
 
     def wake(self, shard: int | None = None) -> None:
-        """Something may have changed, in this shard or in any: see to it in the next turn of the loop, not in its own.
+        """Schedule a check of `shard` (None: all shards) for the next loop iteration.
 
-        After a failover hundreds of shards say so, each in its turn: all are gone through only where that is news.
+        After a failover hundreds of shards call this one after another, so the peer set is rebuilt from all shards only
+        if a configuration has actually changed.
         """
         if shard is None:
             self._check_all = True
@@ -128,13 +130,13 @@ class HostMembers:
             self._loop.call_soon(self._turn)
 
     def set_peers(self, members: Sequence[Member]) -> None:
-        """Take note of the nodes of the cluster and of where they are reached: what counts before all else."""
+        """Set the cluster's registered nodes. Their addresses take precedence over all others."""
         if self._registered != (registered := tuple(members)):
             self._registered = registered
             self.wake()
 
     def may_hear(self, shard: int, member: str) -> bool:
-        """Return whether what is meant for a member of a shard may be said to whoever is connected under its name."""
+        """Return whether messages for `member` may go to the process that is connected under its node's name."""
         if not self._shards:
             return True
         configuration = self._shards[shard].configuration
@@ -146,20 +148,21 @@ class HostMembers:
         greeting = self._links.greeting(place.node) if place is not None else None
         return greeting is None or not _is_another(greeting, place)
 
-    # What the links ask (Roster)
+    # The Roster protocol, called by the links
 
     @property
     def member(self) -> str:
-        """This node's member id in the metadata shard, "" where it has none."""
+        """This node's member ID in the metadata shard, or ""."""
         return self._shards[METADATA_SHARD].member if self._shards else ""
 
     def is_former(self, greeting: Greeting) -> bool:
-        """Return whether a node shows another data directory than the one it is known by; as a later member it may."""
+        """Return whether a peer presents a different data directory than it is bound to, and was not re-added since."""
         if self._is_later(greeting):
             return False
-        # A copy may be long out of date, and this very node lead it: of one that was added, with its directory, the
-        # metadata shard alone is asked. Not so of a founder: a shard that it led may know it by an earlier disk.
-        # Where shards are on some of the nodes no copy is asked of anybody: it may be long out and not know.
+        # A local replica may be stale, and the peer may even lead that shard. So a node that was added with its
+        # directory is checked against the metadata shard only. A bootstrap member is checked against every shard,
+        # because one that it led may have bound an earlier disk. If shards live on a subset of the nodes, only the
+        # metadata shard counts: another replica may have been removed long ago without learning of it.
         metadata = self._shards[METADATA_SHARD]
         place = metadata.configuration.place_on(greeting.node)
         was_added = place is not None and bool(place.directory) and incarnation_of(place.member) > 0
@@ -167,29 +170,29 @@ class HostMembers:
         return any(_is_another(greeting, shard.configuration.place_on(greeting.node)) for shard in known)
 
     def note_founders(self, greeting: Greeting) -> None:
-        """Take note of which founders a node names: it decides whether this one may found a shard."""
-        # Who lost its disk is told so, and ends: what it names keeps nobody waiting.
+        """Record which bootstrap members a peer reports. This decides whether this node may bootstrap a shard."""
+        # A peer that lost its disk is rejected and stops, so its setting must not block bootstrapping.
         if not self.is_former(greeting):
             self.founding.note_founders(greeting, has_data=self._has_data)
 
     def is_foreign(self, greeting: Greeting) -> bool:
-        """Return whether a node names other founders, and is not known to be of this cluster."""
+        """Return whether a peer reports different bootstrap members and is not known to belong to this cluster."""
         if not self.founding.names_others(greeting):
             return False
         configuration = self._shards[METADATA_SHARD].configuration
         place = configuration.place_on(greeting.node)
         if place is None:
-            # Who is taken out is talked to until all shards have let him go: he may still count in some.
+            # A node that is being removed stays connected until every shard has dropped it: it may still vote.
             is_talked_to = greeting.node in self._linked
             return not is_talked_to and bool(configuration.voters) and not self.is_removed
-        # With nothing here the other one must say who is who: it may know this node by a disk that was lost.
+        # Without local data, let the peer decide: it may know this node by a disk that was lost.
         return self._has_data and bool(self.founding.digest) and place.directory != greeting.directory
 
     def directory_of(self, shard: int, node: str) -> bytes:
-        """Return the id of the data directory by which a shard may know a connected node, b"" for none yet.
+        """Return the data directory ID to which a shard may bind a connected peer; b"" if there is none yet.
 
-        It follows the metadata shard. A node may be connected for some seconds after its power went: bound to that
-        disk, the machine that takes its place would never be let in. Who leads the metadata sees to that (`Join`).
+        Other shards follow the metadata shard, whose leader handles replacements (`Join`). A peer can appear connected
+        for seconds after losing power, and binding that disk would lock out its replacement.
         """
         greeting = self._links.greeting(node)
         if greeting is None or shard == METADATA_SHARD:
@@ -198,7 +201,7 @@ class HostMembers:
         return greeting.directory if place is not None and place.directory == greeting.directory else b""
 
     def is_newcomer(self, greeting: Greeting) -> bool:
-        """Let a node in that nothing here names, for a while, where it was added after all that is known here."""
+        """Accept an unknown node temporarily if it was added after the last configuration applied here."""
         tls, now_s = self._settings.tls, self._loop.time()
         if tls is not None and tls.signs_clients and not greeting.is_certified:
             return False
@@ -212,7 +215,7 @@ class HostMembers:
         return True
 
     def turned_away(self, peer: str, reason: int) -> None:
-        """Act on why a peer does not talk with this node (`TurnedAway.Reason`)."""
+        """Handle a peer's rejection of this node. `reason` is a `TurnedAway.Reason`."""
         if reason == TurnedAway.REASON_OTHER_FOUNDERS:
             self.founding.disagree(peer, has_data=self._has_data)
         elif reason == TurnedAway.REASON_OTHER_DIRECTORY:
@@ -222,7 +225,7 @@ class HostMembers:
 
     @property
     def _has_data(self) -> bool:
-        """Whether this node is in a cluster, as far as its log says."""
+        """Whether this node's log shows that it belongs to a cluster."""
         return self._shards[METADATA_SHARD].last_index > 0
 
     def _knows_another(self, peer: str) -> None:
@@ -232,48 +235,48 @@ class HostMembers:
             f"promised is not known here, and nobody hears this node: {how_to_replace(node)}"
         )
         if self._settings.joins:
-            # Of a node that was just added a peer that was away may not know yet.
+            # A peer that was offline may not know yet that this node was just added.
             LOG.warning("%s", reason)
         else:
             self._ended(reason)
 
     def _knows_another_copy(self, peer: str) -> None:
         if self._shards[METADATA_SHARD].configuration.place_on(peer) is None:
-            # It may be a machine that was removed, and kept its key: it must not end a node for good.
+            # The peer may be a removed machine that kept its key. It must not be able to disable a node.
             return
         folder = self._settings.data_directory
         try:
-            # It holds the loop up, as it should: this node has nothing more to say.
+            # This blocks the loop on purpose: the node must send nothing more.
             note_other_copy(folder, peer)
         except DirectoryRefused as error:
             LOG.error("the other copy of the data directory could not be noted: %s", error)
         self._ended(why_other_copy(folder, self._settings.node, peer))
 
     def _is_belied(self, greeting: Greeting) -> bool:
-        """Return whether the metadata has a leader, by whose word no entry that is missing here can have added it."""
+        """Return whether the metadata leader's commit index rules out the entry that the peer claims added it."""
         shard = self._shards.get(METADATA_SHARD)
         if shard is None or not shard.leader:
             return False
         return not shard.applied_index < incarnation_of(greeting.member) <= shard.leader_commit
 
     def _is_later(self, greeting: Greeting) -> bool:
-        """Return whether it was added by an entry of the metadata shard that is not applied here, as far as it says."""
+        """Return whether the peer claims to have been added by a metadata entry that is not yet applied here."""
         shard = self._shards.get(METADATA_SHARD)
         known = shard.applied_configuration_index if shard is not None else 0
         return node_of(greeting.member) == greeting.node and incarnation_of(greeting.member) > known
 
     @property
     def is_removed(self) -> bool:
-        """Whether this node was a member and is one of no shard any more."""
+        """Whether this node was a member and has been removed from every shard."""
         shards = self._shards
         if not shards or any(shard.member and not _is_out(shard) for shard in shards.values()):
             return False
-        # Who is about to join may have been named by an entry that was withdrawn. Who was in truly is not to come.
-        # Who was taken out before it had applied that entry waits on: nobody sends it any more.
+        # A joining node may appear removed because the entry that added it was truncated. That is impossible once it
+        # has applied the entry. A node removed before applying it keeps waiting, as no leader will send it.
         return all(_is_out(shard) for shard in self._awaited()) or _was_in(shards[METADATA_SHARD])
 
     def _held(self) -> list[Consensus]:
-        """Return the shards whose configurations are news: the metadata shard, and those that have a copy here."""
+        """Return the shards whose configurations are current: the metadata shard and those with a local replica."""
         return [
             shard for number, shard in self._shards.items() if number == METADATA_SHARD or shard.membership != "none"
         ]
@@ -293,7 +296,7 @@ class HostMembers:
         self._seen |= now
         if check_all or changed:
             self._look()
-        # The others go by which disks the metadata shard knows (`directory_of`).
+        # The other shards bind directories according to the metadata shard (see `directory_of`).
         self._looked(list(self._shards) if METADATA_SHARD in changed else to_check)
         if changed:
             self._changed(changed)
@@ -315,20 +318,20 @@ class HostMembers:
         self._links.set_peers(self._linked | dict.fromkeys(self._newcomers, ()))
         if self._timer is not None:
             self._timer.cancel()
-        # Whom a node may hear also follows from what it has applied.
+        # Poll, because the peer set also depends on timeouts and on the applied index.
         waits = self._leaving or self._newcomers or not is_settled
         self._timer = self._loop.call_later(self._linger_s / LINGER_ELECTIONS, self.wake) if waits else None
 
     def _awaited(self) -> list[Consensus]:
-        """Return the shards of which this node is sure to have a copy, sooner or later."""
+        """Return the shards of which this node is certain to hold a replica eventually."""
         return [shard for number, shard in self._shards.items() if self._is_everywhere or number == METADATA_SHARD]
 
     def _wanted(self) -> dict[str, tuple[Member, ...]]:
-        """Return where each node that matters is reached, the likeliest address first."""
+        """Return the addresses of each required peer, most likely first."""
         if self.is_removed:
             return {}
         places = [place for shard in self._held() for place in shard.configuration.places]
-        # Thousands of shards name the same few nodes.
+        # Deduplicate first: thousands of shards list the same few nodes.
         reached = dict.fromkeys([(place.node, place.host, place.port) for place in places if place.host])
         known = [*self._registered, *[Member(*place) for place in reached]]
         nodes = {member.node for member in known}
@@ -341,7 +344,7 @@ class HostMembers:
 
 
 def _is_another(greeting: Greeting, place: Place | None) -> bool:
-    """Whether the other end has another data directory than the one the member of its name was added with."""
+    """Return whether the peer's data directory differs from the one to which the member is bound."""
     return place is not None and place.directory != greeting.directory and bool(place.directory and greeting.directory)
 
 
@@ -350,12 +353,12 @@ def _seen(shard: Consensus) -> tuple[Configuration, bool]:
 
 
 def _was_in(shard: Consensus) -> bool:
-    """Whether the entry that made this node a member is applied here, so that nothing withdraws it."""
+    """Return whether the entry that added this node is applied here, so that it can no longer be truncated."""
     return 0 <= incarnation_of(shard.member) <= shard.applied_index
 
 
 def _is_out(shard: Consensus) -> bool:
-    """Whether this node knows that a majority has left it out."""
+    """Return whether this node knows that its removal from the shard is committed."""
     if shard.is_removed:
         return True
     is_known = 0 <= incarnation_of(shard.member) <= shard.configuration_index <= shard.applied_index

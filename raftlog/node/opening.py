@@ -1,4 +1,4 @@
-"""Opening and closing what a node has on its disk; blocking, called in a thread."""
+"""Opens and closes a node's data directory, store and log. These calls block, so run them in a thread."""
 
 from __future__ import annotations
 
@@ -27,12 +27,13 @@ LOG = logging.getLogger(__name__)
 
 _PAGE = 100
 START_BYTES = 8 << 20
-"""What a node with data should find free beside a small file for its log: the store's lists, a first flush of it."""
+"""Free space that an existing node needs to start, besides one small segment: the store's manifest and a first flush.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """What a node holds open."""
+    """A node's open storage."""
 
     directory: DataDirectory
     disk: Disk
@@ -43,9 +44,9 @@ class Opened:
 
 
 def open_node(settings: HostSettings) -> Opened:
-    """Lock the data directory, open the store, recover the log. What fails leaves nothing open.
+    """Lock the data directory, open the store and recover the log.
 
-    Where something of the node is lost or damaged, the error says what to do about it.
+    On failure nothing is left open. Errors about lost or damaged data say how to recover.
     """
     try:
         return _open(settings)
@@ -54,7 +55,7 @@ def open_node(settings: HostSettings) -> Opened:
 
 
 def _remedy(settings: HostSettings) -> str:
-    """Say how a node goes on that lost what it had: not with an old copy, which lacks what it promised since."""
+    """Return recovery advice. A cluster node must not restore a backup, which lacks what it acknowledged since."""
     node = settings.node
     replace = how_to_replace(node)
     if settings.founders == (node,):
@@ -105,7 +106,7 @@ def _open(settings: HostSettings) -> Opened:
 
 
 def check_founder_count(settings: HostSettings) -> None:
-    """Raise SettingsRefused if a new cluster cannot have this many members."""
+    """Raise SettingsRefused if a new cluster cannot have this many bootstrap members."""
     if len(settings.founders) > nodes_max(settings.copies):
         raise SettingsRefused(_too_many(settings))
 
@@ -122,7 +123,7 @@ def _too_many(settings: HostSettings) -> str:
 
 
 def _may_lose(settings: HostSettings, store: Store, shard: int) -> bool:
-    """Return whether a damaged shard may be given up here: others have it, as far as can be told before it runs."""
+    """Return whether a damaged shard may be discarded: its last stored configuration has a voter on another node."""
     if not settings.rebuilds_damaged:
         return False
     voters = [member.node for member in settings.members]
@@ -133,7 +134,7 @@ def _may_lose(settings: HostSettings, store: Store, shard: int) -> bool:
 
 
 def close(opened: Opened) -> None:
-    """Close everything. The log, unless it failed, also notes that all of it is synced."""
+    """Close the log, the store and the directory. Unless it has failed, the log records that it is fully synced."""
     for part in (opened.log.close, opened.store.close):
         try:
             part()
@@ -143,7 +144,7 @@ def close(opened: Opened) -> None:
 
 
 def identity_of(settings: HostSettings, software_version: str, start: Start) -> Identity:
-    """Return what the node says of itself to its peers."""
+    """Return the identity that this node presents in its hello."""
     return Identity(
         cluster=settings.cluster,
         node=settings.node,

@@ -1,18 +1,16 @@
-"""Where the copies of a shard should be, and which one change of its members comes next on the way there.
+"""Computes where a shard's replicas belong, and the next membership change that leads there.
 
-Pure: what is wished and what is known go in, one change comes out. Nothing is remembered between two calls, so whoever
-leads next goes on from what the shard's configuration says.
+The functions are pure and stateless, so a new leader resumes from the shard's configuration alone.
 
-Rule 1. Who comes is added, and counted once it has caught up, before anyone goes: a shard never has fewer voters on the
-way than at the better of its two ends. Only where it has as many as it may have, one that goes makes room first. Who
-leaves the cluster waits for a wished node that cannot be reached only where the caller says that it must come.
-Rule 2. Nothing is begun that would leave voters of which no majority is reachable.
-Rule 3. Of those that go, the unreachable go first and the leader last.
-Rule 4. Who is to have a copy without a vote is a learner that stays one. A voter whose vote another node is to have
-becomes one, and keeps its copy.
-Rule 5. Copies go one for one: one that is not wished goes once as many others count as are to vote, though another is
-still to come. That one may wait for room on its node's disk, and the room for copies to go. Those that are left are in
-as many zones as are wished.
+- A new replica is added and promoted before an old one is removed, so the number of voters never falls below both its
+  initial and its final value. Only a shard at `VOTERS_MAX` removes a voter first. Removing a departing node waits for
+  an unreachable desired node only if the caller lists that node as awaited.
+- No change may leave the voters without a reachable majority.
+- Unreachable voters are removed first and the leader last.
+- A desired non-voting replica is a permanent learner. A voter whose vote moves elsewhere is demoted and keeps its data.
+- Replicas are swapped one for one: an unwanted replica is removed as soon as enough other voters are healthy, even if
+  more are still to be added, because those may be waiting for the disk space that removals free. The remaining replicas
+  must span as many zones as the desired ones.
 """
 
 from __future__ import annotations
@@ -35,35 +33,35 @@ from tallymq.raftlog.membership import (
 from tallymq.raftlog.settings import METADATA_SHARD, Member
 
 COPIES_MIN = 3
-"""So many count before one goes for which another is still to come, also where a wished one is gone for now."""
+"""Healthy voters that must remain when a replica is removed before all of its replacements have been added."""
 
 Item = TypeVar("Item")
 
 
 @dataclass(frozen=True, slots=True)
 class NodePlace:
-    """A node that may hold copies, and the zone that may fail as a whole; "" where zones are not used."""
+    """A node that can hold replicas, and its failure zone ("" if zones are not used)."""
 
     name: str
     zone: str = ""
 
 
 class Wished(NamedTuple):
-    """The nodes that are to have a copy of a shard, with a vote and without."""
+    """A shard's desired voters and learners, by node name."""
 
     voters: frozenset[str]
     learners: frozenset[str] = frozenset()
 
     @property
     def nodes(self) -> frozenset[str]:
-        """All that are to have a copy."""
+        """All nodes that should hold a replica."""
         return self.voters | self.learners
 
 
 def wished_voters(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_MAX) -> frozenset[str]:
-    """Return the names of the nodes that should vote in a shard: all of them, or `copies` spread over the zones.
+    """Return the nodes that should vote in a shard: `copies` of them spread over the zones, or all if there are fewer.
 
-    In the metadata shard five vote, whatever `copies` says.
+    The metadata shard has up to five voters regardless of `copies`.
     """
     count = VOTERS_MAX if shard == METADATA_SHARD else copies
     if len(nodes) <= count:
@@ -71,7 +69,7 @@ def wished_voters(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_M
     zones: dict[str, list[str]] = {}
     for node in sorted(nodes, key=lambda node: (node.zone, node.name)):
         zones.setdefault(node.zone, []).append(node.name)
-    # One of each zone in turn; each shard begins elsewhere, so that no node has more than its share.
+    # Take one node from each zone in turn. Each shard starts at a different offset to balance the load.
     rings = [_turned(names, shard // len(zones)) for names in _turned(list(zones.values()), shard)]
     longest = max(map(len, rings))
     dealt = [ring[place] for place in range(longest) for ring in rings if place < len(ring)]
@@ -79,9 +77,9 @@ def wished_voters(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_M
 
 
 def wished_members(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_MAX) -> Wished:
-    """Return who is to have a shard: who should vote in it, and of the metadata shard all the others, too.
+    """Return a shard's desired voters and learners.
 
-    Each node goes by its own copy of that.
+    Every node reads its own replica of the metadata shard, so all nodes that do not vote in it are learners.
     """
     voters = wished_voters(nodes, shard, copies)
     return Wished(voters, frozenset(node.name for node in nodes if shard == METADATA_SHARD) - voters)
@@ -93,7 +91,7 @@ def _turned(items: list[Item], by: int) -> list[Item]:
 
 
 def is_as_wished(configuration: Configuration, wished: Wished) -> bool:
-    """Return whether a shard's voters and learners are those wished, and no learner is promised its vote back."""
+    """Return whether a shard has the desired voters and learners, and no learner is due to regain its vote."""
     return (
         {place.node for place in configuration.voters} == wished.voters
         and {place.node for place in configuration.learners} == wished.learners
@@ -108,12 +106,12 @@ def wished_for_now(
     ready: Collection[str],
     awaited: Collection[str] = (),
 ) -> frozenset[str]:
-    """Return who is to vote until all the wished do: also who votes now and stays in the cluster (`staying`); rule 5.
+    """Return the interim target voters: the desired ones, plus current voters that are `staying` in the cluster.
 
-    One of those that are to come may be dead for good. Where a shard has as many voters as it may have, room is made
-    only for one that is `ready`: a learner that can be reached and has caught up. Whoever was promised its vote back
-    keeps that, as a voter keeps its vote, as long as there is room: its copy may be rebuilt before another one is made.
-    Who is `awaited` and not wished yet has still to join, as one that lost its disk.
+    Current voters are kept until all desired nodes vote, because a desired node may be permanently down. At
+    `VOTERS_MAX`, one is given up only for a `ready` learner, which is reachable and caught up. Below that limit a
+    learner that is due to regain its vote is kept too, since it may be rebuilt before a new replica is. An `awaited`
+    node that is not yet desired has still to join, for example after losing its disk.
     """
     voters = {place.node for place in configuration.voters}
     has_all = wished <= voters and wished.issuperset(awaited)
@@ -125,13 +123,13 @@ def wished_for_now(
 
 
 def successors(led: Mapping[int, Collection[str]], leading: Mapping[str, int]) -> dict[int, str]:
-    """Return which node is to lead each shard that is given up, so that none gets them all.
+    """Choose a new leader for each shard, spreading leaderships evenly.
 
-    `led` says which nodes could lead a shard, `leading` how many shards each leads already. A shard that none could
-    lead is left out.
+    `led` maps each shard to its candidates and `leading` counts the shards that each node already leads. Shards without
+    a candidate are omitted.
     """
     load, found = dict(leading), dict[int, str]()
-    # Whoever has least choice chooses first.
+    # Assign the shards with the fewest candidates first.
     for shard in sorted(led, key=lambda shard: (len(led[shard]), shard)):
         if led[shard]:
             found[shard] = min(led[shard], key=lambda node: (load.get(node, 0), node))
@@ -150,15 +148,22 @@ def next_change(
     full: Collection[str] = (),
     zones: Mapping[str, str] | None = None,
 ) -> Change | None:
-    """Return the change to ask of the shard's leader next; None: there is nothing to do, or something to wait for.
+    """Return the next change to propose, or None if the shard is done or has to wait.
 
-    `configuration` must be applied. `places` are the nodes that stay in the cluster, and where each is reached.
-    `leader` is the node that leads, `has_caught_up(node)` says whether a learner may be promoted, `reachable` are the
-    nodes that are heard from. Where the change removes the leader itself, it should hand over first: the next leader
-    comes to the same change. Where nobody is to vote, nothing is wished, and nothing is taken away. For those that are
-    `awaited` also who leaves the cluster is to wait, though they cannot be reached yet: another wished one may be dead
-    for good. One of them that is not wished will be once it has joined: until then who stays keeps its copy. Those
-    whose disks are `full` give their copies up first. `zones` says where nodes are, if anybody said so.
+    If the change removes the leader, transfer leadership first; the next leader computes the same change.
+
+    Args:
+        configuration: The shard's configuration, which must be applied.
+        places: The nodes that stay in the cluster, with their addresses.
+        wished: The desired members. If it has no voters, nothing is changed.
+        leader: The leader's node.
+        has_caught_up: Whether a node's replica is current enough to be promoted.
+        reachable: The nodes that the leader hears from.
+        awaited: Nodes for which even a departing node's removal waits while they are unreachable. Other desired nodes
+            may be permanently down. An awaited node that is not desired will be once it joins; until then the staying
+            nodes keep their replicas.
+        full: Nodes with full disks, whose replicas are removed first.
+        zones: Each node's zone, if zones are used.
     """
     if not wished.voters:
         return None
@@ -172,7 +177,7 @@ def next_change(
     )
     for_now = Wished(wished_for_now(configuration, wished.voters, places, ready, awaited), wished.learners)
     now = _Now(configuration, for_now, leader, reachable, ready)
-    # `relieve` goes by the wish itself: by the one for now, all that are to go are wished, too.
+    # `relieve` needs the final target: the interim one still includes the replicas to be removed.
     return (
         now.drop_learner()
         or now.add_learner(places)
@@ -185,7 +190,7 @@ def next_change(
 
 @dataclass(frozen=True, slots=True)
 class _Now:
-    """What a shard is and what it should be for now; `ready` are the learners that could vote at once."""
+    """A shard's current and target members. `ready` holds the learners that could be promoted now."""
 
     configuration: Configuration
     wished: Wished
@@ -194,12 +199,12 @@ class _Now:
     ready: frozenset[str]
 
     def drop_learner(self) -> Change | None:
-        """Take out who was on its way in and is not wished any more: it counts for nothing."""
+        """Remove a learner that is no longer desired. This does not affect the quorum."""
         found = [place for place in self.configuration.learners if place.node not in self.wished.nodes]
         return Remove(found[0].member) if found else None
 
     def add_learner(self, places: Mapping[str, Member]) -> Change | None:
-        """Let a wished node listen, one that can be reached: there is no use in waiting for another."""
+        """Add a desired node as a learner. Unreachable nodes are skipped."""
         if len(self.configuration.learners) >= LEARNERS_MAX:
             return None
         members = {place.node for place in self.configuration.places}
@@ -208,7 +213,7 @@ class _Now:
         return None
 
     def promote(self) -> Change | None:
-        """Count a learner that has caught up."""
+        """Promote a learner that has caught up."""
         voters = self.configuration.voters
         if len(voters) >= VOTERS_MAX:
             return None
@@ -220,9 +225,9 @@ class _Now:
     def relieve(
         self, sound: frozenset[str], staying: Collection[str], full: Collection[str], zones: Mapping[str, str]
     ) -> Change | None:
-        """Take out one that is to have no copy, where without it as many are `sound` as are to vote: they have all.
+        """Remove an unwanted replica if enough other voters are `sound` (reachable and caught up).
 
-        Who leaves the cluster goes before those that are `staying`, also if it leads: an operation waits for that.
+        A departing node goes before those that are `staying`, even if it leads, because an operation waits for it.
         """
 
         def is_enough(left: frozenset[str]) -> bool:
@@ -239,18 +244,18 @@ class _Now:
         return self._removal([place for place in spare if rank(place) == first]) or self._removal(spare)
 
     def remove(self, awaited: frozenset[str]) -> Change | None:
-        """Take the vote of one that is not wished: once nobody comes any more, or to make room for who waits."""
+        """Remove or demote an unwanted voter, once no new voter is pending or to free a seat for a ready learner."""
         voters = self.configuration.voters
         coming = (self.wished.voters - {place.node for place in voters}) & (self.reachable | awaited)
         is_full = len(voters) >= VOTERS_MAX and bool(self.wished.voters & self.ready)
         if coming and not is_full:
-            # Who lost its disk has nothing to wait with, and joins again only once no shard names its former self.
+            # A node that lost its disk has no data to keep, and can rejoin only after every shard drops its old ID.
             lost = awaited - self.wished.voters - self.reachable
             return self._removal([place for place in voters if place.node in lost])
         return self._removal([place for place in voters if place.node not in self.wished.voters])
 
     def release(self) -> Change | None:
-        """Let one that was promised its vote back do without it where another has it by now."""
+        """Make a returning learner a permanent one if it is no longer a desired voter."""
         returning = [place for place in self.configuration.learners if place.returning]
         found = [place for place in returning if place.node not in self.wished.voters]
         return Demote(found[0].member) if found else None

@@ -1,4 +1,4 @@
-"""What becomes of a proposal, for tasks that wait for it and for who wants to hear of it at once."""
+"""The future of a proposal, with a synchronous completion callback for lower latency."""
 
 from __future__ import annotations
 
@@ -9,35 +9,38 @@ from tallymq.txn.model.outcomes import Result
 
 
 class Answer(asyncio.Future[Result]):
-    """A future whose `at_once`, if it has one, is called with it the moment it has a result.
+    """A future that calls `at_once`, if set, as soon as it has a result.
 
-    Callbacks of a future come a turn of the loop later, after messages of other nodes that nobody waits for. So does
-    `at_once` if it failed. Whoever sets it must not cancel the future: it would not be called.
+    Ordinary callbacks run one loop iteration later, behind less urgent peer messages. On failure `at_once` is deferred
+    in the same way. Do not cancel the future after setting `at_once`: it would never be called.
     """
 
     at_once: Callable[[asyncio.Future[Result]], None] | None = None
 
     def set_result(self, result: Result) -> None:
-        """Be done, and tell."""
+        """Set the result and call `at_once` synchronously."""
         super().set_result(result)
         if self.at_once is None:
             return
         try:
             self.at_once(self)
-        except Exception as error:  # noqa: BLE001 - one caller's mistake must not keep the others from their answers
+        except Exception as error:  # noqa: BLE001 - one faulty callback must not block the other results
             self.get_loop().call_exception_handler({"message": "an answer was not taken", "exception": error})
 
     def set_exception(self, exception: type | BaseException) -> None:
-        """Be done, and tell soon: a leader may be deposed by a message of the next, whose name is known after it."""
+        """Set the exception and schedule `at_once`.
+
+        It is deferred because the message that deposes a leader must be fully processed before the new leader is known.
+        """
         super().set_exception(exception)
         if self.at_once is not None:
             self.get_loop().call_soon(self.at_once, self)
 
 
 async def outcome_of(proposal: asyncio.Future[Result]) -> Result:
-    """Return the result of a proposal, which goes on if nobody waits for it any more; raises what it failed with.
+    """Await a proposal without cancelling it if the caller is cancelled.
 
-    `asyncio.shield` would tell it a turn of the loop later.
+    This is `asyncio.shield`, but one loop iteration faster.
     """
     told = asyncio.get_running_loop().create_future()
 
@@ -45,7 +48,7 @@ async def outcome_of(proposal: asyncio.Future[Result]) -> Result:
         if not told.cancelled():
             told.set_result(None)
         elif not done.cancelled():
-            # Looked at, so that it is not reported as forgotten.
+            # Retrieve the exception so that asyncio does not log it as unhandled.
             done.exception()
 
     if isinstance(proposal, Answer):

@@ -1,4 +1,4 @@
-"""Drives the giving back of room on a running node: passes after flushes, at a bounded rate, and its figures."""
+"""Schedules log space reclamation: rate-limited passes after store flushes, and their metrics."""
 
 from __future__ import annotations
 
@@ -19,28 +19,30 @@ from tallymq.raftlog.wal.log import NodeLog
 LOG = logging.getLogger(__name__)
 
 REST_S = 1.0
-"""Least pause before a pass after a flush."""
+"""Minimum pause between a flush and the next pass."""
 REST_SHARE = 10
-"""That pause is so many times as long as the last pass took: each reads every place there is. Not while room is
-short."""
+"""The pause as a multiple of the last pass's duration, since each pass reads all entry locations. Not on a full disk.
+"""
 REST_S_MAX = 3_600.0
-"""It is no longer than that: a store that takes nothing may hold a pass up for days."""
+"""Maximum pause. A stalled store can stretch a pass to days."""
 DOUBT_S = 3_600.0
-"""How often one damaged body is read again."""
+"""Interval at which a damaged body is read again."""
 ROUND_S = 0.005
-"""Pause while a round with copies is on its way to the disk."""
+"""Initial polling interval while a group commit with compacted data is in flight."""
 STALLED_S_MAX = 1.0
-"""That pause doubles up to here while the store takes nothing, which may last for hours: after each, all shards look
-whether something is due."""
+"""The polling interval doubles up to this limit. A store can stall for hours, and each poll wakes every shard."""
 DUTY = 10
-"""Pauses are so many times as long as the slices between them: a tenth of the loop's time at most."""
+"""Pauses as a multiple of the work between them, which keeps reclamation under a tenth of the loop's time."""
 SHORT_DISK_PART = 10
-"""Below this part of the disk more is copied to give files back, and below twice what new messages need free, which is
-more on a small disk: long before they are refused. Until then the log grows for followers that are behind."""
+"""Space counts as short below 1/N of the disk, or below twice `free_bytes_min` if that is more.
+
+Compaction then becomes more aggressive, well before writes are rejected. Until then the log may grow for lagging
+followers.
+"""
 
 
 class HostReclaiming:
-    """One node's. `wake` lets a round be written, `fail` stops the node."""
+    """Runs reclamation for one node. `wake` triggers a group commit and `fail` stops the node."""
 
     def __init__(
         self,
@@ -70,50 +72,50 @@ class HostReclaiming:
         upkeep.on_flushed = self._flushed.set
 
     def serve(self, prefix_floor: Callable[[int, bool], int], on_damaged: Callable[[int, int], None]) -> None:
-        """Work with the snapshots of this node.
+        """Connect reclamation to the node's snapshots.
 
-        `prefix_floor(shard, is_short)`: after which entry everything must stay, 0 for none: somebody is being sent the
-        state there or, unless room is short, the entries after it. `on_damaged(shard, index)`: what is needed of that
-        entry cannot be read, and keeps a file.
+        `prefix_floor(shard, is_short)` returns the index after which all entries must be kept, or 0. A follower is
+        receiving a snapshot at that index or, unless space is short, the entries after it. `on_damaged(shard, index)`
+        reports live data that is unreadable and so pins its segment.
         """
         self._prefix_floor, self._reclaiming.on_damaged = prefix_floor, on_damaged
 
     @property
     def log_bytes(self) -> int:
-        """How much room the files of the log take."""
+        """Disk space used by the log's segments."""
         return self._log.segments.size_bytes
 
     @property
     def freed_bytes(self) -> int:
-        """How much was given back since the start."""
+        """Bytes freed since startup."""
         return self._log.flushes.freed_bytes
 
     @property
     def start_read_bytes(self) -> int:
-        """How much the start had to read: what was logged since the store's last flush."""
+        """Bytes that recovery read at startup: the log written since the last store flush."""
         return self._log.flushes.start_read_bytes
 
     @property
     def carried_bytes(self) -> int:
-        """How much was copied to give files back since the start."""
+        """Bytes copied by segment compaction since startup."""
         return self._reclaiming.carried_bytes
 
     @property
     def damaged_segment(self) -> int:
-        """The file that is kept because needed bytes in it are damaged, 0 if there is none."""
+        """The segment that is pinned by damaged live data, or 0."""
         return self._reclaiming.damaged_segment
 
     def note_space(self, free_bytes: int, *, is_full: bool, copies_wait: bool) -> None:
-        """So much is free on the disk; whether that is too little for messages, or for copies.
+        """Record the free disk space, and whether it is too little for writes or for new replicas.
 
-        Copies wait for what others gave up here, which is spread over all files. That may last for days: it gets no
-        more of the loop's time than if nobody waited.
+        New replicas wait for the space of removed ones, which is spread over all segments. That can take days, so it
+        gets no extra share of the loop's time.
         """
         self._is_full, is_pressed = is_full, is_full or copies_wait
         self._reclaiming.free_bytes = free_bytes
         was_short, self._reclaiming.is_short = self._reclaiming.is_short, free_bytes < self._short_bytes
         if self._reclaiming.is_short and not was_short:
-            # Followers keep less of the log from now on, and a rest of an hour would fill the disk.
+            # Less log is now kept for followers. Start a pass soon: an hour's pause could fill the disk.
             self._took_s = 0.0
             self._flushed.set()
         if is_pressed and not self._reclaiming.is_pressed:
@@ -121,7 +123,7 @@ class HostReclaiming:
         self._reclaiming.is_pressed = is_pressed
 
     async def run(self) -> None:
-        """Work after flushes; ends by being cancelled."""
+        """Reclaim space after each flush, until cancelled."""
         try:
             while True:
                 await self._flushed.wait()
@@ -134,18 +136,18 @@ class HostReclaiming:
             self._fail(str(error) or type(error).__name__)
 
     async def _rest(self) -> None:
-        """Wait before the next pass, in steps: room may become short meanwhile."""
+        """Pause before the next pass, in short steps because space may run low meanwhile."""
         rested_s = 0.0
         while rested_s < self._rest_s():
             await asyncio.sleep(REST_S)
             rested_s += REST_S
 
     def _rest_s(self) -> float:
-        """How long to wait before the next pass."""
+        """Return the length of the pause before the next pass."""
         return REST_S if self._is_full else min(max(REST_S, REST_SHARE * self._took_s), REST_S_MAX)
 
     async def _give_back(self) -> None:
-        """Pass after pass, as long as one finds something: under steady load that may be all day."""
+        """Run passes until one makes no progress. Under steady load that may never happen."""
         loop = asyncio.get_running_loop()
         while True:
             self._base_round, released = 0, self._log.flushes.released
@@ -157,13 +159,13 @@ class HostReclaiming:
             await self._pass()
             self._took_s = loop.time() - begun
             if self._log.flushes.released > released:
-                # What was given up goes with the next flush, which may be far off on a quiet node.
+                # Released segments are deleted by the next flush, which could be far off on an idle node.
                 self._upkeep.request()
             elif not self._base_round:
                 break
 
     def _has_followers(self) -> bool:
-        """Whether anybody else has copies: a node that began alone may have others by now."""
+        """Return whether any shard has another member. A node that started alone may have gained some."""
         return any(len(member.configuration.places) > 1 for member in self._members.values())
 
     async def _pass(self) -> None:
@@ -182,17 +184,17 @@ class HostReclaiming:
                 waits_s = await self._wait_for_round(waits_s)
         waits_s = ROUND_S
         while self._log.round_synced < self._base_round:
-            # Only a durable base lets files go.
+            # Segments can be deleted only once the new log base is durable.
             waits_s = await self._wait_for_round(waits_s)
 
     async def _wait_for_round(self, waits_s: float) -> float:
-        """Let a round be written, wait for so long, and return how long to wait if it is not on the disk by then."""
+        """Trigger a group commit, sleep for `waits_s` and return the next polling interval."""
         self._wake()
         await asyncio.sleep(waits_s)
         return min(2 * waits_s, STALLED_S_MAX)
 
     def _drop_prefix(self, shard: int, index: int) -> None:
-        # A copy that waits for room may be all that such a follower waits for.
+        # Being pressed counts as short: the lagging follower may itself be waiting for a replica that needs space.
         floor = self._prefix_floor(shard, self._reclaiming.is_short or self._reclaiming.is_pressed)
         index = min(index, floor) if floor else index
         term = self._log.term_at(shard, index)

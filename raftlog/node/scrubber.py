@@ -1,4 +1,4 @@
-"""Drives the scrub of a running node: pass after pass, at a bounded rate, reading in a thread."""
+"""Schedules log scrubbing: repeated, rate-limited passes that read and verify the log in a worker thread."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from tallymq.raftlog.settings import HostSettings
 LOG = logging.getLogger(__name__)
 
 DUTY = 20
-"""Pauses are so many times as long as the slices of the loop between them: a twentieth of its time at most."""
+"""Pauses as a multiple of the work between them, which keeps scrubbing under 5% of the loop's time."""
 PAUSE_S_MIN = 0.001
 LOOK_S_MAX = 60.0
-"""How long a pass is waited for at once: the machine's clock may jump."""
+"""Longest single sleep between passes, because the wall clock may jump."""
 ASKING_S = 0.05
 
 
 class HostScrubbing:
-    """One node's. `fail` stops the node."""
+    """Runs scrubbing for one node. `fail` stops the node."""
 
     def __init__(
         self,
@@ -50,21 +50,21 @@ class HostScrubbing:
 
     @property
     def read_bytes(self) -> int:
-        """How much was read from the medium since the start."""
+        """Bytes read from disk since startup."""
         return self._scrubbing.read_bytes
 
     @property
     def damaged_bodies(self) -> int:
-        """How many entries were found damaged since the start; a pass counts again what could not be repaired."""
+        """Damaged entries found since startup. Each pass counts unrepaired entries again."""
         return self._scrubbing.damaged_bodies
 
     @property
     def finished_ms(self) -> int:
-        """When the last pass ended, Unix milliseconds; 0: there was none yet."""
+        """When the last pass finished, in Unix milliseconds; 0 if none has."""
         return self._scrubbing.finished_ms
 
     async def run(self) -> None:
-        """Work for as long as the node does, unless it is switched off; ends by being cancelled."""
+        """Scrub until cancelled. Return at once if scrubbing is disabled."""
         try:
             while self._rate:
                 await self._rest()
@@ -83,7 +83,7 @@ class HostScrubbing:
             await asyncio.sleep(min(wait_s, LOOK_S_MAX))
 
     def _wait_s(self) -> float:
-        # Whatever the clock did, no pass is waited for longer than between two.
+        # Never wait longer than the interval, even if the clock has jumped.
         since_s = time.time() - self._scrubbing.finished_ms / 1000
         return self._interval_s - since_s if 0 <= since_s < self._interval_s else min(0.0, since_s)
 
@@ -99,7 +99,7 @@ class HostScrubbing:
                 try:
                     await self._worker.call(partial(work.run, self._disk))
                 except OSError as error:
-                    # No word on what is on the disk: the next pass will see.
+                    # The error does not show that the data is damaged. The next pass checks it again.
                     LOG.warning("some of the log could not be looked at: %s", error)
                     work.damaged.clear()
                 begun = loop.time()
@@ -111,7 +111,7 @@ class HostScrubbing:
         self.passes += 1
 
     async def _have_repaired(self, damaged: list[Item]) -> None:
-        """Report what was found; so much is not asked for at once that some of it would be forgotten."""
+        """Request repairs and wait for them, so that the bounded repair queue does not overflow."""
         for item in damaged:
             LOG.warning("the scrub found entry %d of shard %d damaged", item.index, item.shard)
             self._snapshots.unreadable(item.shard, item.index)

@@ -1,4 +1,4 @@
-"""One shard of this node as its callers see it: proposals go in, results come out, applied state can be read."""
+"""The service's interface to one shard: propose commands, read applied state, and change leadership or members."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from tallymq.txn.model.types import Batch, Reference, View
 from tallymq.txn.queries.apply_cost import effort
 
 ROUND_BYTES_MAX = 4 * 1024 * 1024
-"""What one shard appends in one round: enough to keep a disk busy, little enough to leave the loop to others."""
+"""Limit on what one shard appends per group commit: enough to keep a disk busy without monopolizing the loop."""
 OK = "ok"
 OF_PLAIN_MESSAGES = frozenset({Publish, Prepare, Decide, Lease, Acknowledge})
 """By exact type. Followers of the metadata shard may wait for these commands, and for no others."""
@@ -47,27 +47,27 @@ Caller = asyncio.Future[Result]
 
 
 class ShardOwner(Protocol):
-    """What a shard asks of the host."""
+    """The part of the host that a shard handle uses."""
 
     @property
     def refusal(self) -> RaftLogError | None:
-        """Why nothing is accepted now, or None."""
+        """The error with which the node currently rejects proposals, or None."""
 
     def wake(self, shard: int | None = None) -> None:
-        """There is something for the next round."""
+        """Schedule a group commit step."""
 
     def proposed(self, shard: int) -> None:
-        """Somebody waits to be taken into the next round."""
+        """Note that the shard has queued proposals."""
 
     def directory_of(self, shard: int, node: str) -> bytes:
-        """Id of the data directory by which a shard may know a connected node, b"" where there is none yet."""
+        """Return the data directory ID to which the shard may bind a connected node; b"" if unknown."""
 
     def configured(self, shard: int) -> None:
-        """Who the members are may have changed."""
+        """Note that the shard's configuration may have changed."""
 
 
 class ShardHandle:
-    """One shard: propose, read, look. Everything is called on the loop."""
+    """One shard on this node. Call all methods on the event loop."""
 
     def __init__(
         self,
@@ -87,117 +87,125 @@ class ShardHandle:
         self._proposals = proposals
         self.changes = MemberChanges(consensus, lambda: owner.configured(number), lambda: owner.wake(number))
         self.on_damaged: Callable[[Reference], None] = lambda reference: None
-        """Told of what `read` could not serve; the host sees to its repair."""
+        """Called when `read` finds a damaged batch, so that the host can repair it."""
         self.told = ToldLeader()
         self._appended: dict[int, list[Proposal[Caller]]] = {}
         self._entries = 0
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads the shard and its state lacks nothing that was acknowledged before."""
+        """Whether this node leads the shard and has applied every previously acknowledged entry."""
         return self._consensus.is_ready
 
     @property
     def is_following(self) -> bool:
-        """Whether another node leads the shard and this one's state lacks nothing but the newest entries."""
+        """Whether another node leads the shard and this replica lacks at most the newest entries."""
         return self._consensus.is_following
 
     @property
     def is_held(self) -> bool:
-        """Whether this node has a copy that is kept up to date: else it knows of the shard what others tell."""
+        """Whether this node is a member of the shard. If not, it knows only what other nodes announce."""
         return self._consensus.membership != "none"
 
     @property
     def leader(self) -> str:
-        """Name of the node that leads as far as known, else ""."""
-        # A copy that is being filled hears its leader long before it knows who the members are.
+        """The name of the leader's node, or "" if unknown."""
+        # A new replica hears from its leader long before it learns the configuration.
         return node_of(self._consensus.leader) or self.told.leader
 
     @property
     def configuration(self) -> Configuration:
-        """Who the shard's members are, as far as this node knows."""
+        """The latest configuration known to this node."""
         return self._consensus.configuration
 
     @property
     def is_configuration_applied(self) -> bool:
-        """Whether no change of the members is under way, as far as this node knows."""
+        """Whether the latest known configuration is applied, so that no membership change is in progress."""
         return self._consensus.configuration_index <= self._consensus.applied_index
 
     def has_caught_up(self, node: str) -> bool:
-        """Return, on the leader, whether the learner on a node may be made a voter."""
+        """On the leader, return whether the replica on `node` is current enough to be promoted."""
         return self._consensus.has_caught_up(self.configuration.member_on(node))
 
     @property
     def term(self) -> int:
-        """The present term."""
+        """The current term."""
         return self._consensus.term if self.is_held else max(self._consensus.term, self.told.term)
 
     @property
     def majority_index(self) -> int:
-        """Up to here the log is known to be durable on a majority."""
+        """The highest index known to be durable on a majority."""
         return self._consensus.commit_index
 
     @property
     def applied_index(self) -> int:
-        """Up to here it is applied here."""
+        """The highest index applied on this node."""
         return self._consensus.applied_index
 
     @property
     def last_index(self) -> int:
-        """Where the log ends here."""
+        """The index of the last entry in the local log."""
         return self._consensus.last_index
 
     @property
     def base_index(self) -> int:
-        """Where the log begins here: entries up to here are not in it any more."""
+        """The index up to which the local log has been compacted."""
         return self._consensus.base_index
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """Nodes whose copies count for a majority, by name."""
+        """The voters' node names, sorted."""
         return tuple(sorted(place.node for place in self._consensus.configuration.voters))
 
     @property
     def learners(self) -> tuple[str, ...]:
-        """Nodes that are brought up to date and do not count, by name."""
+        """The learners' node names, sorted."""
         return tuple(sorted(place.node for place in self._consensus.configuration.learners))
 
     def peer_copies(self) -> tuple[PeerCopy, ...]:
-        """On the leader: what it knows of the other nodes' copies, by name; elsewhere nothing."""
+        """Return the progress of the other replicas, by node name. Empty unless this node leads."""
         return tuple(replace(copy, member=node_of(copy.member)) for copy in self._consensus.peer_copies())
 
     @property
     def health(self) -> str:
-        """ "ok", or why the shard does not serve on this node."""
+        """The string "ok", or the reason why the shard is unavailable on this node."""
         return self._consensus.health
 
     @property
     def clock_ms(self) -> int:
-        """Unix milliseconds as an entry appended now would be stamped; a jump of the machine's clock hardly shows."""
+        """The timestamp, in Unix milliseconds, of an entry appended now. Wall clock jumps barely affect it."""
         return self._stamps.next_ms()
 
     @property
     def view(self) -> View:
-        """The applied state, with effects that RocksDB does not have yet."""
+        """The applied state, including effects not yet written to RocksDB."""
         return self._replica.view
 
     @property
     def waiting_bytes(self) -> int:
-        """Proposals not yet answered."""
+        """The size of all queued and in-flight proposals."""
         return self._proposals.held_bytes
 
     def propose(self, command: Command, bodies: Sequence[Body] = ()) -> Caller:
-        """Store a command; the future gives what the rules answer once a majority has it.
+        """Propose a command.
 
-        `bodies`: one for each batch of the command, in order, of the length and checksum that the batch states. Raises
-        NotLeader, Overloaded, DiskFull, ShardStopped at once (definite), ValueError for bodies that are not the
-        command's. The future raises NotLeader (definite) or OutcomeUnknown.
+        Args:
+            command: The command to replicate.
+            bodies: One body per batch of the command, in order, with the length and checksum that the batch states.
+
+        Returns:
+            A future for the state machine's result, set once the entry is committed and applied. It fails with
+                OutcomeUnknown, or with one of the errors below if the command was definitely not stored.
+
+        Raises:
+            NotLeader, Overloaded, DiskFull, ShardStopped: The command was definitely not stored.
+            ValueError: The bodies do not match the batches, or the command is too large.
         """
         refusal = self._refusal()
         if refusal is not None and not (isinstance(refusal, DiskFull) and is_taken(command, refusal.taken)):
             raise refusal
         size = _checked_bytes(command, bodies)
-        # Asked first: what is turned away must not cost the look at the state that weighing takes.
+        # Check this first: estimating the apply cost reads the state, which is wasted on a rejected proposal.
         if not self._proposals.has_room(size):
             raise Overloaded(f"{self._proposals.held_bytes} bytes wait to be stored in shard {self.number}")
         caller = Answer()
@@ -206,10 +214,10 @@ class ShardHandle:
         return caller
 
     def read_barrier(self) -> asyncio.Future[None]:
-        """Wait until `view` holds everything that was acknowledged before this call, by whichever leader.
+        """Return a future that completes once `view` reflects every write acknowledged before this call (ReadIndex).
 
-        Callers of one moment share a round of heartbeats. Raises ShardStopped, NotLeader; the future NotLeader,
-        Overloaded: all definite, for nothing was asked to be stored.
+        Concurrent callers share one heartbeat round. Raises ShardStopped or NotLeader; the future can also fail with
+        these or with Overloaded. All are definite, since nothing is written.
         """
         refusal = self._refusal()
         if refusal is not None and not isinstance(refusal, DiskFull):
@@ -230,10 +238,10 @@ class ShardHandle:
             caller.set_exception(self._not_here())
 
     def transfer(self, to_node: str = "") -> asyncio.Future[Refusal | None]:
-        """Hand the leadership to a node, "" for whichever has most of the log; None once it is done, else why not.
+        """Transfer leadership to `to_node`, or to the most up-to-date voter if it is "".
 
-        What was proposed and is not appended yet waits meanwhile; it is answered here if nothing comes of it, and
-        turned away with NotLeader (definite) if something does.
+        The future gives None on success, or the reason for failure. Queued proposals wait meanwhile. They proceed here
+        if the transfer fails, and get NotLeader (definite) if it succeeds.
         """
         caller: asyncio.Future[Refusal | None] = asyncio.get_running_loop().create_future()
         member = self.configuration.member_on(to_node) if to_node else self._consensus.best_successor
@@ -242,13 +250,13 @@ class ShardHandle:
         return caller
 
     def change_members(self, change: Change) -> asyncio.Future[Refusal | None]:
-        """Change who the shard's members are; None once a majority of the new ones has it, else why nothing was done.
+        """Propose a membership change. The future gives None once it is committed, or the reason for its rejection.
 
-        The future raises OutcomeUnknown: look at `configuration` of the next leader, and ask again if it is not done.
+        If the future raises OutcomeUnknown, check the next leader's `configuration` and retry if necessary.
         """
         caller: asyncio.Future[Refusal | None] = asyncio.get_running_loop().create_future()
         if isinstance(change, AddLearner) and not change.directory:
-            # So that nobody else who has its name is ever taken for it.
+            # Bind the learner now, so that another machine with the same name is never mistaken for it.
             change = replace(change, directory=self._owner.directory_of(self.number, change.node))
         self.changes.ask(change, partial(self._answer_change, caller))
         return caller
@@ -262,9 +270,10 @@ class ShardHandle:
             caller.set_result(cast("Refusal", outcome.result) if outcome.kind is ProposalKind.REFUSED else None)
 
     def read(self, reference: Reference) -> bytes:
-        """Return exactly the bytes of a batch. Raises BodyDamaged: they are not what was stored, and not served.
+        """Return a batch's bytes after verifying their checksum.
 
-        The other nodes are then asked for them: a later call may find them repaired.
+        Raises BodyDamaged if they are unreadable or corrupt. That starts a repair from the peers, so a later call may
+        succeed.
         """
         try:
             return self._read(reference)
@@ -283,13 +292,13 @@ class ShardHandle:
 
     @property
     def callers(self) -> tuple[int, int]:
-        """How many wait to be taken into a round, and their bytes."""
+        """The number of queued proposals and their size in bytes."""
         return len(self._proposals), self._proposals.waiting_bytes
 
     def gather(self) -> bool:
-        """Make entries of what waits, and append them; return whether anybody still waits."""
+        """Batch queued proposals into entries and append them. Return whether any remain queued."""
         if not self._consensus.is_leader:
-            # Leadership may end before it was ever told to anyone, and callers may have come in that while.
+            # Leadership can end before it was ever announced, with proposals queued in the meantime.
             self.lost_leadership()
         taken_bytes = 0
         while self._proposals and taken_bytes < ROUND_BYTES_MAX and self._may_append():
@@ -302,20 +311,20 @@ class ShardHandle:
         return self._consensus.is_ready and not self._consensus.is_transferring
 
     def lost_leadership(self) -> None:
-        """Nothing that still waits was appended: say so, definite."""
+        """Reject all queued proposals. The error is definite, because none of them was appended."""
         self.refuse_waiting(self._not_here())
 
     def _not_here(self) -> RaftLogError:
-        # A copy that is being rebuilt is like any that does not lead: another one serves.
+        # A replica that is being rebuilt answers like any follower, since another node serves the shard.
         return ShardStopped(self.health) if self._consensus.is_stopped else NotLeader(self.leader)
 
     def refuse_waiting(self, error: RaftLogError) -> None:
-        """Turn away what was not appended."""
+        """Fail all proposals that have not been appended."""
         for proposal in self._proposals.withdraw():
             _fail(proposal.waiter, error)
 
     def abandon(self, reason: str) -> None:
-        """The node stops: what was appended may have happened, what waits has not."""
+        """Fail all proposals at shutdown: queued ones with ShardStopped, appended ones with OutcomeUnknown."""
         self.refuse_waiting(ShardStopped(reason))
         for entry in list(self._appended):
             for proposal in self._appended.pop(entry):
@@ -335,7 +344,7 @@ class ShardHandle:
         try:
             payload = self._encode(taken)
         except (ValueError, TypeError, OverflowError) as error:
-            # One caller's number out of range must not take the others down with it.
+            # Retry individually, so that one command with an out-of-range value does not fail the others.
             if len(taken) > 1:
                 for proposal in taken:
                     self._append([proposal])
@@ -345,16 +354,16 @@ class ShardHandle:
             return
         self._entries += 1
         self._appended[self._entries] = taken
-        # All nodes go by their own copy of topics, groups and nodes.
+        # Every node reads topics, groups and nodes from its own metadata replica, so such changes are never deferred.
         may_wait = self.number != METADATA_SHARD or all(type(each.command) in OF_PLAIN_MESSAGES for each in taken)
         self._consensus.propose((payload,), partial(self._answer, self._entries), may_wait=may_wait)
 
     def _encode(self, proposals: list[Proposal[Caller]]) -> bytes:
         joined = [(proposal.command, proposal.bodies) for proposal in proposals]
-        # Joined once here: log and followers then share these bytes.
+        # Join once here; the log and the followers' messages then share these bytes.
         payload = b"".join(encode_entry(self._stamps.next_ms(), joined))
         if len(payload) > PAYLOAD_BYTES_MAX:
-            # An entry that fits no frame between nodes could never reach a follower, and nothing behind it either.
+            # An entry larger than a peer frame could never be replicated and would block all later entries.
             raise ValueError(f"it takes {len(payload)} bytes of an entry, which may have {PAYLOAD_BYTES_MAX}")
         return payload
 

@@ -1,4 +1,4 @@
-"""Puts one shard together: its journal on the node's log, its state, its consensus, and what its callers hold."""
+"""Assembles each shard from its journal in the node's log, its replica, its Raft group and its handle."""
 
 from __future__ import annotations
 
@@ -27,58 +27,58 @@ from tallymq.txn.model.types import Effect
 
 IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
 APPLY_MS_MAX = 50
-"""How long one shard applies in one go."""
+"""Longest time that one shard applies entries without yielding."""
 APPLY_SHARE = 4
-"""All shards together do so for this part of an election time-out: meanwhile the node hears nobody, and nobody it."""
+"""All shards together apply for at most 1/N of an election timeout, since the node handles no messages meanwhile."""
 COMMIT_UPDATE_MS = 10
-"""Until followers know of topics and groups that nothing else told them of."""
+"""Delay before followers are sent a new commit index for topic and group changes, if no other message carries it."""
 COMMIT_UPDATE_LATE_MS = 50
-"""The same for entries that they may wait for: little of those is read there, and the next mostly comes sooner."""
+"""The same delay for deferrable entries. Followers rarely read those, and the next append usually comes sooner."""
 DEFER_MS = 40
 """Until an uncommitted entry is also sent to deferred followers. Longer than a busy node's group commit."""
 
 
 class ShardHost(Protocol):
-    """What a shard needs of its node."""
+    """The part of the host that a shard uses."""
 
     @property
     def refusal(self) -> RaftLogError | None:
-        """Why nothing is accepted now, or None."""
+        """The error with which the node currently rejects proposals, or None."""
 
     def wake(self, shard: int | None = None) -> None:
-        """There is something for the next round."""
+        """Schedule a group commit step."""
 
     def proposed(self, shard: int) -> None:
-        """Somebody waits to be taken into the next round."""
+        """Note that the shard has queued proposals."""
 
     def fail(self, reason: str) -> None:
-        """The node cannot go on."""
+        """Stop the node."""
 
     def send(self, shard: int, peer: str, message: Message) -> None:
-        """Send to another member."""
+        """Send a Raft message to another member."""
 
     def notices(self, shard: int, effects: Sequence[Effect]) -> None:
-        """An entry was applied."""
+        """Report the notices of an applied entry."""
 
     def role(self, shard: int, is_leader: bool) -> None:
-        """Leadership began or ended."""
+        """Report that leadership began or ended."""
 
     def directory_of(self, shard: int, node: str) -> bytes:
-        """Id of the data directory by which a shard may know a connected node, b"" where there is none yet."""
+        """Return the data directory ID to which the shard may bind a connected node; b"" if unknown."""
 
     def behind(self, shard: int, peer: str) -> None:
-        """A follower needs a snapshot."""
+        """Report that a follower needs a snapshot."""
 
     def damaged(self, shard: int, index: int) -> None:
-        """An applied entry that a follower lacks cannot be read."""
+        """Report that an applied entry needed by a follower is unreadable."""
 
     def configured(self, shard: int) -> None:
-        """Who the members are may have changed; also called while the shard is being made."""
+        """Note that the configuration may have changed. Also called while the shard is being constructed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Shard:
-    """The parts of one shard."""
+    """The components of one shard."""
 
     handle: ShardHandle
     consensus: Consensus
@@ -86,17 +86,17 @@ class Shard:
 
 
 def now_ms() -> int:
-    """Milliseconds of a clock that never goes back."""
+    """Return monotonic time in milliseconds."""
     return time.monotonic_ns() // 1_000_000
 
 
 def wall_ms() -> int:
-    """Unix milliseconds by this machine's clock, which may jump."""
+    """Return Unix time in milliseconds. This clock may jump."""
     return time.time_ns() // 1_000_000
 
 
 def make_shards(settings: HostSettings, opened: Opened, host: ShardHost, may_found: Callable[[], bool]) -> list[Shard]:
-    """Make the node's shards as their logs and their applied states left them."""
+    """Build all of the node's shards from their recovered logs and applied states."""
     gaps = Gaps()
     return [_make_shard(number, settings, opened, host, may_found, gaps) for number in range(settings.shard_count)]
 
@@ -116,7 +116,7 @@ def _make_shard(
             handle.lost_leadership()
         host.role(number, is_leader)
 
-    # As much as this node would hold for callers of its own, in every shard.
+    # A follower buffers as much as this node would as the leader of every shard.
     tail_bytes_max = 2 * settings.queue_bytes_max * settings.shard_count
     founders, listening = _places(settings, number)
 
@@ -129,13 +129,13 @@ def _make_shard(
         apply=_Applier(replica, host).apply,
         send=partial(host.send, number),
         now_ms=now_ms,
-        # Seeded by the system, which is not asked again: each message of a leader draws an election's time.
-        random=random.Random(),  # noqa: S311 - no secret
+        # Seeded once by the OS, to avoid a system call per leader message: each draws a new election timeout.
+        random=random.Random(),  # noqa: S311 - not used for security
         settings=_consensus_settings(settings, number),
         applied_index=replica.applied_index,
         on_role=lead_or_follow,
         may_apply=replica.may_apply,
-        # What is taken while the log is full stays in the open round, which needs room for all of it at once.
+        # Entries accepted while the log is full would grow the open batch, which must fit on disk all at once.
         may_append=lambda: not opened.log.is_full and opened.log.tail_bytes < tail_bytes_max,
         may_bootstrap=may_found,
         clock_ms=wall_ms,
@@ -151,12 +151,12 @@ def _make_shard(
 
 
 def _places(settings: HostSettings, shard: int) -> tuple[tuple[Place, ...], tuple[Place, ...]]:
-    """The founding voters and learners of a shard, each under its node's name. Who joins a cluster knows of none.
+    """Return a shard's initial voters and learners, whose IDs are their node names. Both are empty on a joining node.
 
-    They follow from what no founder can change later, its name and the number of copies: two founders that differed
-    here would each find a majority of its own. Where zones want them elsewhere, they move as for any other wish.
-    Where `copies` is not said all found every shard, however many they are: earlier versions let more than five, and
-    the others of such a cluster still count them all.
+    They depend only on node names and the replication factor, which cannot change later. Bootstrap members that
+    disagreed here could each form a majority. Zones are honored afterwards, by ordinary membership changes. With the
+    default replication factor every bootstrap member votes in every shard, even beyond five: earlier versions allowed
+    that, and the other nodes of such a cluster still count them all.
     """
     if settings.joins:
         return (), ()
@@ -173,7 +173,7 @@ def _places(settings: HostSettings, shard: int) -> tuple[tuple[Place, ...], tupl
 
 
 class _Applier:
-    """Applies; a store that fails ends the node's part, not only the shard's."""
+    """Applies entries to a replica, and stops the whole node if the store fails."""
 
     def __init__(self, replica: Replica, host: ShardHost) -> None:
         self._replica = replica
@@ -183,7 +183,7 @@ class _Applier:
         try:
             return self._replica.apply(index, term, payload)
         except (StoreFailed, StoreFull) as error:
-            # The store is the node's, not the shard's.
+            # All shards share the store.
             self._host.fail(str(error))
             raise
 
@@ -199,7 +199,7 @@ def _consensus_settings(settings: HostSettings, shard: int) -> ConsensusSettings
         election_ms_max=settings.election_ms_max,
         append_bytes_max=settings.entry_bytes_max,
         in_flight_bytes_max=IN_FLIGHT_BYTES_MAX,
-        # The queue of proposals is what bounds callers; entries take a little more than it counts.
+        # The proposal queue provides the backpressure. Entries are slightly larger than its estimate.
         unapplied_bytes_max=2 * settings.queue_bytes_max,
         awaits_space=shard != METADATA_SHARD,
     )

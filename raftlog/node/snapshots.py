@@ -1,8 +1,7 @@
-"""Snapshots of all shards of a node: gives them the loop's time, the links, and the flushes of the store.
+"""Runs the snapshots of all shards, giving them event loop time, the peer links and store flushes.
 
-Rule 1: a few milliseconds at a time, whatever number of shards has something to do; then the loop is everybody else's
-for at least as long.
-Rule 2: what fails here is the store or the log, and so the node's.
+Work runs for a few milliseconds at a time, however many shards are busy, and then pauses for as long. A failure here
+comes from the store or the log, so it stops the node.
 """
 
 from __future__ import annotations
@@ -31,44 +30,44 @@ from tallymq.txn.model.types import Effect, MetadataChanged, Reference
 LOG = logging.getLogger(__name__)
 
 TURN_S_MAX = 0.002
-"""After that no other slice is begun: one takes up to three milliseconds."""
+"""No new slice of work starts after this long. One slice takes up to 3 ms."""
 PAUSE_S_MAX = 0.005
 IDLE_S_MAX = 60.0
 SAID_AGAIN_MS = 3_600_000
-"""Of an entry that nobody can repair it is said so seldom that it cannot be read: it is asked for again and again."""
+"""Minimum interval between warnings about one unreadable entry, whose repair may be retried indefinitely."""
 SAID_MAX = 1_024
 
 
 class SnapshotHost(Protocol):
-    """What the snapshots need of their node."""
+    """The part of the host that snapshots use."""
 
     @property
     def refusal(self) -> RaftLogError | None:
-        """Why no new messages are taken now, or None."""
+        """The error with which the node currently rejects proposals, or None."""
 
     @property
     def free_bytes(self) -> int:
-        """Free space on the disk, as last looked at."""
+        """Free disk space at the last check."""
 
     def wake(self, shard: int) -> None:
-        """There may be something for the next round, of this shard."""
+        """Schedule a group commit step for the shard."""
 
     def fail(self, reason: str) -> None:
-        """The node cannot go on."""
+        """Stop the node."""
 
     def notices(self, shard: int, effects: Sequence[Effect]) -> None:
-        """The state of a shard is another one."""
+        """Report that a shard's state has changed."""
 
 
 class Carrier(Protocol):
-    """The links, as far as snapshots use them."""
+    """The part of `Links` that snapshots use."""
 
     def send(self, peer: str, shard: int, payload: Sequence[Bytes], urgent: bool, kind: int) -> bool:
-        """Send a frame; False if it was dropped."""
+        """Send a frame. Return False if it was dropped."""
 
 
 class HostSnapshots:
-    """Drives the snapshots of all shards. Everything runs on the loop."""
+    """Drives the snapshots of all shards. Everything runs on the event loop."""
 
     def __init__(
         self,
@@ -91,10 +90,10 @@ class HostSnapshots:
         )
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
-        # Those to which it matters what is synced, as they stood after the last that happened: mostly none.
+        # Shards that were waiting for a log sync after the last event. Usually empty.
         self._waiting: list[int] = []
         self._turns = 0
-        # When it was said of an entry, by shard and index, that it cannot be read.
+        # When each unreadable entry was last logged, by (shard, index).
         self._said_ms: dict[tuple[int, int], int] = {}
         wanted = SnapshotSettings(bytes_per_s=settings.snapshot_bytes_per_second)
         rate, slots = Rate(wanted.bytes_per_s, now_ms()), Slots(wanted.sends_max)
@@ -129,64 +128,64 @@ class HostSnapshots:
 
     @property
     def refuses_copies(self) -> bool:
-        """Whether a new copy waits for room on this node's disk."""
+        """Whether a new replica is waiting for disk space on this node."""
         return self._intake.refuses
 
     @property
     def installed(self) -> int:
-        """How many snapshots were installed here since the start."""
+        """The number of snapshots installed since startup."""
         return sum(shard.receiver.installed_count for shard in self.shards.values())
 
     def floor(self, shard: int, is_short: bool) -> int:
-        """After which entry the log must keep everything for followers that are behind; 0: nobody."""
+        """Return the index after which the log must keep all entries for lagging followers, or 0."""
         return self.shards[shard].sender.floor(is_short=is_short)
 
     @property
     def repaired_bodies(self) -> int:
-        """How many damaged bodies were repaired since the start."""
+        """The number of damaged bodies repaired since startup."""
         return sum(shard.repair.repaired_count for shard in self.shards.values())
 
     def is_repairing(self, shard: int) -> bool:
-        """Whether the other nodes are being asked for bodies of a shard."""
+        """Return whether a shard is fetching damaged bodies from its peers."""
         return self.shards[shard].repair.is_busy
 
     @property
     def sent_bytes(self) -> int:
-        """How many bytes of snapshots were sent since the start."""
+        """Snapshot bytes sent since startup."""
         return sum(shard.sender.sent_bytes for shard in self.shards.values())
 
     def start(self) -> None:
-        """Look after what an earlier process left."""
+        """Start the timer, which also handles work left by a previous process."""
         self._look()
 
     def stop(self) -> None:
-        """Do nothing more; readers of the store are closed."""
+        """Stop all snapshot work and close its store readers."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
         for shard in self.shards.values():
             shard.stop()
 
-    # What happens
+    # Events
 
     def behind(self, shard: int, peer: str) -> None:
-        """A follower needs what the log of this leader has no more."""
+        """Handle a follower that needs entries which the leader's log no longer has."""
         self._do(lambda snapshots: snapshots.behind(peer), shard)
 
     def connected(self, peer: str) -> None:
-        """A peer can be reached."""
+        """Handle a peer's connection."""
         self._do(lambda snapshots: snapshots.connected(peer), *self.shards)
 
     def members_changed(self, *shards: int) -> None:
-        """This node may be out of these."""
+        """Re-check these shards, because this node may have been removed from them."""
         self._do(Snapshots.tick, *shards)
 
     def received(self, peer: str, frame: Frame) -> None:
-        """Take a frame of a peer. Raises DecodeError: the link should be closed."""
+        """Handle a snapshot frame. Raises DecodeError, after which the connection should be closed."""
         envelope = decode_snapshot(frame.payload)
         if envelope.shard != frame.shard or envelope.shard not in self.shards:
             raise DecodeError(f"a snapshot of shard {envelope.shard} in a frame for shard {frame.shard}")
-        # A node speaks for the member that lives on it, and for no other.
+        # A node may act only for the member that it hosts.
         member = envelope.from_member if node_of(envelope.from_member) == peer else peer
         self._do(lambda snapshots: snapshots.received(member, envelope), envelope.shard)
 
@@ -195,7 +194,7 @@ class HostSnapshots:
         self._do(lambda snapshots: snapshots.damaged(reference), shard)
 
     def unreadable(self, shard: int, index: int) -> None:
-        """What is held of an applied entry cannot be read here."""
+        """Request repair of an applied entry that cannot be read locally."""
         said_ms, now = self._said_ms.get((shard, index)), now_ms()
         if said_ms is None or now - said_ms >= SAID_AGAIN_MS:
             if len(self._said_ms) >= SAID_MAX:
@@ -205,13 +204,13 @@ class HostSnapshots:
         self._do(lambda snapshots: snapshots.unreadable(index), shard)
 
     def synced(self) -> None:
-        """A round is durable."""
+        """Handle a completed group commit."""
         self._do(Snapshots.synced, *self._waiting)
 
-    # Inside
+    # Internals
 
     def _do(self, action: Callable[[Snapshots], None], *numbers: int) -> None:
-        """Do it for each of these shards, then look once at all: that takes as long as there are shards."""
+        """Run `action` on the given shards, then reschedule once, because rescheduling scans all shards."""
         if numbers:
             self._act(action, numbers)
             self._look()
@@ -228,11 +227,11 @@ class HostSnapshots:
             self._host.fail(f"a snapshot could not be taken or sent: {error}")
             return
         for number in numbers:
-            # Consensus may have heard of it, too.
+            # The action may have changed Raft state too.
             self._host.wake(number)
 
     def _look(self, pause_s: float = 0.0) -> None:
-        """See to it that there is a turn when one is due."""
+        """Set the timer for the earliest deadline, but at least `pause_s` from now."""
         if self._stopped:
             return
         self._waiting = [number for number, shard in self.shards.items() if shard.waits_for_sync]
@@ -244,15 +243,15 @@ class HostSnapshots:
     def _turn(self) -> None:
         begun, now = self._loop.time(), now_ms()
         due = [number for number, shard in self.shards.items() if shard.next_deadline_ms <= now]
-        # Each comes first once: there may not be time for all.
+        # Rotate the order, because there may not be time for every shard.
         self._turns += 1
         first = self._turns % max(len(due), 1)
         self._act(partial(self._tick, begun), due[first:] + due[:first])
-        # As long as it took, the others may have.
+        # Yield the loop for as long as this step took.
         self._look(min(self._loop.time() - begun, PAUSE_S_MAX))
 
     def _tick(self, begun_s: float, snapshots: Snapshots) -> None:
-        """Have a shard do its slice, if those before it in this turn left time for it."""
+        """Run one slice of a shard's work if this step has time left."""
         if self._loop.time() - begun_s < TURN_S_MAX:
             snapshots.tick()
 

@@ -13,7 +13,7 @@ from tallymq.raftlog.raft.progress import PeerCopy
 
 
 async def hand_over(shards: Mapping[int, ShardHandle], reachable: Collection[str], within_s: float) -> None:
-    """Let others lead what this node leads, so that nobody has to miss it first; spread over those who can."""
+    """Transfer this node's leaderships, spread over the eligible peers, so that no shard waits for an election timeout."""
     leading = Counter(shard.leader for shard in shards.values() if not shard.is_leader)
     led = {number: shard for number, shard in shards.items() if shard.is_leader}
     able = {
@@ -29,13 +29,13 @@ async def hand_over(shards: Mapping[int, ShardHandle], reachable: Collection[str
 
 
 def fittest(copies: Sequence[PeerCopy], nodes: Sequence[str]) -> Sequence[str]:
-    """Return those of the nodes that have no backlog, and of these those whose disks have room, if there are any."""
+    """Return the best leader candidates among `nodes`, preferring no apply backlog first and free disk space second."""
     flaws = {copy.member: (copy.has_backlog, copy.lacks_space) for copy in copies if copy.member in nodes}
     return [node for node, flaw in flaws.items() if flaw == min(flaws.values())]
 
 
 async def drain(shards: Mapping[int, ShardHandle], rounds: Rounds, within_s: float) -> None:
-    """Return once all that was proposed is answered and synced."""
+    """Wait until all proposals are answered and synced, or `within_s` has passed."""
     loop = asyncio.get_running_loop()
     end = loop.time() + within_s
     while loop.time() < end:

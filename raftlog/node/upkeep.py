@@ -1,4 +1,4 @@
-"""What a node does beside its rounds: flushing the store, and watching how much room the disk has."""
+"""Background upkeep of a node: flushes the store and monitors free disk space."""
 
 from __future__ import annotations
 
@@ -19,15 +19,16 @@ LOG = logging.getLogger(__name__)
 
 LOOK_S = 1.0
 KEPT_SHARE = 4
-"""So many times as much as is logged between two flushes may lie behind an entry that cannot be applied."""
+"""Multiples of `flush_log_bytes` that may follow an unapplied entry before it is rewritten at the end of the log."""
 ROOM_SHARE = 8
-"""At most this part of the free room is taken to write such entries again."""
+"""Rewriting such entries may use at most 1/N of the free space."""
 
 
 class Upkeep:
-    """Runs on the loop, blocks in a thread of its own. `on_space(free_bytes)` is told once a second.
+    """Runs on the event loop and does its blocking work in a worker thread.
 
-    It is told 0 for as long as the store finds no room: the log goes on holding what the store could not take.
+    `on_space(free_bytes)` is called at least once a second. It gets 0 while the store is out of space; the log then
+    retains whatever the store could not flush.
     """
 
     def __init__(
@@ -55,32 +56,32 @@ class Upkeep:
         self._begun = self._requested = self._completed = 0
         self._log_full = False
         self._free_bytes = 0
-        # Whether waiting entries were written again since the last look, and shards where that cannot be done.
+        # Whether unapplied entries were rewritten since the last check, and the shards where that is impossible.
         self._has_repeated = False
         self._stuck: frozenset[int] = frozenset()
         self._ballast = ballast
-        # Where it was never made, until the first look, which makes it on a disk with room.
+        # Also true if the ballast was never created: the first check creates it if there is space.
         self.has_ballast = not ballast.is_given_up
         self.on_flushed: Callable[[], None] = lambda: None
         self.flushes = 0
 
     def maybe_poke(self) -> None:
-        """Flush soon if enough was logged; cheap, called after every round."""
+        """Schedule a flush if enough has been logged. Called after every group commit, so it must be cheap."""
         if self._is_much_logged():
             self._wanted.set()
 
     def request(self) -> int:
-        """Ask for a flush that begins after this call; returns the ticket to ask `done` with."""
+        """Request a flush that starts after this call. Return a ticket for `done`."""
         self._requested = self._begun + 1
         self._wanted.set()
         return self._requested
 
     def done(self, ticket: int) -> bool:
-        """Whether the flush that was asked for is over."""
+        """Return whether the flush for `ticket` has completed."""
         return self._completed >= ticket
 
     async def run(self) -> None:
-        """Look once a second, and at once when poked; ends by being cancelled."""
+        """Run once a second, or sooner on request, until cancelled."""
         try:
             while True:
                 self._wanted.clear()
@@ -95,17 +96,17 @@ class Upkeep:
                 except TimeoutError:
                     continue
         except Exception as error:
-            # Without its flushes the node would need ever longer to start: it must not go on as if nothing were.
+            # Without flushes, recovery time would grow without bound, so stop the node.
             LOG.exception("upkeep of the store failed")
             self._on_failed(f"the store cannot be kept: {error}")
 
     def log_full(self) -> None:
-        """The log found no room for a round: give the reserve up."""
+        """Release the ballast, because the log had no space for a group commit."""
         self._log_full = True
         self._wanted.set()
 
     async def _look(self) -> None:
-        """See how much room there is, and say so."""
+        """Measure and report the free disk space."""
         is_needed, self._log_full = self._store_full or self._log_full, False
         free_bytes = await self._worker.call(partial(self._ballast.look, is_needed=is_needed))
         self.has_ballast = not self._ballast.is_given_up
@@ -113,11 +114,11 @@ class Upkeep:
         self._on_space(self._free_bytes)
 
     def _repeat_waiting(self) -> None:
-        """Let entries that wait for a majority keep less of the log: sooner where room is short."""
+        """Rewrite long-uncommitted entries at the end of the log to unpin old segments; sooner if space is short."""
         if self._log.scan_start.is_repeating:
             return
         if self._has_repeated:
-            # They lie at the log's end now, and what was before them goes with a flush.
+            # The rewrite is complete. A flush now releases the segments before it.
             self._requested = self._begun + 1
         settings = self._settings
         is_short = self._free_bytes < settings.free_bytes_min
@@ -132,7 +133,7 @@ class Upkeep:
         self._stuck = stuck
 
     async def _try_flush(self) -> None:
-        """Flush; without room, writes are refused from now on until a flush succeeds, and the node lives on."""
+        """Flush the store. If it is out of space, keep running but reject writes until a flush succeeds."""
         try:
             await self.flush()
         except StoreFull as error:
@@ -142,7 +143,7 @@ class Upkeep:
             self._on_space(0)
 
     async def flush(self) -> None:
-        """Bring everything applied so far onto the disk in the store; the log before it need not be read again."""
+        """Make all applied state durable in the store, so that recovery can skip the log before this point."""
         if not self._retry_writes():
             return
         applied = self._applied()
@@ -164,17 +165,17 @@ class Upkeep:
         self.on_flushed()
 
     def _retry_writes(self) -> bool:
-        """Bring what a stalled store did not take into it; whether nothing is left."""
+        """Retry the writes that a stalled store rejected. Return whether none remain."""
         written = [replica.flush_writes() for replica in self._replicas.values()]
         return all(written)
 
     def _is_much_logged(self) -> bool:
-        """Whether a start would have to read more bytes, or more entries, than it should."""
+        """Return whether recovery would have to read more bytes or entries than the settings allow."""
         flushes, settings = self._log.flushes, self._settings
         return flushes.bytes_since >= settings.flush_log_bytes or flushes.entries_since >= settings.flush_log_entries
 
     def _is_due(self) -> bool:
-        # Whoever held a file that was given up may have let go long after the flush that was to free it.
+        # A reader may unpin a released segment long after the flush that should have deleted it.
         if self._is_much_logged() or self._completed < self._requested or self._log.flushes.is_file_free:
             return True
         waited_ms = (asyncio.get_running_loop().time() - self._flushed_at) * 1000

@@ -1,4 +1,4 @@
-"""A thread that does one thing after the other, for calls that block and release Python's global lock."""
+"""A worker thread that runs blocking, GIL-releasing calls one at a time."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ T = TypeVar("T")
 Done = Callable[[Exception | None], None]
 
 WAITING_MAX = 16
-"""Pieces of work that may wait; whoever asks for more has a bug, for each of ours waits for its answer."""
+"""Maximum number of pending jobs. Every caller waits for its result, so exceeding this is a bug."""
 
 
 class Worker:
-    """One thread. `start` gives it work; the answer comes on the loop."""
+    """Runs jobs in one thread and delivers their results on the event loop."""
 
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        # The simple queue is in C, several times cheaper than the other one; `_given` bounds it.
+        # SimpleQueue is written in C and is several times cheaper than Queue. `start` enforces the bound.
         self._work: queue.SimpleQueue[tuple[Callable[[], object], Done] | None] = queue.SimpleQueue()
         self._given = 0
-        # A disk that never answers must not keep the process from ending.
+        # A daemon thread, so that a hung disk cannot keep the process from exiting.
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def start(self, work: Callable[[], object], done: Done) -> None:
-        """Do `work` in the thread, then call `done` on the loop with the exception it raised, or None."""
+        """Run `work` in the thread, then call `done` on the loop with its exception or None."""
         if self._given >= WAITING_MAX:
             raise RuntimeError(f"{WAITING_MAX} pieces of work are waiting already")
         self._given += 1
         self._work.put((work, done))
 
     async def call(self, work: Callable[[], T]) -> T:
-        """Do `work` in the thread; return what it returns, raise what it raises."""
+        """Run `work` in the thread and return its result or raise its exception."""
         answer: asyncio.Future[T] = self._loop.create_future()
         results: list[T] = []
 
@@ -51,7 +51,7 @@ class Worker:
         return await answer
 
     def stop(self) -> None:
-        """End the thread after what it was given; do not wait for it."""
+        """Let the thread exit after its pending jobs. Does not wait."""
         self._work.put(None)
 
     def _finished(self, done: Done, error: Exception | None) -> None:
@@ -64,10 +64,10 @@ class Worker:
             error: Exception | None = None
             try:
                 work()
-            except Exception as raised:  # noqa: BLE001 - whoever asked for the work judges it
+            except Exception as raised:  # noqa: BLE001 - passed to the caller
                 error = raised
             try:
                 self._loop.call_soon_threadsafe(self._finished, done, error)
             except RuntimeError:
-                # The loop is closed: nobody waits any more.
+                # The loop is closed, so no caller is waiting.
                 return

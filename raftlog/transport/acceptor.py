@@ -1,8 +1,8 @@
-"""Accepting connections with TLS, bounded: a stranger's unfinished handshakes can take neither the port nor the memory.
+"""Accepts peer connections, limiting unfinished TLS handshakes so that they cannot exhaust the port or memory.
 
-The loop's own server counts no handshakes and tells nobody why one failed. Here at most HANDSHAKES_MAX are under way;
-one more, and the oldest of the host that has most has to go: a flood from one host puts out nobody else's, and a guest
-of good will needs milliseconds, so it is never the oldest for long.
+asyncio's server neither counts handshakes nor reports why one failed. Here at most `HANDSHAKES_MAX` run at once. Beyond
+that, the oldest handshake of the host with the most is dropped, so a flood from one host does not affect others. A
+legitimate handshake takes milliseconds and is rarely the oldest.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ LOG = logging.getLogger(__name__)
 HANDSHAKES_MAX = 64
 BACKLOG = 128
 RETRY_S = 1.0
-"""Pause when no connection can be accepted at all, because the process has no file descriptor left."""
+"""Pause after `accept` fails, typically because the process is out of file descriptors."""
 
 
 def first_of_busiest(addresses: Mapping[Guest, str]) -> Guest:
-    """Return who has to go where there are too many, of guests by age and their addresses (host:port)."""
+    """Return the connection to evict: the oldest from the host with the most. `addresses` is ordered oldest first."""
     hosts = Counter(_host(address) for address in addresses.values())
     busiest = max(hosts, key=hosts.__getitem__)
     return next(guest for guest, address in addresses.items() if _host(address) == busiest)
 
 
-def address_text(address: Any) -> str:  # noqa: ANN401 - as the socket's family has it
-    """Return the other end of a connection as host:port."""
+def address_text(address: Any) -> str:  # noqa: ANN401 - depends on the address family
+    """Format a socket address as host:port."""
     return f"{address[0]}:{address[1]}" if isinstance(address, tuple) else "an unknown address"
 
 
 class Acceptor:
-    """Listens, and gives each connection a protocol of its own once TLS, if there is any, was agreed on.
+    """Listens for connections and attaches a new protocol to each, after the TLS handshake if there is one.
 
-    `refused` is told the other end's address and why a connection ended before its protocol began.
+    `refused(address, error)` is called when a connection fails before its protocol starts.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Acceptor:
         self._handshakes: dict[asyncio.Task[None], tuple[socket.socket, str]] = {}
 
     async def start(self, host: str, port: int) -> None:
-        """Listen at every address of `host`. Raises OSError if one cannot be had; nothing listens then."""
+        """Listen on every address of `host`. If one is unavailable, close all and raise OSError."""
         loop = asyncio.get_running_loop()
         flags = socket.AI_PASSIVE
         found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
@@ -72,11 +72,11 @@ class Acceptor:
         self._accepting = [loop.create_task(self._accept(listener)) for listener in self._listeners]
 
     def close(self) -> None:
-        """Listen no more and end every handshake; connections whose protocol has begun are not touched."""
+        """Stop listening and abort all handshakes. Established connections stay open."""
         for task in self._accepting:
             task.cancel()
         for listener in self._listeners:
-            # A cancelled accept stops watching only in the loop's next turn, when the number may be another's.
+            # A cancelled accept unregisters only in the next loop iteration, when the descriptor may be reused.
             asyncio.get_running_loop().remove_reader(listener)
             listener.close()
         self._listeners.clear()
@@ -84,7 +84,7 @@ class Acceptor:
             _hang_up(connection)
 
     async def wait_closed(self) -> None:
-        """Return when nothing of this is left; after `close`."""
+        """After `close`, wait for all tasks to finish."""
         await asyncio.gather(*self._accepting, *self._handshakes, return_exceptions=True)
 
     async def _accept(self, listener: socket.socket) -> None:
@@ -101,7 +101,7 @@ class Acceptor:
             task = loop.create_task(self._greet(connection, address_text(address)))
             self._handshakes[task] = (connection, address_text(address))
             task.add_done_callback(self._handshakes.pop)
-            # Accepting again at once would not let the loop turn while others wait to be accepted.
+            # Yield, or a backlog of connections would starve the loop.
             await asyncio.sleep(0)
             while len(self._handshakes) > HANDSHAKES_MAX:
                 await self._make_room()
@@ -123,8 +123,8 @@ class Acceptor:
             self._refused(address, error)
 
 
-def _listen(family: int, address: Any) -> socket.socket:  # noqa: ANN401 - as getaddrinfo gives it
-    # By the protocol's number asyncio's own loop knows to turn Nagle's algorithm off for what is accepted here.
+def _listen(family: int, address: Any) -> socket.socket:  # noqa: ANN401 - as returned by getaddrinfo
+    # asyncio disables Nagle's algorithm on accepted sockets only if the protocol number is IPPROTO_TCP.
     listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -140,11 +140,11 @@ def _listen(family: int, address: Any) -> socket.socket:  # noqa: ANN401 - as ge
 
 
 def _hang_up(connection: socket.socket) -> None:
-    """End a connection under its handshake, which then fails by itself."""
+    """Shut a socket down, which makes its pending handshake fail."""
     try:
         connection.shutdown(socket.SHUT_RDWR)
     except OSError:
-        # The other end was faster.
+        # The peer has already closed it.
         return
 
 

@@ -1,10 +1,10 @@
-"""Bytes of what nodes say to each other (`raft.messages`) and of what they replicate (`txn.commands.Entry`).
+"""Encodes Raft messages (`raft.messages`) and log entries (`txn.model.commands.Entry`).
 
-Rule 1: bytes from a peer or a disk are parsed strictly; anything unexpected is a DecodeError, never a guess.
-Rule 2: an entry this version cannot understand is an UnknownEntry, which stops the shard; it is never skipped.
-Rule 3: bodies and payloads are passed on by reference: encoders return buffers to be written one after the other.
+Both use the layout `header length (u32, little-endian) | protobuf header | raw bytes`.
 
-Both encodings are `header length (u32, little-endian) | protobuf header | raw bytes`.
+- Input from a peer or a disk is parsed strictly. Anything unexpected raises DecodeError.
+- An entry from a newer version raises UnknownEntry, which stops the shard. It is never skipped.
+- Bodies and payloads are not copied: encoders return a list of buffers to be written in order.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ from tallymq.txn.model import commands
 from tallymq.txn.model.types import RULES_VERSION
 
 FORMAT_VERSION = 1
-"""Of messages and entries. Written into each; a greater one is refused."""
+"""Format version written into every message and entry. Higher versions are rejected."""
 
 HEADER_BYTES_MAX = 8 << 20
-"""Of what is said of an entry beside the bodies: more than any one command that a client may send."""
+"""Maximum size of an entry's header. Larger than any single command that a client may send."""
 ENTRIES_MAX = 4096
-"""In one message; a message is also bounded in bytes by who sends it."""
+"""Maximum entries per message. The sender also limits a message's size in bytes."""
 
 MEMBER_LENGTH_MAX = 128
 NUMBER_MAX = (1 << 63) - 1
-"""Of terms, indexes and sequences: what fits a signed 64-bit integer everywhere."""
+"""Maximum term, index or sequence number: the largest signed 64-bit integer."""
 
 LENGTH = Layout("<I")
 
@@ -53,20 +53,20 @@ M = TypeVar("M", bound=Protobuf)
 
 
 class DecodeError(ValueError):
-    """These bytes are not what they should be; nothing of them was used."""
+    """The input is malformed. None of it was used."""
 
 
 class UnknownEntry(ValueError):
-    """The entry needs a newer version of this program; the shard stops until it is installed."""
+    """The entry needs a newer version of TallyMQ. The shard stops until that is installed."""
 
 
 # Messages
 
 
 class Addressed(NamedTuple):
-    """A message with the shard and the member ids it speaks of; an id is "" where the frame says none.
+    """A message with its shard, sender and recipient. A member ID is "" if the frame omits it.
 
-    `to_member` is an `address`: with the memory it is for.
+    `to_member` includes the storage ID (see `membership.address`).
     """
 
     shard: int
@@ -76,7 +76,7 @@ class Addressed(NamedTuple):
 
 
 def encode_message(shard: int, message: Message, from_member: str = "", to_member: str = "") -> list[Payload]:
-    """Return the buffers of one frame: the header with its length, then each entry's payload as it is."""
+    """Return the buffers of one frame: the length-prefixed header, then each entry's payload."""
     member, memory = member_and_memory(to_member)
     header = raft_pb2.Message(
         format_version=FORMAT_VERSION, shard=shard, from_member=from_member, to_member=member, to_memory=memory
@@ -130,7 +130,7 @@ def decode_message(frame: Payload) -> tuple[int, Message]:
 
 
 def decode_addressed(frame: Payload) -> Addressed:
-    """Return a frame's message and whom it is from and for; payloads are views of `frame`. Raises DecodeError."""
+    """Decode a frame. Entry payloads are views of `frame`. Raises DecodeError."""
     whole = memoryview(frame)
     if len(whole) > FRAME_BYTES_MAX:
         raise DecodeError(f"frame of {len(whole)} bytes, more than {FRAME_BYTES_MAX}")
@@ -242,7 +242,7 @@ def _bounded(*numbers: int) -> None:
 
 
 def _split(whole: memoryview, header_type: type[M]) -> tuple[M, memoryview]:
-    """Return the parsed header and what follows it."""
+    """Return the parsed header and the bytes after it."""
     size_bytes = len(whole)
     if size_bytes < LENGTH.size:
         raise DecodeError("shorter than a header length")
@@ -260,7 +260,7 @@ def _split(whole: memoryview, header_type: type[M]) -> tuple[M, memoryview]:
 
 
 class _Turn(NamedTuple):
-    """How a field's value turns into its twin's and back, where it is not the same; `at` is its place."""
+    """Converts a field whose struct and protobuf representations differ. `at` is the field's position."""
 
     at: int
     name: str
@@ -277,13 +277,13 @@ def _bytes_to_bits(packed: bytes) -> int:
 
 
 class _Plan:
-    """How one Struct of the rules and its protobuf twin turn into each other: same field names, in the same order."""
+    """Converts between a command struct and its protobuf message, which has the same field names in the same order."""
 
     def __init__(self, struct: type[msgspec.Struct]) -> None:
         self.struct = struct
         fields = msgspec.structs.fields(struct)
         self.turns = tuple(filter(None, [self._turn(at, field.name, field.type) for at, field in enumerate(fields)]))
-        # All at once: a call for each field is most of what small commands cost.
+        # Read all fields in one call: a call per field would dominate the cost of small commands.
         self._values_of: Callable[[Any], tuple[Any, ...]] = _getter([field.name for field in fields])
 
     def _turn(self, at: int, name: str, kind: Any) -> _Turn | None:  # noqa: ANN401 - any annotation
@@ -303,13 +303,13 @@ class _Plan:
         )
 
     def pack(self, value: msgspec.Struct) -> dict[str, Any]:
-        """Return the twin's fields, from which the library makes it where it belongs: nothing is copied there."""
+        """Return the message's fields as a dict, so that protobuf can build it in place without a copy."""
         values = msgspec.structs.asdict(value)
         for _, name, pack, _ in self.turns:
             values[name] = pack(values[name])
         return values
 
-    def unpack(self, message: Protobuf) -> Any:  # noqa: ANN401 - whichever Struct it is the plan of
+    def unpack(self, message: Protobuf) -> Any:  # noqa: ANN401 - an instance of self.struct
         if not self.turns:
             return self.struct(*self._values_of(message))
         values = list(self._values_of(message))
@@ -334,7 +334,7 @@ def _plan(struct: type[msgspec.Struct]) -> _Plan:
 
 
 def _kind(struct: type[msgspec.Struct]) -> str:
-    """Name of the command in the oneof: CreateTopic is create_topic."""
+    """Return a command's field name in the oneof, such as create_topic for CreateTopic."""
     return "".join("_" + letter.lower() if letter.isupper() else letter for letter in struct.__name__).lstrip("_")
 
 
@@ -343,9 +343,10 @@ _PLAN_OF: dict[str, _Plan] = {kind: _plan(struct) for struct, kind in _KIND_OF.i
 
 
 def encode_entry(stamped_ms: int, joined: Sequence[tuple[commands.Command, Sequence[Payload]]]) -> list[Payload]:
-    """Return the buffers of one entry's payload: the header with each batch's start filled in, then the bodies.
+    """Return the buffers of an entry's payload: the header, with each batch's offset filled in, then the bodies.
 
-    `joined`: each command with one body for each of its batches, in order. Raises ValueError where they do not agree.
+    `joined` pairs each command with one body per batch, in order. Raises ValueError if they do not match or the header
+    is too large.
     """
     version = commands.rules_version(command for command, _ in joined)
     header = replicated_pb2.Entry(format_version=FORMAT_VERSION, rules_version=version, stamped_ms=stamped_ms)
@@ -360,7 +361,7 @@ def encode_entry(stamped_ms: int, joined: Sequence[tuple[commands.Command, Seque
             raise ValueError("bodies are not those of the command's batches")
         batches.extend(own)
         bodies.extend(command_bodies)
-    # The start is of fixed width, so filling it in leaves the header's length as it is; 0 would take no room.
+    # `start` has a fixed width, so any nonzero placeholder gives the final header size. Protobuf would omit a zero.
     for batch in batches:
         batch.start = 1
     start = LENGTH.size + header.ByteSize()
@@ -369,13 +370,13 @@ def encode_entry(stamped_ms: int, joined: Sequence[tuple[commands.Command, Seque
         start += batch.length
     header_bytes = header.SerializeToString()
     if len(header_bytes) > HEADER_BYTES_MAX:
-        # No node could read it back: the shard would stop everywhere, and again at every start.
+        # No node could decode this entry, so the shard would stop everywhere, and again after every restart.
         raise ValueError(f"its header would have {len(header_bytes)} bytes, of at most {HEADER_BYTES_MAX}")
     return [LENGTH.pack(len(header_bytes)) + header_bytes, *bodies]
 
 
 def decode_entry(index: int, payload: Payload) -> commands.Entry:
-    """Return the entry stored at `index`; bodies are not touched. Raises DecodeError, UnknownEntry."""
+    """Decode the entry at `index` without reading its bodies. Raises DecodeError or UnknownEntry."""
     whole = memoryview(payload)
     header, _ = _split(whole, replicated_pb2.Entry)
     if header.format_version > FORMAT_VERSION or header.rules_version > RULES_VERSION:

@@ -1,4 +1,4 @@
-"""One connection to another node: hello first, then frames; silence, excess or nonsense closes it."""
+"""One connection to a peer: an exchange of hellos, then frames. An oversized or malformed frame closes it."""
 
 from __future__ import annotations
 
@@ -33,45 +33,45 @@ from tallymq.raftlog.transport.handshake import (
 from tallymq.raftlog.transport.tls import common_name, is_of_node, why
 
 WRITE_BYTES = 1024 * 1024
-"""How much is handed to the transport at once; the rest stays in our queue, where urgent frames overtake it."""
+"""Bytes passed to the transport at a time. The rest stays in the send queue, where urgent frames can overtake it."""
 
 
 ENDED = "the other end closed it"
 TURNED_AWAY = "it turned this node away"
 LAST_WORD_S = 1.0
-"""Time for the word by which a node is turned away to leave; then the connection is cut."""
+"""Time allowed for sending a rejection frame before the connection is aborted."""
 
 
 class ConnectionOwner(Protocol):
-    """What a connection asks of the links it belongs to."""
+    """The part of `Links` that a connection uses."""
 
     identity: Identity
     tls_required: bool
 
     def hello(self, to_node: str) -> bytes:
-        """What this node says of itself to that one."""
+        """Return this node's encoded hello for `to_node`."""
 
     def turned_away(self, peer: str, reason: int) -> None:
-        """A peer says why it does not talk with this node (`TurnedAway.Reason`)."""
+        """Handle a peer's rejection of this node. `reason` is a `TurnedAway.Reason`."""
 
     def made(self, connection: PeerConnection) -> bool:
-        """A transport exists; False refuses it."""
+        """Register a new transport. Return False to reject it."""
 
     def admit(self, connection: PeerConnection, greeting: Greeting) -> None:
-        """A hello was found good; HelloRefused if it is of a process that must not be heard all the same."""
+        """Raise HelloRefused if the sender of a valid hello must not be accepted."""
 
     def opened(self, connection: PeerConnection) -> None:
-        """The hello was accepted: `connection.peer` is true."""
+        """Handle a completed handshake. `connection.peer` is now set."""
 
     def received(self, peer: str, frames: list[Frame]) -> None:
-        """Messages of an accepted peer, in order."""
+        """Handle frames from an accepted peer, in order."""
 
     def closed(self, connection: PeerConnection, reason: str) -> None:
-        """It is gone, whether it was ever opened or not."""
+        """Handle a closed connection, whether or not its handshake completed."""
 
 
 class PeerConnection(asyncio.BufferedProtocol):
-    """Protocol of one connection, dialled (`expected` names the peer) or accepted (`expected` is None)."""
+    """The protocol of one connection, either outgoing (`expected` names the peer) or incoming (`expected` is None)."""
 
     def __init__(self, owner: ConnectionOwner, expected: str | None, queue_bytes_max: int) -> None:
         self.peer = ""
@@ -92,16 +92,16 @@ class PeerConnection(asyncio.BufferedProtocol):
 
     @property
     def is_open(self) -> bool:
-        """Whether hellos were exchanged and the connection was not closed since."""
+        """Whether the handshake has completed and the connection is still open."""
         return bool(self.peer) and self._transport is not None
 
     @property
     def dialled(self) -> bool:
-        """Whether this end made the connection."""
+        """Whether this node initiated the connection."""
         return self.expected is not None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin: the end that dialled speaks first, so that a stranger is told nothing."""
+        """Start the handshake. The dialer sends its hello first, so that an unknown caller learns nothing."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=WRITE_BYTES)
         self.address = address_text(transport.get_extra_info("peername"))
@@ -113,11 +113,11 @@ class PeerConnection(asyncio.BufferedProtocol):
             self._say_hello(self.expected)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where asyncio puts the next bytes."""
+        """Return the buffer into which asyncio receives."""
         return self._reader.space()
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes came: take the frames out of them."""
+        """Parse the received bytes and dispatch the complete frames."""
         if self._transport is None:
             return
         self.received_at = self._loop.time()
@@ -125,7 +125,7 @@ class PeerConnection(asyncio.BufferedProtocol):
             frames = self._reader.received(nbytes, only_first=not self.peer)
             if not self.peer and frames:
                 self._take_hello(frames[0])
-                # What came with the hello may be longer than a stranger's frames: that is so only now.
+                # Parse the remaining bytes only now, because the hello has raised the frame size limit.
                 frames = self._reader.received(0)
             messages = [frame for frame in frames if frame.kind in KINDS_PASSED_ON]
             if len(messages) < len(frames):
@@ -140,48 +140,48 @@ class PeerConnection(asyncio.BufferedProtocol):
             self._owner.received(self.peer, messages)
 
     def eof_received(self) -> bool:
-        """The other end will say no more: close."""
+        """Close the connection when the peer closes its side."""
         self._abort(ENDED)
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The transport is gone."""
+        """Report the closed connection to the owner."""
         self._gone(why(exc) if exc else ENDED)
 
     def pause_writing(self) -> None:
-        """The transport holds enough: what comes now waits in our queue."""
+        """Hold further frames in the send queue while the transport's buffer is full."""
         self._writable = False
 
     def resume_writing(self) -> None:
-        """The transport takes more."""
+        """Resume writing queued frames."""
         self._writable = True
         self._flush()
 
     def send(self, shard: int, payload: Sequence[Bytes], urgent: bool, kind: int = KIND_MESSAGE) -> bool:
-        """Queue one message; False (and nothing happens) if the connection is not open or the queue is full."""
+        """Queue a frame. Return False, without queuing it, if the connection is not open or the queue is full."""
         if not self.is_open or not self._queue.put(kind, shard, payload, urgent):
             return False
         self._flush_soon()
         return True
 
     def flush(self) -> None:
-        """Write what was sent in this turn of the loop."""
+        """Write the frames queued in this loop iteration now."""
         if self._flush_due:
             self._flush()
 
     def ping(self) -> None:
-        """Say that this end lives."""
+        """Send a keepalive."""
         if self.is_open:
             self._queue.put(KIND_PING, 0, (), urgent=True)
             self._flush_soon()
 
     def close(self, reason: str) -> None:
-        """Close at once; what is queued is dropped."""
+        """Close immediately, dropping any queued frames."""
         self.is_refused_here = True
         self._abort(reason)
 
     def turn_away(self, refusal: TurnedDown) -> None:
-        """Close, and tell the other end why."""
+        """Send the peer the reason for its rejection, then close."""
         transport = self._transport
         if transport is None:
             return
@@ -225,7 +225,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         certificate = self._certificate()
         name = common_name(certificate) if self._owner.tls_required else None
         if frame.kind == KIND_TURNED_AWAY and self.expected is not None and name in (None, self.expected):
-            # Only the node that was dialled has a certificate of that name.
+            # Trust this rejection: only the dialed node has a certificate with that name.
             self._take_turned_away(self.expected, frame)
         if frame.kind != KIND_HELLO:
             raise HelloRefused("its first frame is not a hello")
@@ -248,7 +248,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         self._flush()
 
     def _flush_soon(self) -> None:
-        # One write for all that the shards say in one turn of the loop.
+        # Coalesce what all shards send in one loop iteration into one write.
         if not self._flush_due and self._writable:
             self._flush_due = True
             self._loop.call_soon(self._flush)

@@ -1,6 +1,6 @@
-"""Dialling: for each peer that this node is to dial a task that keeps one connection, at whichever address answers.
+"""Outgoing connections: one task per peer connects, and reconnects with backoff.
 
-A peer may have several addresses, the one most likely to be right first: where one fails, the next is tried.
+A peer may have several addresses, most likely first. When one fails, the next is tried.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ BACKOFF_S_MIN = 0.05
 BACKOFF_S_MAX = 2.0
 
 Addresses = Mapping[str, tuple[Member, ...]]
-"""Where nodes are reached, by name."""
+"""Each node's addresses, by node name."""
 
 
 class Dialler:
-    """One node's. `make(peer)` gives the protocol of a connection with it; `dial` may be called at any time."""
+    """Dials a node's peers. `make(peer)` creates the protocol for a connection."""
 
     def __init__(
         self, make: Callable[[str], PeerConnection], tls: ssl.SSLContext | None, hello_s: float, refusals: Refusals
@@ -37,7 +37,7 @@ class Dialler:
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     def dial(self, addresses: Addresses) -> None:
-        """Keep connections with these from now on, and with nobody else; what is open stays open."""
+        """Replace the set of peers to dial. This may be called at any time and closes no connection."""
         self._addresses = addresses
         for peer in self._tasks.keys() - addresses.keys():
             self._tasks.pop(peer).cancel()
@@ -45,12 +45,12 @@ class Dialler:
             self._tasks[peer] = asyncio.get_running_loop().create_task(self._keep_dialling(peer))
 
     def close(self) -> None:
-        """Dial nobody any more."""
+        """Stop dialing."""
         for task in self._tasks.values():
             task.cancel()
 
     async def wait_closed(self) -> None:
-        """Return once nothing is dialled any more."""
+        """After `close`, wait for all tasks to finish."""
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
     async def _keep_dialling(self, peer: str) -> None:
@@ -59,16 +59,16 @@ class Dialler:
             places = self._addresses[peer]
             held_s = await self._dial(peer, places[attempt % len(places)])
             if held_s >= BACKOFF_S_MAX:
-                # One that ends as soon as it was accepted would end so again: all shards hear of each, and the log.
+                # Reset only after a stable connection. Each reconnect notifies every shard and is logged.
                 backoff_s = BACKOFF_S_MIN
             elif not held_s:
                 attempt += 1
-            # Spread, so that nodes that lost each other do not come back in step.
-            await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))  # noqa: S311 (no secret)
+            # Jitter keeps nodes from reconnecting in lockstep.
+            await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))  # noqa: S311 - not used for security
             backoff_s = min(backoff_s * 2, BACKOFF_S_MAX)
 
     async def _dial(self, peer: str, place: Member) -> float:
-        """Connect and wait until the connection is lost; return for how long it was held, 0 if it was not accepted."""
+        """Connect and wait for the connection to end. Return its duration, or 0 if the handshake never completed."""
         connection: PeerConnection | None = None
         try:
             async with asyncio.timeout(self._hello_s):

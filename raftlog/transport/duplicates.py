@@ -1,11 +1,13 @@
-"""Tells a copy of a node's data directory from the node: two of one name must never both be heard.
+"""Detects processes that run on a copy of a node's data directory, so that two are never accepted as one node.
 
-Rule 1: as long as a node's process is connected, no other process of that name is.
-Rule 2: of one directory the line of starts counts that was met first. Who had another run at one of them has another
-copy, however often it was started since, and is told so.
-Rule 3: of one line the newest start counts. An earlier one is told nothing: it may be the node itself, still running,
-and the newest one a copy that was made under it.
-Rule 4: where the log says with which directory a node was added, no other one is that node (see `host_members`).
+Each start of a directory has a sequence number and a random run ID. A hello carries the recent run IDs.
+
+- While a node's process is connected, any other process with its name is rejected.
+- For each directory, the first history of starts seen wins. A process with a different run ID for the same start runs
+  on a copy, however often it has restarted since, and is told so.
+- Within one history, the latest start wins. An earlier start is rejected without being told why: it may be the real
+  node, still running, and the later start a copy taken from it.
+- A directory other than the one recorded in the log is rejected elsewhere, by `node.members`.
 """
 
 from __future__ import annotations
@@ -16,15 +18,15 @@ from tallymq.raftlog.transport.handshake import Greeting, HelloRefused, OtherCop
 
 
 class Copies:
-    """What is remembered of the nodes that were accepted, for as long as this process runs."""
+    """Remembers the last accepted hello of each peer, in memory only."""
 
     def __init__(self) -> None:
         self._newest: dict[str, Greeting] = {}
 
     def check(self, greeting: Greeting, present: Greeting | None) -> None:
-        """Raise HelloRefused if another process, and not this one, is the node; `present` is connected now."""
+        """Raise HelloRefused if `greeting` comes from a duplicate. `present` is the connected process's hello, if any."""
         newest = self._newest.get(greeting.node)
-        # The earliest versions say nothing of their runs.
+        # The oldest versions send no run ID.
         if newest is None or not (greeting.run and newest.run) or greeting.run == newest.run:
             return
         if greeting.directory == newest.directory:
@@ -35,17 +37,17 @@ class Copies:
             )
 
     def accepted(self, greeting: Greeting) -> None:
-        """Remember whom this node talks to under that name."""
+        """Record the hello of an accepted peer."""
         self._newest[greeting.node] = greeting
 
     def keep(self, nodes: Collection[str]) -> None:
-        """Remember nothing of others."""
+        """Forget all peers except `nodes`."""
         for node in self._newest.keys() - set(nodes):
             del self._newest[node]
 
 
 def _check_line(greeting: Greeting, newest: Greeting) -> None:
-    """Refuse a start that does not come after the newest one that was met of the same directory."""
+    """Reject a start that does not descend from the latest accepted start of the same directory."""
     shared = min(greeting.start, newest.start)
     own, met = _run_of(greeting, shared), _run_of(newest, shared)
     if own and met and own != met:
@@ -58,6 +60,6 @@ def _check_line(greeting: Greeting, newest: Greeting) -> None:
 
 
 def _run_of(greeting: Greeting, start: int) -> bytes:
-    """Return the run of a start up to its own, b"" where it does not tell so far back."""
+    """Return the run ID of the current or an earlier start; b"" if the hello's history does not reach back that far."""
     runs, back = (greeting.run, *greeting.earlier_runs), greeting.start - start
     return runs[back] if back < len(runs) else b""

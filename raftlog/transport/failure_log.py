@@ -1,4 +1,4 @@
-"""Says in the log why connections fail: at once when the reason is new, then once a minute; never a flood of lines."""
+"""Rate-limited logging of connection failures: a new reason is logged at once, a repeated one once a minute."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ LOG = logging.getLogger("tallymq.raftlog.transport.links")
 
 REPEATED_S = 60.0
 STRANGERS_MAX = 256
-"""Addresses remembered with what they were told."""
+"""Maximum number of (host, reason) pairs remembered for unidentified callers."""
 STRANGERS_PER_S = 5
-"""Lines about strangers: they must not be able to fill the disk."""
+"""Maximum log lines per second about unidentified callers, so that they cannot fill the disk."""
 
 
 class Refusals:
-    """Belongs to one node's links. `now_s` is a steady clock."""
+    """Logs one node's connection failures. `now_s` is a monotonic clock."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
@@ -25,7 +25,7 @@ class Refusals:
         self._said_in_second = 0
 
     def member(self, node: str, address: str, reason: str, *, expected: bool) -> None:
-        """A dialled node was not reached, or not accepted; `expected`: as when it is merely down."""
+        """Log a failed outgoing connection. `expected` failures, such as a peer being down, are logged at INFO."""
         said = self._members.get(node)
         now_s = self._now_s()
         if said is not None and said[0] == reason and now_s - said[1] < REPEATED_S:
@@ -35,11 +35,11 @@ class Refusals:
         LOG.log(level, "no connection with node %s at %s: %s", node, address, reason)
 
     def well(self, node: str) -> None:
-        """A node was accepted: its next trouble is news."""
+        """Note a successful connection, so that the peer's next failure is logged at once."""
         self._members.pop(node, None)
 
     def stranger(self, address: str, reason: str) -> None:
-        """A connection that came in ended before it was accepted."""
+        """Log an incoming connection that ended before it was accepted."""
         now_s = self._now_s()
         key = (address.rpartition(":")[0], reason)
         if now_s - self._strangers.get(key, -REPEATED_S) < REPEATED_S or not self._may_speak(now_s):

@@ -1,6 +1,6 @@
-"""Frames between two nodes: cut from received bytes, and queued to be sent. No input or output of its own.
+"""Parses and queues the frames exchanged between nodes. This module does no I/O.
 
-A frame is `u32 length of the payload, u8 kind, u16 shard` (little-endian) and the payload.
+A frame is `u32 payload length, u8 kind, u16 shard` (little-endian), followed by the payload.
 """
 
 from __future__ import annotations
@@ -14,35 +14,35 @@ HEADER = struct.Struct("<IBH")
 KIND_HELLO = 1
 KIND_PING = 2
 KIND_TURNED_AWAY = 3
-"""Why a node of the cluster is not heard; the last frame of a connection. Versions before it close without a word."""
+"""The reason for rejecting a cluster node, sent as the last frame. Older versions close without it."""
 KIND_MESSAGE = 16
-"""A message of one shard's consensus; its payload is `codec`'s."""
+"""A Raft message, encoded by `codec`."""
 KIND_SNAPSHOT = 17
-"""Part of a snapshot of one shard, or a word about one; its payload is `snapshot_codec`'s. Leaves after all others."""
+"""A snapshot chunk or control message, encoded by `snapshot.codec`. Has the lowest priority unless marked urgent."""
 KIND_SERVICE = 18
-"""What the services of two nodes tell each other; sent to those alone whose hello says that they take it."""
+"""A message between the services of two nodes. Sent only to peers whose hello announces support for it."""
 KINDS_PASSED_ON = frozenset({KIND_MESSAGE, KIND_SNAPSHOT, KIND_SERVICE})
 KINDS = KINDS_PASSED_ON | {KIND_HELLO, KIND_PING, KIND_TURNED_AWAY}
 
 RECEIVE_BYTES = 256 * 1024
-"""Size of the buffer all small frames are received into; a larger one gets a buffer of its own."""
+"""Size of the shared receive buffer. A large frame gets its own buffer."""
 JOIN_BYTES_MAX = 64 * 1024
-"""Pieces up to this size are joined before they are sent: below it a copy is cheaper than a TLS record of its own."""
+"""Buffers up to this size are joined before sending, because copying them is cheaper than a TLS record each."""
 
 SNAPSHOT_BYTES_MAX = 4 * 1024 * 1024
-"""Of parts of snapshots waiting for one peer; whoever sends them waits for answers long before."""
+"""Limit on queued snapshot data per peer. The sender's flow control stays well below it."""
 SERVICE_BYTES_MAX = 8 * 1024 * 1024
-"""Of what the service has for one peer; it is told when there is no room."""
+"""Limit on queued service messages per peer. The service is told when the queue is full."""
 
 Bytes = bytes | bytearray | memoryview
 
 
 class FrameRefused(Exception):
-    """What was received is not a frame that may come here; the connection must be closed."""
+    """The peer sent an invalid or unexpected frame. The connection must be closed."""
 
 
 class Frame(NamedTuple):
-    """One received frame. The payload is the receiver's to keep: its memory is never used again."""
+    """A received frame. The receiver may keep the payload, because its memory is never reused."""
 
     kind: int
     shard: int
@@ -50,10 +50,10 @@ class Frame(NamedTuple):
 
 
 class FrameReader:
-    """Cuts a stream of bytes into frames.
+    """Splits a byte stream into frames.
 
-    Use: receive into `space()`, then call `received(count)`. `payload_bytes_max` may be raised while reading. A small
-    payload is copied out once; a payload that does not fit the buffer is received straight into memory of its own.
+    Receive into `space()`, then call `received(count)`. `payload_bytes_max` may be raised between calls. A small
+    payload is copied once; a large one is received directly into its own buffer.
     """
 
     def __init__(self, payload_bytes_max: int) -> None:
@@ -67,15 +67,15 @@ class FrameReader:
         self._large_filled = 0
 
     def space(self) -> memoryview:
-        """Where the next bytes belong; never empty."""
+        """Return the buffer for the next bytes. It is never empty."""
         if self._large is not None:
             return self._large[self._large_filled :]
         return self._view[self._end :]
 
     def received(self, count: int, *, only_first: bool = False) -> list[Frame]:
-        """Account for `count` bytes written into `space()`; return the frames now complete. Raises FrameRefused.
+        """Consume `count` bytes written into `space()` and return the completed frames. Raises FrameRefused.
 
-        `only_first`: nothing behind the first of them is looked at before the next call, which may be one with 0 bytes.
+        With `only_first`, bytes after the first frame stay unparsed until the next call, whose `count` may be 0.
         """
         if self._large is not None:
             self._large_filled += count
@@ -128,7 +128,7 @@ class FrameReader:
         self._start = self._end = 0
 
     def _make_room(self, wanted: int) -> None:
-        """Move a begun frame to the front when the rest of it would not fit behind it."""
+        """Move a partial frame to the front of the buffer if its remainder would not fit."""
         if self._start and RECEIVE_BYTES - self._start < wanted + HEADER.size:
             held = bytes(self._view[self._start : self._end])
             self._view[: len(held)] = held
@@ -136,9 +136,9 @@ class FrameReader:
 
 
 class SendQueue:
-    """Frames waiting for one peer, bounded in bytes: urgent ones first, then the others, the service's, snapshots.
+    """The frames waiting to be sent to one peer.
 
-    Each of the four has a bound of its own.
+    There are four queues, each with its own byte limit. In priority order: urgent, ordinary, service and snapshot.
     """
 
     def __init__(
@@ -163,7 +163,7 @@ class SendQueue:
         return bool(self._queue or self._urgent or self._service or self._snapshots)
 
     def put(self, kind: int, shard: int, payload: Sequence[Bytes], urgent: bool = False) -> bool:
-        """Queue one frame; False if the bound forbids it and nothing was queued."""
+        """Queue a frame. Return False, without queuing it, if its queue is full."""
         length = sum(map(len, payload))
         size = HEADER.size + length
         pieces: list[Bytes] = [HEADER.pack(length, kind, shard), *payload]
@@ -174,7 +174,7 @@ class SendQueue:
             self._urgent.append((size, pieces))
             return True
         if kind == KIND_SNAPSHOT:
-            # One body may be larger than the bound: then it waits alone.
+            # A single body may exceed the limit, so an empty queue accepts any frame.
             if self._snapshots and self.snapshot_bytes + size > self._snapshot_bytes_max:
                 return False
             self.snapshot_bytes += size
@@ -193,7 +193,7 @@ class SendQueue:
         return True
 
     def take(self, bytes_max: int) -> list[Bytes]:
-        """Remove whole frames, urgent ones first, until `bytes_max` is reached; return what to write, in order."""
+        """Dequeue whole frames by priority until `bytes_max` is reached. Return the buffers to write, in order."""
         pieces: list[Bytes] = []
         taken = 0
         while taken < bytes_max:
@@ -216,7 +216,7 @@ class SendQueue:
         return [b"".join(pieces)] if 0 < taken <= JOIN_BYTES_MAX else join_small(pieces)
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Drop all queued frames."""
         self._queue.clear()
         self._urgent.clear()
         self._service.clear()
@@ -225,7 +225,7 @@ class SendQueue:
 
 
 def join_small(pieces: Iterable[Bytes]) -> list[Bytes]:
-    """The same bytes with runs of small pieces joined into one."""
+    """Return the same bytes with consecutive small buffers joined."""
     joined: list[Bytes] = []
     run: list[Bytes] = []
     run_bytes = 0

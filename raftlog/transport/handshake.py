@@ -1,4 +1,7 @@
-"""The first frame in each direction: who speaks, of which cluster, by which version. Nothing is trusted before it."""
+"""The hello, the first frame in each direction: the sender's identity, cluster and version.
+
+Nothing from a peer is trusted until its hello has been validated.
+"""
 
 from __future__ import annotations
 
@@ -13,24 +16,24 @@ from tallymq.raftlog.storage.starts import EARLIER_RUNS_MAX
 from tallymq.txn.model.types import RULES_VERSION
 
 FORMAT_VERSION = 1
-"""Version of the frames between nodes."""
+"""Version of the peer protocol."""
 HELLO_BYTES_MAX = 4096
 ID_BYTES_MAX = 16
 ADDRESS_LENGTH_MAX = 261
 
 
 class HelloRefused(Exception):
-    """The other end is not whom this node may talk to; the text is for the log, never for the other end."""
+    """The peer is rejected. The message is for the local log and is never sent to the peer."""
 
 
 class TurnedDown(HelloRefused):
-    """The other end is told this one's `reason`, for it must not go on as it is."""
+    """A rejection whose `reason` is sent to the peer, because the peer has to act on it."""
 
     reason = TurnedAway.REASON_UNSPECIFIED
 
 
 class OtherDirectory(TurnedDown):
-    """The other end is a node of the cluster with another data directory than its own."""
+    """The peer is a cluster node, but presents a different data directory than the one it is bound to."""
 
     reason = TurnedAway.REASON_OTHER_DIRECTORY
 
@@ -39,7 +42,7 @@ class OtherDirectory(TurnedDown):
 
 
 class OtherFounders(TurnedDown):
-    """The other end would found, or founded, shards that other nodes have already."""
+    """The peer has different bootstrap members, and so could duplicate existing shards."""
 
     reason = TurnedAway.REASON_OTHER_FOUNDERS
 
@@ -48,7 +51,7 @@ class OtherFounders(TurnedDown):
 
 
 class OtherCopy(TurnedDown):
-    """The other end is a node of the cluster that was met with another copy of its data directory."""
+    """The peer is a cluster node that was seen earlier with another copy of its data directory."""
 
     reason = TurnedAway.REASON_OTHER_COPY
 
@@ -60,12 +63,19 @@ class OtherCopy(TurnedDown):
 
 @dataclass(frozen=True, slots=True)
 class Greeting:
-    """Who the other end is: its name, its data directory, and which start of that (see hello.proto).
+    """A peer's validated hello (see hello.proto).
 
-    `rules_version` is 0 where it did not tell; `member` is its id in the metadata shard, "" where it has none;
-    `reached` is where clients and peers reach it, as it says; `admits`: it can let a machine in; `founders` is a digest
-    of the founders' names, b"" where it tells none. `is_certified`: its certificate says that it is a node.
-    `earlier_runs` are those of the starts before this one, the latest first.
+    Attributes:
+        directory: The ID of its data directory.
+        start: How many times that directory has been started.
+        run: The random ID of this start.
+        rules_version: The highest state machine version it supports; 0 if not reported.
+        member: Its member ID in the metadata shard, or "".
+        reached: Its advertised (client, peer) addresses.
+        admits: Whether it can admit joining nodes.
+        founders: A digest of the bootstrap members' names, or b"".
+        is_certified: Whether its certificate identifies it as a node.
+        earlier_runs: The run IDs of its previous starts, latest first.
     """
 
     node: str
@@ -84,7 +94,7 @@ class Greeting:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What this node says of itself, and whom it accepts."""
+    """This node's identity, used to build its own hello and to validate those of its peers."""
 
     cluster: str
     node: str
@@ -101,7 +111,7 @@ class Identity:
     earlier_runs: tuple[bytes, ...] = ()
 
     def hello(self, to_node: str, member: str = "") -> bytes:
-        """The payload of this node's hello to that one; `member` is this node's id in the metadata shard."""
+        """Return the encoded hello for `to_node`. `member` is this node's member ID in the metadata shard."""
         return Hello(
             format_version=FORMAT_VERSION,
             cluster=self.cluster,
@@ -124,10 +134,10 @@ class Identity:
         ).SerializeToString()
 
     def check(self, payload: bytes, certified_name: str | None, expected: str | None) -> Greeting:
-        """Return which node sent this hello, whether or not it is one of `peers`.
+        """Parse and validate a hello, without checking that the sender is one of `peers`. Raises HelloRefused.
 
-        `certified_name` is the common name of its verified certificate, None only where TLS is off; `expected` is whom
-        this node dialled. Raises HelloRefused.
+        `certified_name` is the common name of the sender's verified certificate, or None if TLS is off. `expected` is
+        the node that was dialed, or None for an incoming connection.
         """
         try:
             hello = Hello.FromString(payload)
@@ -145,7 +155,7 @@ class Identity:
         return _greeting(hello)
 
     def _check_cluster(self, hello: Hello) -> None:
-        """Refuse whoever is of another cluster, or of one that was made in another way."""
+        """Reject a peer with a different protocol version, cluster name, shard count or replication factor."""
         if hello.format_version != FORMAT_VERSION:
             raise HelloRefused(f"it speaks version {hello.format_version}, this node {FORMAT_VERSION}")
         if hello.cluster != self.cluster:
@@ -157,17 +167,17 @@ class Identity:
 
 
 def stranger(node: str) -> str:
-    """Return why a node that is no peer is not heard."""
+    """Return the log text for rejecting a node that is not a peer."""
     return f"it calls itself {node!r}, which is no other member"
 
 
 def encode_turned_away(refusal: TurnedDown) -> bytes:
-    """Return what a node is told that must not go on as it is."""
+    """Return the payload of a rejection frame."""
     return TurnedAway(reason=refusal.reason).SerializeToString()
 
 
 def reason_of(payload: bytes) -> int:
-    """Return why the other end turns this node away. Raises HelloRefused where it says nothing sensible."""
+    """Return the reason in a rejection frame. Raises HelloRefused if the frame is malformed."""
     try:
         return TurnedAway.FromString(payload).reason
     except DecodeError:

@@ -1,13 +1,11 @@
-"""Links: this node's connections to the other members, one for each pair of nodes, shared by all shards.
+"""This node's peer connections: one per pair of nodes, shared by all shards. They replace pysyncobj's transport.
 
-Rule 1: of two nodes the one with the smaller name dials. Where nothing came of that for a while the other one dials
-too: the first may have been away while all it knows were replaced or moved. The connection of the first counts.
-Rule 2: a connection is used once both certificates and both hellos were found good; anything else closes it, with a
-line in the log and no answer.
-Rule 3: who the peers are may change at any time; with whom is none any more, nothing is exchanged from that moment on.
-Rule 4: a node of the cluster that is no peer yet is heard if it was added after all that is known here (`Roster`).
-
-This is override O2, the transport (decision 0003).
+- The node with the smaller name dials. If no connection appears for a while, the other dials too, because the first may
+  have been offline while all the peers it knew were replaced or moved. The first node's connection is preferred.
+- A connection is used only after both certificates and both hellos are validated. Otherwise it is closed and logged,
+  with no reply unless the peer has to act on the reason.
+- The peer set may change at any time. Traffic with a removed peer stops immediately.
+- A cluster node that is not yet a peer is accepted if it was added after the last known configuration (`Roster`).
 """
 
 from __future__ import annotations
@@ -39,71 +37,71 @@ from tallymq.raftlog.transport.tls import HUNG_UP, accepting_context, check_own,
 LOG = logging.getLogger(__name__)
 
 UNGREETED_MAX = 64
-"""Accepted connections that may wait for their hello at the same time; strangers cannot hold more memory than these."""
+"""Maximum incoming connections that may await their hello. This bounds the memory that unidentified callers can use."""
 
 
 class Roster(Protocol):
-    """Who the members are, as far as the links must know."""
+    """The membership knowledge that the links need to accept or reject a peer."""
 
     @property
     def member(self) -> str:
-        """This node's member id in the metadata shard, "" where it has none."""
+        """This node's member ID in the metadata shard, or ""."""
 
     def is_former(self, greeting: Greeting) -> bool:
-        """Whether a node shows another data directory than the one it is known by."""
+        """Return whether a peer presents a different data directory than the one it is bound to."""
 
     def note_founders(self, greeting: Greeting) -> None:
-        """Take note of which founders a node names that connects; told before anything is asked about it."""
+        """Record the bootstrap members that a connecting peer reports. Called before the other checks."""
 
     def is_foreign(self, greeting: Greeting) -> bool:
-        """Whether a node names other founders, and is not known to be of this cluster."""
+        """Return whether a peer reports different bootstrap members and is not known to belong to this cluster."""
 
     def is_newcomer(self, greeting: Greeting) -> bool:
-        """Whether a node that is no peer is to be one, for it was added after all that is known here."""
+        """Return whether to accept an unknown node because it was added after the last known configuration."""
 
     def turned_away(self, peer: str, reason: int) -> None:
-        """A peer says why it does not talk with this node (`TurnedAway.Reason`)."""
+        """Handle a peer's rejection of this node. `reason` is a `TurnedAway.Reason`."""
 
 
 class Nobody:
-    """A roster that knows nothing, for links that nobody has told of one."""
+    """The default roster, which knows nothing about membership."""
 
     member = ""
 
     def is_former(self, greeting: Greeting) -> bool:
-        """No."""
+        """Treat every data directory as current."""
         return False
 
     def note_founders(self, greeting: Greeting) -> None:
-        """Nobody wants to know."""
+        """Ignore the bootstrap members."""
 
     def is_foreign(self, greeting: Greeting) -> bool:
-        """No."""
+        """Treat no peer as foreign."""
         return False
 
     def is_newcomer(self, greeting: Greeting) -> bool:
-        """No."""
+        """Accept no unknown node."""
         return False
 
     def turned_away(self, peer: str, reason: int) -> None:
-        """Nobody wants to know."""
+        """Ignore the rejection."""
 
 
 class LinksListener(Protocol):
-    """Who is told what the peers say; called on the loop."""
+    """Receives connection events and frames, on the event loop."""
 
     def peer_connected(self, peer: str) -> None:
-        """Messages to this peer may be sent from now on."""
+        """Messages can now be sent to the peer."""
 
     def peer_disconnected(self, peer: str) -> None:
-        """What was sent and not answered may be lost."""
+        """The connection closed. Unacknowledged messages may have been lost."""
 
     def peer_frames(self, peer: str, frames: list[Frame]) -> None:
-        """Messages of an accepted peer, in order."""
+        """Frames arrived from the peer, in order."""
 
 
 class Links:
-    """All connections of one node. `start` listens and dials, `stop` closes everything."""
+    """All peer connections of one node."""
 
     def __init__(self, settings: HostSettings, identity: Identity, listener: LinksListener) -> None:
         self.identity = identity
@@ -140,25 +138,25 @@ class Links:
 
     @property
     def connected(self) -> frozenset[str]:
-        """Names of the peers that can be sent to now."""
+        """The names of the connected peers."""
         return frozenset(self._connections)
 
     @property
     def failed_dials(self) -> int:
-        """How many times a peer was dialled and not reached."""
+        """The number of failed connection attempts."""
         return self._dialler.failed
 
     async def start(self) -> None:
-        """Listen (if another node dials this one), dial the others. Raises OSError if the port cannot be had."""
+        """Listen and start dialing. Raises OSError if the port is unavailable."""
         await self._acceptor.start(self._settings.listen_host, self._settings.listen_port)
         self._watching = asyncio.get_running_loop().create_task(self._watch())
         self.set_peers(self._peers)
 
     def set_peers(self, peers: Addresses) -> None:
-        """Talk with these nodes from now on, and with nobody else; each is tried at its addresses in turn.
+        """Replace the set of peers. Each peer's addresses are tried in order.
 
-        Where a node is reached may change without its connection being closed; who has no address may only come by
-        itself. Before `start` nobody is dialled.
+        An address change does not close an open connection. A peer without addresses is accepted but not dialed. No
+        peer is dialed before `start`.
         """
         self._peers = {peer: places for peer, places in peers.items() if peer != self.identity.node}
         self.identity = replace(self.identity, peers=frozenset(self._peers))
@@ -173,7 +171,7 @@ class Links:
                 connection.turn_away(refusal)
 
     def _dial(self) -> None:
-        """Dial those that this node is to dial, and those that are missed although they were to do it."""
+        """Dial the peers that this node is responsible for, and those that should have dialed it but are overdue."""
         now_s = asyncio.get_running_loop().time()
         absent = self._peers.keys() - self._connections.keys()
         self._missing = {peer: self._missing.get(peer, now_s) for peer in absent}
@@ -187,7 +185,7 @@ class Links:
         return self.identity.node < peer
 
     async def stop(self) -> None:
-        """Close every connection and the port."""
+        """Close all connections and the port, and wait for the tasks to finish."""
         self.abort()
         await self._dialler.wait_closed()
         if self._watching is not None:
@@ -195,7 +193,7 @@ class Links:
         await self._acceptor.wait_closed()
 
     def abort(self) -> None:
-        """Say nothing more to anyone, from this moment on."""
+        """Close all connections and the port immediately."""
         self._stopping = True
         self._acceptor.close()
         self._dialler.close()
@@ -205,32 +203,31 @@ class Links:
             connection.close("this node stops")
 
     def drop(self, peer: str, reason: str) -> None:
-        """Close the connection with a peer; it may come again."""
+        """Close the connection to a peer, which may reconnect."""
         connection = self._connections.get(peer)
         if connection is not None:
             connection.close(reason)
 
     def send(self, peer: str, shard: int, payload: Sequence[Bytes], urgent: bool, kind: int = KIND_MESSAGE) -> bool:
-        """Send one message; False if it was dropped: the sender must be able to live with that, and to repeat it.
+        """Queue a message. Return False if it was dropped; senders must tolerate loss and retry.
 
-        Urgent messages (heartbeats, votes, answers) leave before the others, parts of snapshots after them; each of the
-        three is bounded on its own.
+        Urgent messages (heartbeats, votes and replies) are sent first and snapshot chunks last. See `SendQueue`.
         """
         connection = self._connections.get(peer)
         return connection is not None and connection.send(shard, payload, urgent, kind)
 
     def flush(self) -> None:
-        """Let what was sent leave now; else it does so in the next turn of the loop."""
+        """Write queued messages now instead of in the next loop iteration."""
         for connection in list(self._connections.values()):
             try:
                 connection.flush()
             except Exception as error:
-                # Who calls this writes and syncs for all: one link's fault must not end the node.
+                # The caller is group commit, where an exception from one connection would stop the node.
                 LOG.exception("nothing can be written to node %s", connection.peer)
                 connection.close(f"it could not be written to: {error}")
 
     def made(self, connection: PeerConnection) -> bool:
-        """Count a connection without a hello; one too many, and an older one has to go. False: this node stops."""
+        """Track a connection that awaits its hello, evicting an older one at the limit. Return False when stopping."""
         if self._stopping:
             return False
         accepted = {each: each.address for each in self._ungreeted if not each.dialled}
@@ -240,23 +237,23 @@ class Links:
         return True
 
     def greeting(self, peer: str) -> Greeting | None:
-        """Return what a peer that is connected said of itself."""
+        """Return a connected peer's hello, or None."""
         connection = self._connections.get(peer)
         return connection.greeting if connection is not None else None
 
     def hello(self, to_node: str) -> bytes:
-        """Return what this node says of itself."""
+        """Return this node's encoded hello for `to_node`."""
         return self.identity.hello(to_node, self.roster.member)
 
     def turned_away(self, peer: str, reason: int) -> None:
-        """Pass on why a peer does not talk with this node."""
+        """Forward a peer's rejection of this node to the roster."""
         self.roster.turned_away(peer, reason)
 
     def admit(self, connection: PeerConnection, greeting: Greeting) -> None:
-        """Refuse, with HelloRefused, who is no peer, or has an old copy of a node's data directory, or a second one."""
+        """Raise HelloRefused for a non-peer, a wrong or copied data directory, or a redundant connection."""
         present = self._connections.get(greeting.node)
         if present is None:
-            # Who is connected has said it: another process under its name does not speak for it.
+            # If the node is already connected, a second process with its name must not override its report.
             self.roster.note_founders(greeting)
         if greeting.node not in self._peers and not self.roster.is_newcomer(greeting):
             raise OtherFounders if self.roster.is_foreign(greeting) else HelloRefused(stranger(greeting.node))
@@ -268,13 +265,13 @@ class Links:
             raise HelloRefused("it is connected already, by the one of the two that is to dial")
 
     def _refusal_of(self, greeting: Greeting) -> TurnedDown | None:
-        """Return why a node is not talked to, where it must hear of that; its directory says more than its founders."""
+        """Return the rejection to send to a peer, if any. A wrong directory takes precedence over a `members` mismatch."""
         if self.roster.is_former(greeting):
             return OtherDirectory()
         return OtherFounders() if self.roster.is_foreign(greeting) else None
 
     def opened(self, connection: PeerConnection) -> None:
-        """Use this connection for its peer from now on, in place of an older one that may be half dead."""
+        """Start using a connection. It replaces any older one to the same peer, which may be half-open."""
         self._ungreeted.pop(connection, None)
         older = self._connections.pop(connection.peer, None)
         if older is not None:
@@ -287,11 +284,11 @@ class Links:
         self._listener.peer_connected(connection.peer)
 
     def received(self, peer: str, frames: list[Frame]) -> None:
-        """Hand messages on."""
+        """Forward frames to the listener."""
         self._listener.peer_frames(peer, frames)
 
     def closed(self, connection: PeerConnection, reason: str) -> None:
-        """Forget a connection and say why it went."""
+        """Forget a closed connection and log the reason."""
         self._ungreeted.pop(connection, None)
         if self._connections.get(connection.peer) is connection:
             del self._connections[connection.peer]
@@ -306,13 +303,13 @@ class Links:
                 self._refusals.stranger(connection.address, reason)
 
     def _not_greeted(self, address: str, error: Exception) -> None:
-        """A connection that came in failed before a byte of ours was said."""
+        """Record an incoming connection that failed during its TLS handshake."""
         self.handshakes_failed += 1
         if not self._stopping:
             self._refusals.stranger(address, HUNG_UP if isinstance(error, ConnectionError) else why(error))
 
     async def _watch(self) -> None:
-        """Ping, and close what has gone silent: a dead machine sends no farewell."""
+        """Send keepalives, redial and close idle connections. A crashed machine does not close its own."""
         settings = self._settings
         loop = asyncio.get_running_loop()
         interval_s = min(settings.peer_ping_ms, settings.peer_hello_ms_max) / 2000
@@ -320,7 +317,7 @@ class Links:
         while True:
             await asyncio.sleep(interval_s)
             now = loop.time()
-            # If this process itself was stopped for long, the others get a turn to be heard before they are judged.
+            # If this process was paused, give the peers' data a chance to arrive before timing them out.
             paused = now - watched_at > settings.peer_idle_ms_max / 2000
             watched_at = now
             if not paused:

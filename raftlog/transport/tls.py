@@ -1,4 +1,4 @@
-"""Mutual TLS between nodes: both ends show a certificate of the cluster's own authority."""
+"""Mutual TLS between nodes. Both ends present a certificate signed by the cluster's CA."""
 
 from __future__ import annotations
 
@@ -15,21 +15,20 @@ from tallymq.raftlog.settings import SettingsRefused, TlsFiles
 
 
 def accepting_context(files: TlsFiles) -> ssl.SSLContext:
-    """For connections that come in. Raises SettingsRefused if a file cannot be used."""
+    """Return the context for incoming connections. Raises SettingsRefused if a file is unusable."""
     return _context(ssl.PROTOCOL_TLS_SERVER, files)
 
 
 def dialling_context(files: TlsFiles) -> ssl.SSLContext:
-    """For connections that go out. Raises SettingsRefused if a file cannot be used."""
+    """Return the context for outgoing connections. Raises SettingsRefused if a file is unusable."""
     return _context(ssl.PROTOCOL_TLS_CLIENT, files)
 
 
 def check_own(files: TlsFiles, node: str) -> str:
-    """Return what a person should know of this node's own certificate, "" if nothing.
+    """Check this node's own certificate and return a warning, or "".
 
-    Raises SettingsRefused if a file cannot be used, or the certificate is another node's: its peers would refuse every
-    connection. One that has expired is no reason not to start: this machine's clock may be the one that is wrong, and
-    what is stored here can still be served to clients.
+    Raises SettingsRefused if a file is unusable or the certificate names another node, since peers would reject every
+    connection. Expiry is only a warning: the local clock may be wrong, and stored data can still be served to clients.
     """
     accepting_context(files)
     certificate, *chain = x509.load_pem_x509_certificates(files.certificate.read_bytes())
@@ -48,7 +47,7 @@ def check_own(files: TlsFiles, node: str) -> str:
     try:
         issuers = [*chain, *x509.load_pem_x509_certificates(files.ca.read_bytes())]
     except ValueError:
-        # OpenSSL knows more kinds of these files; it took this one, and it will judge.
+        # OpenSSL supports more file formats. It accepted this file, so leave verification to it.
         return ""
     if not any(_is_issued_by(certificate, issuer) for issuer in issuers):
         return f"was not issued by the authority {files.ca}: its peers will refuse it"
@@ -64,7 +63,7 @@ def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bo
 
 
 def shared_authority(files: TlsFiles) -> str:
-    """Return what a person should know where clients have certificates of the nodes' authority, "" where not."""
+    """Return a warning if the nodes' CA also signs client certificates, or ""."""
     if not files.signs_clients:
         return ""
     return (
@@ -76,7 +75,7 @@ def shared_authority(files: TlsFiles) -> str:
 
 def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
-    # The name that counts is the node's, compared with the hello by `common_name`: addresses may change.
+    # Addresses may change, so the certificate's common name is checked against the node name in the hello instead.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -92,12 +91,12 @@ def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
 
 
 def _no_password() -> str:
-    # Without this OpenSSL would ask on the terminal and the node would hang.
+    # Without this callback, OpenSSL would prompt on the terminal and the node would hang.
     return ""
 
 
 def common_name(certificate: dict[str, Any] | None) -> str:
-    """The one common name of a verified certificate as `getpeercert()` gives it; empty if there is none or several."""
+    """Return the common name in a `getpeercert()` result; "" unless there is exactly one."""
     if not certificate:
         return ""
     names = [value for part in certificate.get("subject", ()) for key, value in part if key == "commonName"]
@@ -105,7 +104,7 @@ def common_name(certificate: dict[str, Any] | None) -> str:
 
 
 def is_of_node(certificate: dict[str, Any] | None, cluster: str) -> bool:
-    """Whether a verified certificate says that it is of a node of this cluster, as those of joined nodes do."""
+    """Return whether a verified certificate has this cluster's node URI, as those issued to joining nodes do."""
     return ("URI", node_uri(cluster, common_name(certificate))) in (certificate or {}).get("subjectAltName", ())
 
 
@@ -117,7 +116,7 @@ _SAID_BY_THE_OTHER_END = {
     "CERTIFICATE_REQUIRED": "it wants a certificate of this node",
     "HANDSHAKE_FAILURE": "it found no way of TLS that both ends know",
 }
-"""TLS alerts by the end of OpenSSL's names for them."""
+"""Explanations of TLS alerts, keyed by the suffix of their OpenSSL name."""
 _FOUND_HERE = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it shows no certificate",
     "HTTP_REQUEST": "it speaks HTTP, not TLS",
@@ -127,11 +126,11 @@ _FOUND_HERE = {
 
 
 HUNG_UP = "it hung up: it may not accept this node's certificate or settings, its own log says why"
-"""What is known where the other end refused this one: a hello is not answered, and the loops send no TLS alert."""
+"""All that is known when a peer rejects this node: it does not answer the hello, and asyncio sends no TLS alert."""
 
 
 def why(error: BaseException) -> str:
-    """Say for a person why a connection failed."""
+    """Return a readable explanation of a connection failure."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not accepted here: {error.verify_message}"
     reason = getattr(error, "reason", None) or ""
