@@ -110,6 +110,6 @@ class DirectoryFull(DirectoryRefused):
 def how_to_replace(node: str) -> str:
     """Return the closing clause of an error message that explains how to replace a node's unusable data directory."""
     return (
-        f"run `tallymq node replace {node} {node}`, and start it anew with the command that this prints, with an empty "
+        f"run `tallymq node replace {node} {node}`, and restart it with the command that this prints and an empty "
         "data directory"
     )

@@ -50,20 +50,20 @@ class Refusal(Enum):
 
     NOT_LEADER = "this node does not lead the shard"
     NOT_READY = "the leader has not applied an entry of its own term yet; try again"
-    CHANGE_IN_PROGRESS = "another change of the members is not applied yet; wait for it"
-    TRANSFER_IN_PROGRESS = "the leadership is being handed over; ask the next leader"
+    CHANGE_IN_PROGRESS = "another membership change is not applied yet; wait for it"
+    TRANSFER_IN_PROGRESS = "a leadership transfer is in progress; ask the next leader"
     ALREADY_A_MEMBER = "the node is a member already"
     NOT_A_MEMBER = "there is no such member"
-    NOT_A_LEARNER = "the member is no learner"
-    NOT_A_VOTER = "the member is no voter"
-    TOO_MANY_VOTERS = "the shard has as many voters as it may have; remove one first"
-    TOO_MANY_LEARNERS = "the shard has as many learners as it may have; promote or remove one first"
+    NOT_A_LEARNER = "the member is not a learner"
+    NOT_A_VOTER = "the member is not a voter"
+    TOO_MANY_VOTERS = "the shard has the maximum number of voters; remove one first"
+    TOO_MANY_LEARNERS = "the shard has the maximum number of learners; promote or remove one first"
     LAST_VOTER = "it is the last voter; add another one first"
-    NOT_CAUGHT_UP = "the learner lacks too much of the log; wait until it has caught up"
-    WOULD_LOSE_QUORUM = "most of the voters that would remain cannot be heard; bring them back, or remove those first"
+    NOT_CAUGHT_UP = "the learner is too far behind; wait until it has caught up"
+    WOULD_LOSE_QUORUM = "no majority of the remaining voters is reachable; bring them back, or remove those first"
     ALREADY_BOUND = "the members' data directories are known already, or there are no such members"
-    BAD_PLACE = "the node's name, host or port is impossible"
-    NOT_IN_TIME = "the member did not take over within an election time-out; this node goes on leading"
+    BAD_PLACE = "the node's name, host or port is invalid"
+    NOT_IN_TIME = "the member did not take over within an election timeout; this node remains the leader"
 
 
 class ConfigurationDamaged(ValueError):
@@ -81,7 +81,7 @@ class Place(msgspec.Struct, frozen=True):
     node: str
     host: str
     port: int
-    memory: int = 0
+    storage_id: int = 0
     returning: bool = False
     directory: bytes = b""
     """ID of the data directory to which the member is bound; b"" if it is unbound."""
@@ -161,7 +161,7 @@ class Renew:
     """
 
     member: str
-    memory: int
+    storage_id: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,16 +192,16 @@ def incarnation_of(member: str) -> int:
     return int(digits) if digits.isascii() and digits.isdecimal() and 0 < len(digits) <= 19 and digits[0] != "0" else -1
 
 
-def address(member: str, memory: int) -> str:
+def address(member: str, storage_id: int) -> str:
     """Return a member ID qualified with its storage ID, if it has one."""
-    return f"{member}@{memory:x}" if memory else member
+    return f"{member}@{storage_id:x}" if storage_id else member
 
 
 @lru_cache(_IDS_MAX)
 def member_and_memory(addressed: str) -> tuple[str, int]:
     """Split an `address` into member ID and storage ID. Node names cannot contain '@'."""
-    member, _, memory = addressed.partition("@")
-    return member, int(memory, 16) if memory else 0
+    member, _, storage_id = addressed.partition("@")
+    return member, int(storage_id, 16) if storage_id else 0
 
 
 def founding(voters: tuple[Place, ...], learners: tuple[Place, ...] = ()) -> Configuration:
@@ -236,7 +236,7 @@ def changed(now: Configuration, change: Change, index: int) -> Configuration | R
         return Configuration(others, listening)
     if len(listening) >= LEARNERS_MAX:
         return Refusal.TOO_MANY_LEARNERS
-    learner = _renewed(place, change, index, votes=votes) if isinstance(change, Renew) else _at_rest(place)
+    learner = _renewed(place, change, index, votes=votes) if isinstance(change, Renew) else _not_returning(place)
     return Configuration(others, _sorted((*listening, learner)))
 
 
@@ -261,15 +261,17 @@ def _promoted(now: Configuration, place: Place) -> Configuration | Refusal:
     if len(now.voters) >= VOTERS_MAX:
         return Refusal.TOO_MANY_VOTERS
     listening = tuple(item for item in now.learners if item != place)
-    return Configuration(_sorted((*now.voters, _at_rest(place))), listening)
+    return Configuration(_sorted((*now.voters, _not_returning(place))), listening)
 
 
 def _renewed(place: Place, change: Renew, index: int, *, votes: bool) -> Place:
     returning = votes or place.returning
-    return msgspec.structs.replace(place, member=f"{place.node}+{index}", memory=change.memory, returning=returning)
+    return msgspec.structs.replace(
+        place, member=f"{place.node}+{index}", storage_id=change.storage_id, returning=returning
+    )
 
 
-def _at_rest(place: Place) -> Place:
+def _not_returning(place: Place) -> Place:
     return msgspec.structs.replace(place, returning=False)
 
 
@@ -309,7 +311,7 @@ def _packed(place: Place) -> replicated_pb2.Place:
         node=place.node,
         host=place.host,
         port=place.port,
-        memory=place.memory,
+        memory=place.storage_id,
         returning=place.returning,
         directory=place.directory,
     )
@@ -318,16 +320,16 @@ def _packed(place: Place) -> replicated_pb2.Place:
 def decode_configuration(payload: bytes | memoryview) -> Configuration:
     """Decode the output of `encode_configuration`. Raises ConfigurationDamaged."""
     if not is_configuration(payload):
-        raise ConfigurationDamaged("not the beginning of a configuration")
+        raise ConfigurationDamaged("the configuration marker is missing")
     if len(payload) > CONFIGURATION_BYTES_MAX:
         raise ConfigurationDamaged(f"it has {len(payload)} bytes")
     try:
         message = replicated_pb2.Configuration.FromString(bytes(payload[len(MARK) :]))
     except ProtobufDecodeError as error:
-        raise ConfigurationDamaged("its bytes cannot be read") from error
+        raise ConfigurationDamaged("it cannot be parsed") from error
     if message.format_version != FORMAT_VERSION:
         raise ConfigurationDamaged(
-            f"it has format {message.format_version}, this program knows {FORMAT_VERSION}; install the version that "
+            f"it has format {message.format_version}, this version supports {FORMAT_VERSION}; install the version that "
             "the other nodes run"
         )
     found = Configuration(tuple(map(_place, message.voters)), tuple(map(_place, message.learners)))
@@ -355,11 +357,11 @@ def _faults(found: Configuration) -> str:
 
 def _fault(place: Place) -> str:
     if node_of(place.member) != place.node or incarnation_of(place.member) < 0:
-        return f"{place.member!r} is no member on node {place.node!r}"
+        return f"{place.member!r} is not a valid member ID for node {place.node!r}"
     if not 0 < len(place.node) <= NODE_LENGTH_MAX or not place.node.isprintable() or "+" in place.node:
-        return f"{place.node!r} is no node's name"
+        return f"{place.node!r} is not a valid node name"
     if len(place.host) > HOST_LENGTH_MAX or not 0 <= place.port <= 65_535:
-        return f"{place.host!r}, port {place.port} is no place"
+        return f"{place.host!r}, port {place.port} is not a valid address"
     if len(place.directory) not in (0, DIRECTORY_BYTES):
-        return f"{len(place.directory)} bytes are no directory's id"
+        return f"{len(place.directory)} bytes is not a valid directory ID length"
     return ""

@@ -57,7 +57,7 @@ class Proposals(Generic[W]):
         """Return the number of queued proposals."""
         return len(self._waiting)
 
-    def has_room(self, size: int) -> bool:
+    def has_capacity(self, size: int) -> bool:
         """Return whether a command of `size` bytes would be accepted. With nothing queued or in flight, any size is."""
         return not self.held_bytes or self.held_bytes + size <= self._queue_bytes_max
 
@@ -67,7 +67,7 @@ class Proposals(Generic[W]):
         `size` defaults to `proposal_bytes`, and the apply cost to the number of records that the command names.
         """
         size = size or proposal_bytes(command, bodies)
-        if not self.has_room(size):
+        if not self.has_capacity(size):
             return False
         self.held_bytes += size
         self.waiting_bytes += size

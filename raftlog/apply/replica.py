@@ -44,9 +44,9 @@ PENDING_BYTES_MAX = 32 << 20
 
 CONFIGURATIONS_PAGE = 100
 
-FIRST_LOOKS_MAX = 1_024
+FIRST_SEEKS_MAX = 1_024
 """Maximum store seeks when searching for a single key: about 10 ms of loop time."""
-LOOKS_MAX = 32
+SEEKS_MAX = 32
 """Maximum store seeks for one page, after which the rest is read in a single scan.
 
 A seek costs as much as skipping dozens of tombstones, and there may be thousands of cached empty ranges. A search for
@@ -149,7 +149,7 @@ class ShardView:
         """Read a range of store keys, skipping ranges that are cached as empty."""
         known, until = self._gaps.between(start, end)
         pairs, looks = self._overlay.range(known, until, limit), 1
-        looks_max = FIRST_LOOKS_MAX if limit == 1 else LOOKS_MAX
+        looks_max = FIRST_SEEKS_MAX if limit == 1 else SEEKS_MAX
         while until < end and len(pairs) < limit:
             looks += 1
             begin, until = self._gaps.between(until, end) if looks < looks_max else (until, end)
@@ -200,7 +200,7 @@ class Replica:
     def switch(self, generation: int) -> None:
         """Switch to the generation that a snapshot installed and the log's base names. The overlay must be empty."""
         if len(self._overlay):
-            raise ValueError(f"effects of shard {self.shard} are not in the store yet")
+            raise ValueError(f"shard {self.shard} has effects that are not in the store yet")
         self.generation = generation
         self._restore()
         self.view.switch(generation)
@@ -286,8 +286,3 @@ class Replica:
     def may_apply(self) -> bool:
         """Return whether the next entry may be applied, which is not so while the overlay is full."""
         return self._overlay.size_bytes < self._pending_bytes_max or self.flush_writes()
-
-    @property
-    def pending_bytes(self) -> int:
-        """The size of the overlay."""
-        return self._overlay.size_bytes

@@ -1,12 +1,9 @@
 """The format version of the states in a store, checked and raised at startup.
 
-The number keeps older versions from opening a store or snapshot that they would misinterpret. A state of format 3 or
-later is valid in every later format as it is. Formats 1 and 2 are no longer supported.
+The number keeps older versions from opening a store or snapshot that they would misinterpret. A state is valid in every
+later format as it is, so no data is migrated.
 
-- 4: queues may be ordered by key.
-- 5: half batches may be parts of a cross-shard transaction.
-- 6: a lease may hold several messages of one key, and groups may be deleted.
-- 7: lease numbers continue when a queue is recreated (state machine version 8).
+- 7: the oldest supported format (state machine version 8).
 - 8: the cluster may have more than five nodes (version 9). An older leader would remove the sixth node's replicas. A
   store gets this number only if it is created for such a cluster, or from an entry or snapshot of one. Other stores
   stay at 7 and can be downgraded.
@@ -18,39 +15,19 @@ later is valid in every later format as it is. Formats 1 and 2 are no longer sup
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown, LogDamaged, StoreFailed
-from tallymq.raftlog.storage.keys import applied_generation, applied_range, log_mark_key, state_format_key, state_key
+from tallymq.raftlog.storage.keys import applied_range, state_format_key
 from tallymq.raftlog.storage.store import Pair, Store
-from tallymq.raftlog.wal.checkpoint import decode_mark, encode_mark
-from tallymq.txn.messages.body import count_all
-from tallymq.txn.messages.check_schedule import lines_of
 
 STATE_FORMAT = 7
 MORE_NODES_FORMAT = 8
 REFUNDS_FORMAT = 9
 STATE_FORMAT_MAX = REFUNDS_FORMAT
-STATE_FORMAT_MIN = 3
+STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
 _FORMAT = struct.Struct("<I")
-_BATCH_PAIRS = 1_000
 _WRITES_MAX = 100
-
-
-class _StateView:
-    """One generation of a shard's state, read from the store, without the prefix of its keys."""
-
-    def __init__(self, store: Store, prefix: bytes) -> None:
-        self._store = store
-        self._prefix = prefix
-
-    def get(self, key: bytes) -> bytes | None:
-        return self._store.get(self._prefix + key)
-
-    def range(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        found = self._store.range(self._prefix + start, self._prefix + end, limit)
-        return [(key[len(self._prefix) :], value) for key, value in found]
 
 
 def format_pair(number: int) -> Pair:
@@ -59,8 +36,8 @@ def format_pair(number: int) -> Pair:
 
 
 def format_of(store: Store) -> int:
-    """Return the format of a store that `bring_up_to_date` has checked."""
-    return max(_found(store), STATE_FORMAT)
+    """Return the format of a store that `check_format` has checked."""
+    return max(_stored_format(store), STATE_FORMAT)
 
 
 def raised_to(store: Store, number: int) -> list[Pair]:
@@ -68,54 +45,38 @@ def raised_to(store: Store, number: int) -> list[Pair]:
     return [format_pair(number)] if number > format_of(store) else []
 
 
-def bring_up_to_date(store: Store, wanted: int = STATE_FORMAT) -> None:
+def check_format(store: Store, wanted: int = STATE_FORMAT) -> None:
     """Check a store's format and raise it to at least `wanted`. Blocks.
 
     `wanted` is `MORE_NODES_FORMAT` for the new store of a cluster with more than five bootstrap members. Raises
     DirectoryFormatUnknown if the format is too old or too new, and LogDamaged if the stored number is malformed.
     """
-    found = _found(store)
+    found = _stored_format(store)
     if found > STATE_FORMAT_MAX:
         raise DirectoryFormatUnknown(
             f"The store has states of format {found}, this version of TallyMQ reads {STATE_FORMAT_MAX}: start the "
             "version that wrote it."
         )
+    # A store without a number is new, unless it has applied entries: format 1 stored no number.
+    if found < STATE_FORMAT_MIN and (found or store.range(*applied_range(), 1)):
+        raise DirectoryFormatUnknown(
+            f"The store has states of format {found or 1}, this version of TallyMQ needs {STATE_FORMAT_MIN} or later: "
+            f"start it once with a version that writes format {STATE_FORMAT_MIN}. Nothing was changed."
+        )
     if found >= wanted:
         return
-    for key, _ in store.range(*applied_range(), 1 << 20) if found < STATE_FORMAT_MIN else ():
-        prefix = state_key(*applied_generation(key), b"")
-        view = _StateView(store, prefix)
-        changes: list[Pair] = list(count_all(view)) if found < 2 else []
-        changes += lines_of(view)
-        for start in range(0, len(changes), _BATCH_PAIRS):
-            _write(store, [(prefix + changed, value) for changed, value in changes[start : start + _BATCH_PAIRS]])
-    _write(store, [*_mark(store), format_pair(wanted)])
-
-
-def _found(store: Store) -> int:
-    value = store.get(state_format_key())
-    if value is None:
-        return 1
-    if len(value) != _FORMAT.size:
-        raise LogDamaged("The store does not say of which format its states are; nothing was changed.")
-    return int(_FORMAT.unpack(value)[0])
-
-
-def _mark(store: Store) -> list[Pair]:
-    """Return the log's mark in its present format; nothing where there is none yet."""
-    value = store.get(log_mark_key())
-    try:
-        return [] if value is None else [(log_mark_key(), encode_mark(decode_mark(value)))]
-    except (struct.error, UnicodeDecodeError) as error:
-        raise LogDamaged(
-            f"The log's mark is what no version of TallyMQ writes ({error}); nothing was changed."
-        ) from error
-
-
-def _write(store: Store, pairs: Sequence[Pair]) -> None:
     for _ in range(_WRITES_MAX):
-        if store.write(pairs):
+        if store.write([format_pair(wanted)]):
             return
         # A flush ends a write stall.
         store.flush()
-    raise StoreFailed("The store takes no writes: it could not be brought up to this version's format.")
+    raise StoreFailed("The store accepts no writes, so its format version could not be recorded.")
+
+
+def _stored_format(store: Store) -> int:
+    value = store.get(state_format_key())
+    if value is None:
+        return 0
+    if len(value) != _FORMAT.size:
+        raise LogDamaged("The store's format version is malformed; nothing was changed.")
+    return int(_FORMAT.unpack(value)[0])

@@ -17,7 +17,7 @@ STRAY_MS_MAX = 500
 """How far timestamps may deviate from monotonic time within a leadership. This allows for ordinary clock slewing."""
 SLEWED_PART = 10
 """Slewing adds or drops one millisecond in N. Correcting an hour takes ten hours, and a 30 s lease lasts 27 to 33 s."""
-LOOK_MS = 1_000
+COMPARE_MS = 1_000
 """Minimum interval between comparisons with the replicas' clocks."""
 
 
@@ -50,7 +50,7 @@ class Stamps:
     def next_ms(self) -> int:
         """Return the timestamp for an entry appended now."""
         passed_ms = max(0, self._monotonic_ms() - self._monotonic_start_ms)
-        if passed_ms >= LOOK_MS:
+        if passed_ms >= COMPARE_MS:
             self._start_ms += passed_ms + self._slewed_ms(passed_ms)
             self._monotonic_start_ms += passed_ms
             passed_ms = 0

@@ -25,19 +25,19 @@ from tallymq.raftlog.transport.handshake import ID_BYTES_MAX, Greeting
 
 LOG = logging.getLogger(__name__)
 
-DIALLED_IDLES = 2
+DIAL_IDLES = 2
 """Multiples of `peer_idle_ms_max` after which two nodes have each tried to dial the other."""
-SAID_IDLES = 6
+WARN_AFTER_IDLES = 6
 """Multiples of `peer_idle_ms_max` before a node logs that it is waiting. Bootstrap members rarely start together."""
 
 
-class Founding:
+class BootstrapGuard:
     """Decides whether this node may bootstrap shards. `is_connected(node)` says whether a peer is connected."""
 
     def __init__(self, settings: HostSettings, is_connected: Callable[[str], bool], now_s: Callable[[], float]) -> None:
         self._node = settings.node
         self._founders = _founders(settings)
-        self.digest = digest_of_founders(settings)
+        self.digest = bootstrap_digest(settings)
         self._is_connected = is_connected
         self._now_s = now_s
         self._idle_s = settings.peer_idle_ms_max / 1000
@@ -45,7 +45,7 @@ class Founding:
         self._others: set[str] = set()
         self._said = False
 
-    def may_found(self) -> bool:
+    def may_bootstrap(self) -> bool:
         """Return whether a shard may elect its first leader now. Warn once if a majority stays unreachable."""
         if self._others:
             return False
@@ -54,19 +54,19 @@ class Founding:
             return True
         waited_s = self._now_s() - self._started_s
         if 2 * len(missing) < len(self._founders):
-            return waited_s >= DIALLED_IDLES * self._idle_s
-        if not self._said and waited_s >= SAID_IDLES * self._idle_s:
+            return waited_s >= DIAL_IDLES * self._idle_s
+        if not self._said and waited_s >= WARN_AFTER_IDLES * self._idle_s:
             self._said = True
             LOG.warning("%s", _waiting(self._node, len(self._founders), missing))
         return False
 
-    def names_others(self, greeting: Greeting) -> bool:
+    def has_other_members(self, greeting: Greeting) -> bool:
         """Return whether the peer reports a different set of bootstrap members."""
         return bool(greeting.founders) and greeting.founders != self.digest
 
-    def note_founders(self, greeting: Greeting, *, has_data: bool) -> None:
+    def note_bootstrap_members(self, greeting: Greeting, *, has_data: bool) -> None:
         """Record or clear a mismatch. Only peers in this node's own `members` setting can cause one."""
-        if self.names_others(greeting):
+        if self.has_other_members(greeting):
             if greeting.node in self._founders:
                 self.disagree(greeting.node, has_data=has_data)
         elif greeting.founders:
@@ -76,10 +76,10 @@ class Founding:
         """Block bootstrapping because `peer` has different bootstrap members. `has_data`: this node is in a cluster."""
         if peer not in self._others:
             self._others.add(peer)
-            LOG.warning("%s", (_two_minds if has_data else _founds_nothing)(self._node, peer))
+            LOG.warning("%s", (_mismatch_in_cluster if has_data else _mismatch_before_bootstrap)(self._node, peer))
 
 
-def digest_of_founders(settings: HostSettings) -> bytes:
+def bootstrap_digest(settings: HostSettings) -> bytes:
     """Return a digest of the bootstrap members' names; b"" if this node joined or every node holds every shard."""
     names = _founders(settings)
     return hashlib.sha256("\n".join(names).encode()).digest()[:ID_BYTES_MAX] if names else b""
@@ -91,22 +91,22 @@ def _founders(settings: HostSettings) -> tuple[str, ...]:
 
 def _waiting(node: str, count: int, missing: Collection[str]) -> str:
     return (
-        f"{node} founds no shard yet: of the {count} `members` more than half must be reached for that, and "
-        f"{', '.join(sorted(missing))} cannot be. Start those that do not run. If they are a cluster already, {node} "
-        "is none of its founders: stop it, empty its data directory, and let it join with `tallymq node add`"
+        f"{node} cannot bootstrap yet: it needs a majority of the {count} `members` and cannot reach "
+        f"{', '.join(sorted(missing))}. Start those that are not running. If they already form a cluster without "
+        f"{node}, stop it, empty its data directory, and let it join with `tallymq node add`"
     )
 
 
-def _founds_nothing(node: str, peer: str) -> str:
+def _mismatch_before_bootstrap(node: str, peer: str) -> str:
     return (
-        f"{node} founds no shard, for {peer} was first started with other `members`. If {peer} is in a cluster, "
-        f"stop {node}, empty its data directory, and let it join with `tallymq node add`. If there is none yet, stop "
-        "whichever has the wrong `members`, empty its data directory, and start it with those of the others"
+        f"{node} cannot bootstrap, because {peer} was first started with different `members`. If {peer} is in a "
+        f"cluster, stop {node}, empty its data directory, and let it join with `tallymq node add`. Otherwise stop "
+        "the node with the wrong `members`, empty its data directory, and start it with the same list as the others"
     )
 
 
-def _two_minds(node: str, peer: str) -> str:
+def _mismatch_in_cluster(node: str, peer: str) -> str:
     return (
         f"{node} and {peer} were first started with different `members`. If both are in this cluster, replace "
-        "whichever had the wrong ones, with `tallymq node replace`. If one is in none, or in another one, stop that one"
+        "the one with the wrong list, using `tallymq node replace`. If one is not in this cluster, stop it"
     )

@@ -6,21 +6,21 @@ import os
 import threading
 import time
 
-LOOK_S = 0.1
+SAMPLE_S = 0.1
 """Minimum interval between samples."""
-CROWDED = 0.05
+CONTENDED_SHARE = 0.05
 """A thread that spends this fraction of its time waiting for a CPU is CPU-contended."""
-CROWDED_S = 1.0
+CONTENDED_S = 1.0
 """How long the contended state lasts. Deferring followers shortens the waits, so without this it would oscillate."""
 
 
-class Processor:
+class CpuMonitor:
     """Monitors the thread that creates it. Only that thread may use it."""
 
     def __init__(self) -> None:
-        self.is_crowded = False
+        self.is_contended = False
         """Whether the thread recently had to wait for a CPU. Updated by `share`."""
-        self._crowded_until_s = 0.0
+        self._contended_until_s = 0.0
         self._share = 0.0
         self._looked_s = time.monotonic()
         try:
@@ -37,13 +37,13 @@ class Processor:
     def share(self, now_s: float) -> float:
         """Return the fraction of recent time, 0 to 1, that the thread ran or waited for a CPU."""
         passed_s = now_s - self._looked_s
-        if passed_s >= LOOK_S:
+        if passed_s >= SAMPLE_S:
             ran_s, waited_s = self._times()
             waiting = (waited_s - self._waited_s) / passed_s
             self._share = min((ran_s - self._ran_s) / passed_s + waiting, 1.0)
-            if waiting >= CROWDED:
-                self._crowded_until_s = now_s + CROWDED_S
-            self.is_crowded = now_s < self._crowded_until_s
+            if waiting >= CONTENDED_SHARE:
+                self._contended_until_s = now_s + CONTENDED_S
+            self.is_contended = now_s < self._contended_until_s
             self._looked_s, self._ran_s, self._waited_s = now_s, ran_s, waited_s
         return self._share
 

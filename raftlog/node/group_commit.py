@@ -17,8 +17,7 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from tallymq.raftlog.errors import LogFull, RaftLogError
-from tallymq.raftlog.node.cpu import Processor
-from tallymq.raftlog.node.linger import BUSY, CLOCK_S, Company
+from tallymq.raftlog.node.cpu import CpuMonitor
 from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.wal.log import NodeLog
@@ -31,8 +30,46 @@ SENT_FIRST_BYTES_MAX = 64 * 1024
 """Larger batches are sent during the sync, not before the write: copying and encrypting them would delay it too much.
 """
 
+BUSY = 0.7
+"""CPU load from which the event loop counts as busy and batches linger."""
+QUIET_S = 0.003
+"""Close the batch if no proposal arrives within this interval."""
+WAIT_S_MAX = 0.02
+ENOUGH_BYTES = 64 << 10
+CLOCK_S = 0.0005
+"""Shorter waits count as zero, because the loop's clock may have only millisecond resolution."""
 
-class Gathering(Protocol):
+
+class Linger:
+    """Decides how long a batch waits for more proposals on a busy node. The caller supplies the time.
+
+    A group commit has a fixed cost on every node. With spare CPU a batch starts at once. Without it, that cost delays
+    requests that have not been read yet, so the batch stays open while proposals keep arriving, until it is
+    `WAIT_S_MAX` old or holds `ENOUGH_BYTES`.
+    """
+
+    def __init__(self) -> None:
+        self._callers = 0
+        self._first_s = 0.0
+        self._last_s = 0.0
+
+    def wait_s(self, callers: int, size_bytes: int, now_s: float) -> float:
+        """Return how long to keep the batch open; 0 closes it. Call again when a proposal arrives.
+
+        `callers` is the number of queued proposals and `size_bytes` the size of the whole batch.
+        """
+        if callers and not self._callers:
+            self._first_s = now_s
+        if callers != self._callers:
+            self._callers, self._last_s = callers, now_s
+        left_s = min(self._last_s + QUIET_S, self._first_s + WAIT_S_MAX) - now_s
+        if callers and size_bytes < ENOUGH_BYTES and left_s > CLOCK_S:
+            return left_s
+        self._callers = 0
+        return 0.0
+
+
+class ProposalSource(Protocol):
     """A shard's queue of proposals, as group commit sees it."""
 
     @property
@@ -43,7 +80,7 @@ class Gathering(Protocol):
         """Append queued proposals to the open batch. Return whether any remain queued."""
 
 
-class Rounds:
+class GroupCommitter:
     """Drives the writes and Raft timers of all shards. Everything except the sync runs on the event loop."""
 
     def __init__(
@@ -51,7 +88,7 @@ class Rounds:
         log: NodeLog,
         worker: Worker,
         members: Mapping[int, Consensus],
-        shards: Mapping[int, Gathering],
+        shards: Mapping[int, ProposalSource],
         *,
         now_ms: Callable[[], int],
         tick_grid_ms: int,
@@ -91,13 +128,13 @@ class Rounds:
         # Shards whose deadline may have changed since the last step.
         self._changed = set(members)
         # Shards with queued proposals, in arrival order.
-        self._asking: dict[int, Gathering] = {}
+        self._proposing: dict[int, ProposalSource] = {}
         self._seal_timer: asyncio.TimerHandle | None = None
         self._seal_due_s = 0.0
         self._full_timer: asyncio.TimerHandle | None = None
-        self._company = Company()
-        self._company_timer: asyncio.TimerHandle | None = None
-        self._processor = Processor()
+        self._linger = Linger()
+        self._linger_timer: asyncio.TimerHandle | None = None
+        self._cpu = CpuMonitor()
 
     @property
     def is_syncing(self) -> bool:
@@ -126,14 +163,14 @@ class Rounds:
 
     def proposed(self, shard: int) -> None:
         """Note that `shard` has queued proposals."""
-        self._asking[shard] = self._shards[shard]
+        self._proposing[shard] = self._shards[shard]
         self.wake(shard)
 
     def stop(self) -> None:
         """Stop permanently. A sync in flight completes, but the shards are not notified."""
         self._stopped = True
-        self._processor.close()
-        for timer in (self._timer, self._seal_timer, self._full_timer, self._company_timer):
+        self._cpu.close()
+        for timer in (self._timer, self._seal_timer, self._full_timer, self._linger_timer):
             if timer is not None:
                 timer.cancel()
 
@@ -144,7 +181,7 @@ class Rounds:
         try:
             self._tick_due()
             if self._syncing is None and not self._waits():
-                if self._asking:
+                if self._proposing:
                     self._gather()
                 self._write()
         except Exception as error:  # noqa: BLE001 - any failure here must stop the node
@@ -153,11 +190,11 @@ class Rounds:
         self._set_timer()
 
     def _gather(self) -> None:
-        for number, shard in list(self._asking.items()):
+        for number, shard in list(self._proposing.items()):
             self._changed.add(number)
-            self._members[number].set_cpu_contended(is_contended=self._processor.is_crowded)
+            self._members[number].set_cpu_contended(is_contended=self._cpu.is_contended)
             if not shard.gather():
-                del self._asking[number]
+                del self._proposing[number]
         if self._log.open_bytes <= SENT_FIRST_BYTES_MAX:
             # Replication takes longer than the local write, so start it first.
             self._flush()
@@ -165,17 +202,17 @@ class Rounds:
     def _waits(self) -> bool:
         """Return whether to delay the batch for more proposals. Entries received as a follower are delayed with it."""
         now_s = self._loop.time()
-        if self._processor.share(now_s) < BUSY:
+        if self._cpu.share(now_s) < BUSY:
             return False
-        callers = [shard.callers for shard in self._asking.values()]
+        callers = [shard.callers for shard in self._proposing.values()]
         size_bytes = self._log.open_bytes + sum([size for _, size in callers])
-        wait_s = self._company.wait_s(sum([count for count, _ in callers]), size_bytes, now_s)
-        if wait_s and self._company_timer is None:
-            self._company_timer = self._loop.call_later(wait_s, self._waited)
+        wait_s = self._linger.wait_s(sum([count for count, _ in callers]), size_bytes, now_s)
+        if wait_s and self._linger_timer is None:
+            self._linger_timer = self._loop.call_later(wait_s, self._waited)
         return wait_s > 0
 
     def _waited(self) -> None:
-        self._company_timer = None
+        self._linger_timer = None
         self._turn()
 
     def _tick_due(self) -> None:
@@ -184,7 +221,7 @@ class Rounds:
             if self._slow_round != self._syncing:
                 self._slow_round = self._syncing
                 LOG.warning(
-                    "a sync of the log has taken %d ms by now: this node should not lead", now_ms - self._written_ms
+                    "a log sync has been running for %d ms: this node gives up leadership", now_ms - self._written_ms
                 )
             self._on_slow()
         if now_ms < self._deadline_ms:
@@ -258,7 +295,7 @@ class Rounds:
 
     def _broken(self, error: Exception) -> None:
         if not isinstance(error, RaftLogError):
-            LOG.exception("the rounds of this node broke", exc_info=error)
+            LOG.exception("group commit failed", exc_info=error)
         self.stop()
         self._on_failed(str(error) or type(error).__name__)
 

@@ -9,25 +9,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from typing import ParamSpec, Protocol
 
 from tallymq.raftlog.errors import DiskFull, RaftLogError, ShardStopped
 from tallymq.raftlog.maintenance.disk_space import Room, Settling
 from tallymq.raftlog.membership import Membership, node_of
-from tallymq.raftlog.node.group_commit import Rounds
-from tallymq.raftlog.node.listener import HostListener, pass_on
+from tallymq.raftlog.node.group_commit import GroupCommitter
 from tallymq.raftlog.node.members import HostMembers
 from tallymq.raftlog.node.opening import Opened, close, identity_of, open_node
-from tallymq.raftlog.node.reclaimer import HostReclaiming
-from tallymq.raftlog.node.scrubber import HostScrubbing
+from tallymq.raftlog.node.placement import successors
+from tallymq.raftlog.node.reclaimer import Reclaimer
+from tallymq.raftlog.node.scrubber import Scrubber
 from tallymq.raftlog.node.shard import OK, ShardHandle
 from tallymq.raftlog.node.shard_builder import make_shards, now_ms
 from tallymq.raftlog.node.snapshots import HostSnapshots
-from tallymq.raftlog.node.stopping import drain, hand_over
 from tallymq.raftlog.node.upkeep import Upkeep
 from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.raft.messages import AppendEntries, Message
+from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.settings import HostSettings, Member
 from tallymq.raftlog.transport.codec import DecodeError, decode_addressed, encode_message
 from tallymq.raftlog.transport.framing import KIND_SERVICE, KIND_SNAPSHOT, Frame
@@ -42,6 +44,33 @@ TRANSFER_SHARE = 0.2
 """Fraction of `stop_ms_max` allowed for leadership transfers."""
 DRAIN_SHARE = 0.5
 """Fraction of `stop_ms_max` allowed for draining proposals, and again for the final flush."""
+
+P = ParamSpec("P")
+
+
+class HostListener(Protocol):
+    """Receives a host's events. Methods are called on the event loop and must return quickly."""
+
+    def effects(self, shard: int, effects: Sequence[Effect]) -> None:
+        """An entry was applied and produced these notices (its effects other than Put and Delete)."""
+
+    def leadership(self, shard: int, is_leader: bool) -> None:
+        """This node lost leadership, or gained it and has applied every acknowledged entry."""
+
+    def membership_changed(self, shard: int) -> None:
+        """The shard's members changed, or this node learned that it was removed from the shard."""
+
+    def peer_connected(self, peer: str) -> None:
+        """The peer's service can now receive messages. Nothing sent on an earlier connection will still arrive."""
+
+    def peer_disconnected(self, peer: str) -> None:
+        """The peer's service can no longer receive messages."""
+
+    def peer_told(self, peer: str, payload: bytes | memoryview) -> None:
+        """The peer's service sent a message. Messages arrive in the order sent."""
+
+    def stopped(self, reason: str) -> None:
+        """The node has failed and no longer responds. The process must exit."""
 
 
 class Host:
@@ -65,7 +94,7 @@ class Host:
         self._keeper = Worker("tallymq-upkeep", loop)
         self._links = Links(settings, identity_of(settings, software_version, opened.start), self)
         self._membership = HostMembers(settings, self._links, self._members_changed, self.fail, self._bind)
-        made = make_shards(settings, opened, self, self._membership.founding.may_found)
+        made = make_shards(settings, opened, self, self._membership.founding.may_bootstrap)
         self._members = {shard.handle.number: shard.consensus for shard in made}
         self.shards: Mapping[int, ShardHandle] = {shard.handle.number: shard.handle for shard in made}
         self._upkeep = Upkeep(
@@ -78,7 +107,7 @@ class Host:
             self._space,
             self.fail,
         )
-        self.reclaiming = HostReclaiming(
+        self.reclaiming = Reclaimer(
             settings,
             opened.log,
             opened.store,
@@ -90,8 +119,8 @@ class Host:
         )
         self.snapshots = HostSnapshots(settings, opened, made, self._links, self._upkeep, self)
         self.reclaiming.serve(self.snapshots.floor, self.snapshots.unreadable)
-        self.scrubbing = HostScrubbing(settings, opened, made, self._keeper, self.snapshots, self.fail)
-        self._rounds = Rounds(
+        self.scrubbing = Scrubber(settings, opened, made, self._keeper, self.snapshots, self.fail)
+        self._rounds = GroupCommitter(
             opened.log,
             self._syncer,
             self._members,
@@ -103,7 +132,7 @@ class Host:
             flush=self._links.flush,
             after_round=self._after_round,
             on_full=self._log_full,
-            on_slow=self._tell_space,
+            on_slow=self._report_space,
             on_failed=self.fail,
         )
         # The disk may already be full, so check before accepting any request.
@@ -236,7 +265,7 @@ class Host:
         if self._failure is not None:
             return
         self._shut(ShardStopped(f"this node stopped: {reason}"))
-        LOG.error("this node stops: %s", reason)
+        LOG.error("this node is stopping: %s", reason)
         self._listener.stopped(reason)
 
     def directory_of(self, shard: int, node: str) -> bytes:
@@ -246,7 +275,7 @@ class Host:
 
     def send(self, shard: int, peer: str, message: Message) -> None:
         """Send a Raft message. It may be dropped; messages without entries are sent first."""
-        if not self._membership.may_hear(shard, peer):
+        if not self._membership.may_send_to(shard, peer):
             return
         carries_entries = type(message) is AppendEntries and bool(message.entries)
         frame = encode_message(shard, message, self._members[shard].member, peer)
@@ -266,13 +295,13 @@ class Host:
 
     def notices(self, shard: int, effects: Sequence[Effect]) -> None:
         """Forward an applied entry's notices to the listener."""
-        pass_on(self._listener.effects, shard, effects)
+        notify(self._listener.effects, shard, effects)
 
     def role(self, shard: int, is_leader: bool) -> None:
         """Log a leadership change and forward it to the listener."""
         LOG.info("node %s %s shard %d", self._settings.node, "leads" if is_leader else "no longer leads", shard)
         self._membership.wake(shard)
-        pass_on(self._listener.leadership, shard, is_leader)
+        notify(self._listener.leadership, shard, is_leader)
 
     def _bind(self, shards: Sequence[int]) -> None:
         """In those of `shards` that this node leads, bind unbound members to their data directories."""
@@ -283,7 +312,7 @@ class Host:
     def _members_changed(self, shards: Sequence[int]) -> None:
         self.snapshots.members_changed(*shards)
         for shard in shards:
-            pass_on(self._listener.membership_changed, shard)
+            notify(self._listener.membership_changed, shard)
 
     def peer_connected(self, peer: str) -> None:
         """Tell the shards, the snapshots and the listener that a peer connected."""
@@ -292,14 +321,14 @@ class Host:
         self.snapshots.connected(peer)
         self._membership.wake()
         if self._takes_service(peer):
-            pass_on(self._listener.peer_connected, peer)
+            notify(self._listener.peer_connected, peer)
         self.wake()
 
     def peer_disconnected(self, peer: str) -> None:
         """Tell the shards and the listener that a peer disconnected."""
         for member in self._members.values():
             member.disconnected(peer)
-        pass_on(self._listener.peer_disconnected, peer)
+        notify(self._listener.peer_disconnected, peer)
         self.wake()
 
     def peer_frames(self, peer: str, frames: list[Frame]) -> None:
@@ -307,23 +336,23 @@ class Host:
         for frame in frames:
             try:
                 if frame.kind == KIND_SERVICE:
-                    pass_on(self._listener.peer_told, peer, frame.payload)
+                    notify(self._listener.peer_told, peer, frame.payload)
                     continue
                 if frame.kind == KIND_SNAPSHOT:
                     self.snapshots.received(peer, frame)
                     continue
                 shard, message, member, to_member = decode_addressed(frame.payload)
                 if member and node_of(member) != peer:
-                    raise DecodeError(f"a message of {member!r}, which does not live there")
+                    raise DecodeError(f"sender {member!r} is not a member on that node")
                 if shard != frame.shard or shard not in self._members:
                     raise DecodeError(f"a message for shard {shard} in a frame for shard {frame.shard}")
             except DecodeError as error:
-                self._links.drop(peer, f"it sent what is no message: {error}")
+                self._links.drop(peer, f"it sent a malformed message: {error}")
                 break
             try:
                 self._members[shard].received(member or peer, message, to_member)
             except Exception as error:
-                LOG.exception("a message of %s for shard %d could not be taken", peer, shard)
+                LOG.exception("failed to handle a message from %s for shard %d", peer, shard)
                 self.fail(f"shard {shard}: {error}")
                 return
             self._rounds.wake(shard)
@@ -332,7 +361,7 @@ class Host:
 
     def _after_round(self) -> None:
         self.snapshots.synced()
-        self._upkeep.maybe_poke()
+        self._upkeep.maybe_flush()
 
     def _log_full(self) -> None:
         self._upkeep.log_full()
@@ -343,15 +372,15 @@ class Host:
         before, self._full = self._full, self._room.refusal(free_bytes, has_reserve=self._upkeep.has_ballast)
         copies_wait = self.snapshots.refuses_copies
         self.reclaiming.note_space(free_bytes, is_full=self._full is not None, copies_wait=copies_wait)
-        self._tell_space()
+        self._report_space()
         if (before is None) == (self._full is None):
             return
-        LOG.warning("%s", f"{self._full}; writes are refused" if self._full else "the disk has room again")
+        LOG.warning("%s", f"{self._full}; writes are refused" if self._full else "the disk has free space again")
         if self._full is not None:
             for shard in self.shards.values():
                 shard.refuse_waiting(self._full)
 
-    def _tell_space(self) -> None:
+    def _report_space(self) -> None:
         space = self._settling.space(self._loop.time(), is_refused=self._full is not None, sync_ms=self._rounds.sync_ms)
         self.refuses_copies = self.snapshots.refuses_copies
         for member in self._members.values():
@@ -369,7 +398,7 @@ class Host:
     async def _stop(self, refusal: ShardStopped, *, clean: bool) -> None:
         if clean:
             bound_s = self._settings.stop_ms_max / 1000
-            await hand_over(self.shards, self.connected_peers(), bound_s * TRANSFER_SHARE)
+            await transfer_leaderships(self.shards, self.connected_peers(), bound_s * TRANSFER_SHARE)
             await drain(self.shards, self._rounds, bound_s * DRAIN_SHARE)
             self._shut(refusal)
         await self._links.stop()
@@ -381,7 +410,7 @@ class Host:
             async with asyncio.timeout(self._settings.stop_ms_max * DRAIN_SHARE / 1000):
                 await self._close(clean=clean)
         except TimeoutError:
-            LOG.error("closing took too long; what was acknowledged is on the disk all the same")
+            LOG.error("closing timed out; all acknowledged writes are already on disk")
         self._end_threads()
 
     def _end_threads(self) -> None:
@@ -393,7 +422,48 @@ class Host:
             try:
                 await self._upkeep.flush()
             except RaftLogError as error:
-                LOG.warning("the last flush failed, the next start reads more of the log: %s", error)
+                LOG.warning("the final flush failed, so the next start will replay more of the log: %s", error)
         # Queue behind the workers' pending jobs: the log and the store must stay open during a sync or flush.
         await self._keeper.call(lambda: None)
         await self._syncer.call(partial(close, self._opened))
+
+
+def notify(listen: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+    """Call a listener and log any exception, so that a faulty listener cannot affect the host."""
+    try:
+        listen(*args, **kwargs)
+    except Exception:
+        LOG.exception("a listener failed")
+
+
+async def transfer_leaderships(shards: Mapping[int, ShardHandle], reachable: Collection[str], within_s: float) -> None:
+    """Transfer this node's leaderships, spread over the peers, so that no shard waits for an election timeout."""
+    leading = Counter(shard.leader for shard in shards.values() if not shard.is_leader)
+    led = {number: shard for number, shard in shards.items() if shard.is_leader}
+    able = {
+        number: best_candidates(
+            shard.peer_copies(), [node for node in shard.voters if node in reachable and shard.has_caught_up(node)]
+        )
+        for number, shard in led.items()
+    }
+    chosen = successors(able, leading)
+    transfers = [shard.transfer(chosen.get(number, "")) for number, shard in led.items()]
+    if transfers:
+        await asyncio.wait(transfers, timeout=within_s)
+
+
+def best_candidates(copies: Sequence[PeerCopy], nodes: Sequence[str]) -> Sequence[str]:
+    """Return the best leader candidates among `nodes`, preferring no apply backlog first and free disk space second."""
+    flaws = {copy.member: (copy.has_backlog, copy.lacks_space) for copy in copies if copy.member in nodes}
+    return [node for node, flaw in flaws.items() if flaw == min(flaws.values())]
+
+
+async def drain(shards: Mapping[int, ShardHandle], rounds: GroupCommitter, within_s: float) -> None:
+    """Wait until all proposals are answered and synced, or `within_s` has passed."""
+    loop = asyncio.get_running_loop()
+    end = loop.time() + within_s
+    while loop.time() < end:
+        busy = any(shard.waiting_bytes for shard in shards.values()) or rounds.is_syncing
+        if not busy or rounds.is_stopped:
+            return
+        await asyncio.sleep(0.005)

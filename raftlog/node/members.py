@@ -34,7 +34,7 @@ from tallymq.raftlog.membership import (
     member_and_memory,
     node_of,
 )
-from tallymq.raftlog.node.bootstrap import Founding
+from tallymq.raftlog.node.bootstrap import BootstrapGuard
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member
 from tallymq.raftlog.storage.starts import note_other_copy, why_other_copy
@@ -86,8 +86,8 @@ class HostMembers:
         self._ended = ended
         self._looked = looked
         self._loop = asyncio.get_running_loop()
-        self.founding = Founding(settings, lambda node: links.greeting(node) is not None, self._loop.time)
-        self._is_everywhere = settings.is_everywhere
+        self.founding = BootstrapGuard(settings, lambda node: links.greeting(node) is not None, self._loop.time)
+        self._is_fully_replicated = settings.is_everywhere
         self._linger_s = LINGER_ELECTIONS * settings.election_ms_max / 1000
         self._shards: Mapping[int, Consensus] = {}
         self._registered: tuple[Member, ...] = ()
@@ -100,7 +100,7 @@ class HostMembers:
         # Shards to re-check in the next step, and whether a node-wide change requires checking all.
         self._to_check: set[int] = set()
         self._check_all = False
-        self._woken = self._stopped = self._said_removed = False
+        self._woken = self._stopped = self._logged_removal = False
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, shards: Mapping[int, Consensus]) -> None:
@@ -135,7 +135,7 @@ class HostMembers:
             self._registered = registered
             self.wake()
 
-    def may_hear(self, shard: int, member: str) -> bool:
+    def may_send_to(self, shard: int, member: str) -> bool:
         """Return whether messages for `member` may go to the process that is connected under its node's name."""
         if not self._shards:
             return True
@@ -146,7 +146,7 @@ class HostMembers:
             known = self._bound[shard] = (configuration, bound)
         place = known[1].get(member_and_memory(member)[0])
         greeting = self._links.greeting(place.node) if place is not None else None
-        return greeting is None or not _is_another(greeting, place)
+        return greeting is None or not _has_other_directory(greeting, place)
 
     # The Roster protocol, called by the links
 
@@ -155,9 +155,9 @@ class HostMembers:
         """This node's member ID in the metadata shard, or ""."""
         return self._shards[METADATA_SHARD].member if self._shards else ""
 
-    def is_former(self, greeting: Greeting) -> bool:
+    def has_wrong_directory(self, greeting: Greeting) -> bool:
         """Return whether a peer presents a different data directory than it is bound to, and was not re-added since."""
-        if self._is_later(greeting):
+        if self._was_added_later(greeting):
             return False
         # A local replica may be stale, and the peer may even lead that shard. So a node that was added with its
         # directory is checked against the metadata shard only. A bootstrap member is checked against every shard,
@@ -166,18 +166,18 @@ class HostMembers:
         metadata = self._shards[METADATA_SHARD]
         place = metadata.configuration.place_on(greeting.node)
         was_added = place is not None and bool(place.directory) and incarnation_of(place.member) > 0
-        known = self._held() if self._is_everywhere and not was_added else [metadata]
-        return any(_is_another(greeting, shard.configuration.place_on(greeting.node)) for shard in known)
+        known = self._held() if self._is_fully_replicated and not was_added else [metadata]
+        return any(_has_other_directory(greeting, shard.configuration.place_on(greeting.node)) for shard in known)
 
-    def note_founders(self, greeting: Greeting) -> None:
+    def note_bootstrap_members(self, greeting: Greeting) -> None:
         """Record which bootstrap members a peer reports. This decides whether this node may bootstrap a shard."""
         # A peer that lost its disk is rejected and stops, so its setting must not block bootstrapping.
-        if not self.is_former(greeting):
-            self.founding.note_founders(greeting, has_data=self._has_data)
+        if not self.has_wrong_directory(greeting):
+            self.founding.note_bootstrap_members(greeting, has_data=self._has_data)
 
     def is_foreign(self, greeting: Greeting) -> bool:
         """Return whether a peer reports different bootstrap members and is not known to belong to this cluster."""
-        if not self.founding.names_others(greeting):
+        if not self.founding.has_other_members(greeting):
             return False
         configuration = self._shards[METADATA_SHARD].configuration
         place = configuration.place_on(greeting.node)
@@ -205,11 +205,11 @@ class HostMembers:
         tls, now_s = self._settings.tls, self._loop.time()
         if tls is not None and tls.signs_clients and not greeting.is_certified:
             return False
-        if self._is_belied(greeting):
+        if self._claim_is_refuted(greeting):
             return False
-        if not self._is_later(greeting) or self.is_removed or len(self._newcomers) >= NEWCOMERS_MAX:
+        if not self._was_added_later(greeting) or self.is_removed or len(self._newcomers) >= NEWCOMERS_MAX:
             return False
-        LOG.info("node %s says that it was added while this one was away: it is heard", greeting.node)
+        LOG.info("accepting node %s, which reports that it was added while this node was offline", greeting.node)
         self._newcomers[greeting.node] = now_s + self._linger_s
         self.wake()
         return True
@@ -219,20 +219,20 @@ class HostMembers:
         if reason == TurnedAway.REASON_OTHER_FOUNDERS:
             self.founding.disagree(peer, has_data=self._has_data)
         elif reason == TurnedAway.REASON_OTHER_DIRECTORY:
-            self._knows_another(peer)
+            self._on_directory_mismatch(peer)
         elif reason == TurnedAway.REASON_OTHER_COPY:
-            self._knows_another_copy(peer)
+            self._on_duplicate_directory(peer)
 
     @property
     def _has_data(self) -> bool:
         """Whether this node's log shows that it belongs to a cluster."""
         return self._shards[METADATA_SHARD].last_index > 0
 
-    def _knows_another(self, peer: str) -> None:
+    def _on_directory_mismatch(self, peer: str) -> None:
         node = self._settings.node
         reason = (
-            f"node {peer} knows {node} by another data directory than {self._settings.data_directory}; what {node} "
-            f"promised is not known here, and nobody hears this node: {how_to_replace(node)}"
+            f"node {peer} knows {node} by a different data directory than {self._settings.data_directory}; this one "
+            f"lacks what {node} acknowledged, so its peers reject it: {how_to_replace(node)}"
         )
         if self._settings.joins:
             # A peer that was offline may not know yet that this node was just added.
@@ -240,7 +240,7 @@ class HostMembers:
         else:
             self._ended(reason)
 
-    def _knows_another_copy(self, peer: str) -> None:
+    def _on_duplicate_directory(self, peer: str) -> None:
         if self._shards[METADATA_SHARD].configuration.place_on(peer) is None:
             # The peer may be a removed machine that kept its key. It must not be able to disable a node.
             return
@@ -249,17 +249,17 @@ class HostMembers:
             # This blocks the loop on purpose: the node must send nothing more.
             note_other_copy(folder, peer)
         except DirectoryRefused as error:
-            LOG.error("the other copy of the data directory could not be noted: %s", error)
+            LOG.error("could not record that the data directory has a duplicate: %s", error)
         self._ended(why_other_copy(folder, self._settings.node, peer))
 
-    def _is_belied(self, greeting: Greeting) -> bool:
+    def _claim_is_refuted(self, greeting: Greeting) -> bool:
         """Return whether the metadata leader's commit index rules out the entry that the peer claims added it."""
         shard = self._shards.get(METADATA_SHARD)
         if shard is None or not shard.leader:
             return False
         return not shard.applied_index < incarnation_of(greeting.member) <= shard.leader_commit
 
-    def _is_later(self, greeting: Greeting) -> bool:
+    def _was_added_later(self, greeting: Greeting) -> bool:
         """Return whether the peer claims to have been added by a metadata entry that is not yet applied here."""
         shard = self._shards.get(METADATA_SHARD)
         known = shard.applied_configuration_index if shard is not None else 0
@@ -269,11 +269,13 @@ class HostMembers:
     def is_removed(self) -> bool:
         """Whether this node was a member and has been removed from every shard."""
         shards = self._shards
-        if not shards or any(shard.member and not _is_out(shard) for shard in shards.values()):
+        if not shards or any(shard.member and not _removal_is_committed(shard) for shard in shards.values()):
             return False
         # A joining node may appear removed because the entry that added it was truncated. That is impossible once it
         # has applied the entry. A node removed before applying it keeps waiting, as no leader will send it.
-        return all(_is_out(shard) for shard in self._awaited()) or _was_in(shards[METADATA_SHARD])
+        return all(_removal_is_committed(shard) for shard in self._awaited()) or _join_is_applied(
+            shards[METADATA_SHARD]
+        )
 
     def _held(self) -> list[Consensus]:
         """Return the shards whose configurations are current: the metadata shard and those with a local replica."""
@@ -285,9 +287,9 @@ class HostMembers:
         self._woken = False
         if self._stopped or not self._shards:
             return
-        if self.is_removed and not self._said_removed:
-            self._said_removed = True
-            LOG.warning("this node was removed from the cluster, and nobody talks to it any more: stop it")
+        if self.is_removed and not self._logged_removal:
+            self._logged_removal = True
+            LOG.warning("this node was removed from the cluster and its peers ignore it: stop it")
         check_all, self._check_all = self._check_all, False
         to_check = sorted(self._shards if check_all else self._to_check)
         self._to_check.clear()
@@ -310,7 +312,7 @@ class HostMembers:
             if node in wanted or (is_settled and now_s >= until_s):
                 del self._leaving[node]
                 if node not in wanted and not self.is_removed:
-                    LOG.info("node %s is no member any more: it is not talked to from now on", node)
+                    LOG.info("disconnecting from node %s, which is no longer a member", node)
         self._linked = wanted | {node: self._linked[node] for node in self._leaving}
         self._newcomers = {
             node: until_s for node, until_s in self._newcomers.items() if node not in self._linked and now_s < until_s
@@ -324,7 +326,9 @@ class HostMembers:
 
     def _awaited(self) -> list[Consensus]:
         """Return the shards of which this node is certain to hold a replica eventually."""
-        return [shard for number, shard in self._shards.items() if self._is_everywhere or number == METADATA_SHARD]
+        return [
+            shard for number, shard in self._shards.items() if self._is_fully_replicated or number == METADATA_SHARD
+        ]
 
     def _wanted(self) -> dict[str, tuple[Member, ...]]:
         """Return the addresses of each required peer, most likely first."""
@@ -343,7 +347,7 @@ class HostMembers:
         return found
 
 
-def _is_another(greeting: Greeting, place: Place | None) -> bool:
+def _has_other_directory(greeting: Greeting, place: Place | None) -> bool:
     """Return whether the peer's data directory differs from the one to which the member is bound."""
     return place is not None and place.directory != greeting.directory and bool(place.directory and greeting.directory)
 
@@ -352,12 +356,12 @@ def _seen(shard: Consensus) -> tuple[Configuration, bool]:
     return shard.configuration, shard.is_removed
 
 
-def _was_in(shard: Consensus) -> bool:
+def _join_is_applied(shard: Consensus) -> bool:
     """Return whether the entry that added this node is applied here, so that it can no longer be truncated."""
     return 0 <= incarnation_of(shard.member) <= shard.applied_index
 
 
-def _is_out(shard: Consensus) -> bool:
+def _removal_is_committed(shard: Consensus) -> bool:
     """Return whether this node knows that its removal from the shard is committed."""
     if shard.is_removed:
         return True

@@ -7,11 +7,11 @@ import secrets
 from dataclasses import dataclass
 from functools import partial
 
-from tallymq.raftlog.apply.state_format import MORE_NODES_FORMAT, STATE_FORMAT, bring_up_to_date
+from tallymq.raftlog.apply.state_format import MORE_NODES_FORMAT, STATE_FORMAT, check_format
 from tallymq.raftlog.errors import DirectoryDamaged, LogDamaged, RaftLogError, StoreFailed, how_to_replace
 from tallymq.raftlog.maintenance.disk_space import Ballast, make_way
 from tallymq.raftlog.membership import NODES_MAX, VOTERS_MAX, decode_configuration, nodes_max
-from tallymq.raftlog.node.bootstrap import digest_of_founders
+from tallymq.raftlog.node.bootstrap import bootstrap_digest
 from tallymq.raftlog.settings import HostSettings, SettingsRefused
 from tallymq.raftlog.storage.data_directory import DataDirectory
 from tallymq.raftlog.storage.disk import Disk, RealDisk
@@ -60,10 +60,10 @@ def _remedy(settings: HostSettings) -> str:
     replace = how_to_replace(node)
     if settings.founders == (node,):
         return (
-            "If this node was always alone, put back a copy of its whole data directory; in a cluster never do that: "
+            "If this node was never in a cluster, restore a backup of its whole data directory. In a cluster, do not: "
             f"{replace}."
         )
-    return f"If that is lost or damaged, replace this node: {replace}. Never put back an old copy of it."
+    return f"If that is lost or damaged, replace this node: {replace}. Never restore it from a backup."
 
 
 def _open(settings: HostSettings) -> Opened:
@@ -87,7 +87,7 @@ def _open(settings: HostSettings) -> Opened:
             make_way(disk, ballast, START_BYTES + settings.segment_bytes // SMALL_SHARE)
         store = RocksStore(directory.state_folder, create=directory.is_new)
         has_more = directory.is_new and len(settings.founders) > VOTERS_MAX
-        bring_up_to_date(store, MORE_NODES_FORMAT if has_more else STATE_FORMAT)
+        check_format(store, MORE_NODES_FORMAT if has_more else STATE_FORMAT)
         log_settings = LogSettings(
             segment_bytes=settings.segment_bytes,
             draw_salt=lambda: secrets.randbits(64),
@@ -114,10 +114,10 @@ def check_founder_count(settings: HostSettings) -> None:
 def _too_many(settings: HostSettings) -> str:
     founders, most = len(settings.founders), nodes_max(settings.copies)
     if most > VOTERS_MAX:
-        return f"{founders} nodes are to found the cluster, and it may have {most}: name up to {most} members"
+        return f"{founders} bootstrap members are listed, but a cluster may have {most} nodes: list at most {most}"
     return (
-        f"{founders} nodes are to found the cluster, and a shard lives on {most} at most: name up to {most} members; "
-        "another node can take the place of one, with `tallymq node replace`"
+        f"{founders} bootstrap members are listed, but a shard has at most {most} voters: list at most {most}; "
+        "`tallymq node replace` can swap one for another node later"
         + (f"; or set `copies` below {VOTERS_MAX}, for up to {NODES_MAX} nodes" if founders <= NODES_MAX else "")
     )
 
@@ -158,5 +158,5 @@ def identity_of(settings: HostSettings, software_version: str, start: Start) -> 
         reached=settings.reached,
         admits=settings.admits,
         copies=settings.copies,
-        founders=digest_of_founders(settings),
+        founders=bootstrap_digest(settings),
     )

@@ -58,7 +58,7 @@ class Wished(NamedTuple):
         return self.voters | self.learners
 
 
-def wished_voters(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_MAX) -> frozenset[str]:
+def desired_voters(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_MAX) -> frozenset[str]:
     """Return the nodes that should vote in a shard: `copies` of them spread over the zones, or all if there are fewer.
 
     The metadata shard has up to five voters regardless of `copies`.
@@ -70,7 +70,7 @@ def wished_voters(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_M
     for node in sorted(nodes, key=lambda node: (node.zone, node.name)):
         zones.setdefault(node.zone, []).append(node.name)
     # Take one node from each zone in turn. Each shard starts at a different offset to balance the load.
-    rings = [_turned(names, shard // len(zones)) for names in _turned(list(zones.values()), shard)]
+    rings = [_rotated(names, shard // len(zones)) for names in _rotated(list(zones.values()), shard)]
     longest = max(map(len, rings))
     dealt = [ring[place] for place in range(longest) for ring in rings if place < len(ring)]
     return frozenset(dealt[:count])
@@ -81,27 +81,27 @@ def wished_members(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_
 
     Every node reads its own replica of the metadata shard, so all nodes that do not vote in it are learners.
     """
-    voters = wished_voters(nodes, shard, copies)
+    voters = desired_voters(nodes, shard, copies)
     return Wished(voters, frozenset(node.name for node in nodes if shard == METADATA_SHARD) - voters)
 
 
-def _turned(items: list[Item], by: int) -> list[Item]:
+def _rotated(items: list[Item], by: int) -> list[Item]:
     cut = by % len(items)
     return items[cut:] + items[:cut]
 
 
-def is_as_wished(configuration: Configuration, wished: Wished) -> bool:
+def is_as_wished(configuration: Configuration, desired: Wished) -> bool:
     """Return whether a shard has the desired voters and learners, and no learner is due to regain its vote."""
     return (
-        {place.node for place in configuration.voters} == wished.voters
-        and {place.node for place in configuration.learners} == wished.learners
+        {place.node for place in configuration.voters} == desired.voters
+        and {place.node for place in configuration.learners} == desired.learners
         and not any(place.returning for place in configuration.learners)
     )
 
 
-def wished_for_now(
+def interim_voters(
     configuration: Configuration,
-    wished: frozenset[str],
+    desired: frozenset[str],
     staying: Collection[str],
     ready: Collection[str],
     awaited: Collection[str] = (),
@@ -114,12 +114,12 @@ def wished_for_now(
     node that is not yet desired has still to join, for example after losing its disk.
     """
     voters = {place.node for place in configuration.voters}
-    has_all = wished <= voters and wished.issuperset(awaited)
-    if has_all or (len(voters) >= VOTERS_MAX and not wished.isdisjoint(ready)):
-        return wished
+    has_all = desired <= voters and desired.issuperset(awaited)
+    if has_all or (len(voters) >= VOTERS_MAX and not desired.isdisjoint(ready)):
+        return desired
     returning = {place.node for place in configuration.learners if place.returning}
     kept = voters | returning if len(voters) < VOTERS_MAX else voters
-    return wished | kept & set(staying)
+    return desired | kept & set(staying)
 
 
 def successors(led: Mapping[int, Collection[str]], leading: Mapping[str, int]) -> dict[int, str]:
@@ -140,7 +140,7 @@ def successors(led: Mapping[int, Collection[str]], leading: Mapping[str, int]) -
 def next_change(
     configuration: Configuration,
     places: Mapping[str, Member],
-    wished: Wished,
+    desired: Wished,
     leader: str,
     has_caught_up: Callable[[str], bool],
     reachable: Collection[str],
@@ -165,7 +165,7 @@ def next_change(
         full: Nodes with full disks, whose replicas are removed first.
         zones: Each node's zone, if zones are used.
     """
-    if not wished.voters:
+    if not desired.voters:
         return None
     reachable = frozenset(reachable) | {leader}
     learners = [place.node for place in configuration.learners]
@@ -175,32 +175,32 @@ def next_change(
         for place in configuration.voters
         if place.node == leader or (place.node in reachable and has_caught_up(place.node))
     )
-    for_now = Wished(wished_for_now(configuration, wished.voters, places, ready, awaited), wished.learners)
-    now = _Now(configuration, for_now, leader, reachable, ready)
-    # `relieve` needs the final target: the interim one still includes the replicas to be removed.
+    for_now = Wished(interim_voters(configuration, desired.voters, places, ready, awaited), desired.learners)
+    now = _Planner(configuration, for_now, leader, reachable, ready)
+    # `remove_surplus` needs the final target: the interim one still includes the replicas to be removed.
     return (
         now.drop_learner()
         or now.add_learner(places)
         or now.promote()
-        or replace(now, wished=wished).relieve(sound, places, full, zones or {})
+        or replace(now, desired=desired).remove_surplus(sound, places, full, zones or {})
         or now.remove(frozenset(awaited))
         or now.release()
     )
 
 
 @dataclass(frozen=True, slots=True)
-class _Now:
+class _Planner:
     """A shard's current and target members. `ready` holds the learners that could be promoted now."""
 
     configuration: Configuration
-    wished: Wished
+    desired: Wished
     leader: str
     reachable: frozenset[str]
     ready: frozenset[str]
 
     def drop_learner(self) -> Change | None:
         """Remove a learner that is no longer desired. This does not affect the quorum."""
-        found = [place for place in self.configuration.learners if place.node not in self.wished.nodes]
+        found = [place for place in self.configuration.learners if place.node not in self.desired.nodes]
         return Remove(found[0].member) if found else None
 
     def add_learner(self, places: Mapping[str, Member]) -> Change | None:
@@ -208,7 +208,7 @@ class _Now:
         if len(self.configuration.learners) >= LEARNERS_MAX:
             return None
         members = {place.node for place in self.configuration.places}
-        for name in sorted((self.wished.nodes - members) & self.reachable & places.keys()):
+        for name in sorted((self.desired.nodes - members) & self.reachable & places.keys()):
             return AddLearner(name, places[name].host, places[name].port)
         return None
 
@@ -218,11 +218,11 @@ class _Now:
         if len(voters) >= VOTERS_MAX:
             return None
         for place in self.configuration.learners:
-            if place.node in self.wished.voters & self.ready and self._has_majority((*voters, place)):
+            if place.node in self.desired.voters & self.ready and self._has_majority((*voters, place)):
                 return Promote(place.member)
         return None
 
-    def relieve(
+    def remove_surplus(
         self, sound: frozenset[str], staying: Collection[str], full: Collection[str], zones: Mapping[str, str]
     ) -> Change | None:
         """Remove an unwanted replica if enough other voters are `sound` (reachable and caught up).
@@ -231,11 +231,13 @@ class _Now:
         """
 
         def is_enough(left: frozenset[str]) -> bool:
-            apart = len({zones.get(node) for node in left}) >= len({zones.get(node) for node in self.wished.voters})
-            return apart and len(left) >= max(len(self.wished.voters), COPIES_MIN)
+            apart = len({zones.get(node) for node in left}) >= len({zones.get(node) for node in self.desired.voters})
+            return apart and len(left) >= max(len(self.desired.voters), COPIES_MIN)
 
         counting = [*self.configuration.voters, *(place for place in self.configuration.learners if place.returning)]
-        spare = [place for place in counting if place.node not in self.wished.nodes and is_enough(sound - {place.node})]
+        spare = [
+            place for place in counting if place.node not in self.desired.nodes and is_enough(sound - {place.node})
+        ]
 
         def rank(place: Place) -> tuple[bool, bool, bool]:
             return place.node in sound, place.node in staying, place.node not in full
@@ -246,18 +248,18 @@ class _Now:
     def remove(self, awaited: frozenset[str]) -> Change | None:
         """Remove or demote an unwanted voter, once no new voter is pending or to free a seat for a ready learner."""
         voters = self.configuration.voters
-        coming = (self.wished.voters - {place.node for place in voters}) & (self.reachable | awaited)
-        is_full = len(voters) >= VOTERS_MAX and bool(self.wished.voters & self.ready)
+        coming = (self.desired.voters - {place.node for place in voters}) & (self.reachable | awaited)
+        is_full = len(voters) >= VOTERS_MAX and bool(self.desired.voters & self.ready)
         if coming and not is_full:
             # A node that lost its disk has no data to keep, and can rejoin only after every shard drops its old ID.
-            lost = awaited - self.wished.voters - self.reachable
+            lost = awaited - self.desired.voters - self.reachable
             return self._removal([place for place in voters if place.node in lost])
-        return self._removal([place for place in voters if place.node not in self.wished.voters])
+        return self._removal([place for place in voters if place.node not in self.desired.voters])
 
     def release(self) -> Change | None:
         """Make a returning learner a permanent one if it is no longer a desired voter."""
         returning = [place for place in self.configuration.learners if place.returning]
-        found = [place for place in returning if place.node not in self.wished.voters]
+        found = [place for place in returning if place.node not in self.desired.voters]
         return Demote(found[0].member) if found else None
 
     def _removal(self, candidates: list[Place]) -> Change | None:
@@ -265,7 +267,7 @@ class _Now:
         for place in sorted(candidates, key=lambda place: (place.node == self.leader, place.node in self.reachable)):
             left = tuple(other for other in voters if other != place)
             if left and self._has_majority(left):
-                return Demote(place.member) if place.node in self.wished.nodes else Remove(place.member)
+                return Demote(place.member) if place.node in self.desired.nodes else Remove(place.member)
         return None
 
     def _has_majority(self, voters: tuple[Place, ...]) -> bool:

@@ -25,7 +25,7 @@ class Answer(asyncio.Future[Result]):
         try:
             self.at_once(self)
         except Exception as error:  # noqa: BLE001 - one faulty callback must not block the other results
-            self.get_loop().call_exception_handler({"message": "an answer was not taken", "exception": error})
+            self.get_loop().call_exception_handler({"message": "a proposal callback failed", "exception": error})
 
     def set_exception(self, exception: type | BaseException) -> None:
         """Set the exception and schedule `at_once`.

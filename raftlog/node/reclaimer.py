@@ -25,7 +25,7 @@ REST_SHARE = 10
 """
 REST_S_MAX = 3_600.0
 """Maximum pause. A stalled store can stretch a pass to days."""
-DOUBT_S = 3_600.0
+RECHECK_DAMAGE_S = 3_600.0
 """Interval at which a damaged body is read again."""
 ROUND_S = 0.005
 """Initial polling interval while a group commit with compacted data is in flight."""
@@ -41,7 +41,7 @@ followers.
 """
 
 
-class HostReclaiming:
+class Reclaimer:
     """Runs reclamation for one node. `wake` triggers a group commit and `fail` stops the node."""
 
     def __init__(
@@ -64,7 +64,7 @@ class HostReclaiming:
         self._prefix_floor: Callable[[int, bool], int] = lambda shard, is_short: 0
         self._flushed = asyncio.Event()
         self._took_s = 0.0
-        self._doubt_due_s = 0.0
+        self._recheck_due_s = 0.0
         self._base_round = 0
         self._reclaiming = Reclaiming(log, store, replicas, settings.carry_share_percent / 100, self._drop_prefix)
         self._short_bytes = max(total_bytes(settings.data_directory) // SHORT_DISK_PART, 2 * settings.free_bytes_min)
@@ -129,10 +129,10 @@ class HostReclaiming:
                 await self._flushed.wait()
                 await self._rest()
                 self._flushed.clear()
-                await self._give_back()
+                await self._reclaim()
         except Exception as error:
             if not isinstance(error, RaftLogError):
-                LOG.exception("giving room back broke")
+                LOG.exception("log reclamation failed")
             self._fail(str(error) or type(error).__name__)
 
     async def _rest(self) -> None:
@@ -146,15 +146,15 @@ class HostReclaiming:
         """Return the length of the pause before the next pass."""
         return REST_S if self._is_full else min(max(REST_S, REST_SHARE * self._took_s), REST_S_MAX)
 
-    async def _give_back(self) -> None:
+    async def _reclaim(self) -> None:
         """Run passes until one makes no progress. Under steady load that may never happen."""
         loop = asyncio.get_running_loop()
         while True:
             self._base_round, released = 0, self._log.flushes.released
             self._reclaiming.kept_bytes = self._settings.log_kept_bytes if self._has_followers() else 0
             begun = loop.time()
-            if begun >= self._doubt_due_s:
-                self._doubt_due_s = begun + DOUBT_S
+            if begun >= self._recheck_due_s:
+                self._recheck_due_s = begun + RECHECK_DAMAGE_S
                 self._reclaiming.doubt_damage()
             await self._pass()
             self._took_s = loop.time() - begun

@@ -21,12 +21,12 @@ LOG = logging.getLogger(__name__)
 DUTY = 20
 """Pauses as a multiple of the work between them, which keeps scrubbing under 5% of the loop's time."""
 PAUSE_S_MIN = 0.001
-LOOK_S_MAX = 60.0
+SLEEP_S_MAX = 60.0
 """Longest single sleep between passes, because the wall clock may jump."""
-ASKING_S = 0.05
+REPAIR_POLL_S = 0.05
 
 
-class HostScrubbing:
+class Scrubber:
     """Runs scrubbing for one node. `fail` stops the node."""
 
     def __init__(
@@ -71,7 +71,7 @@ class HostScrubbing:
                 await self._pass()
         except Exception as error:
             if not isinstance(error, RaftLogError):
-                LOG.exception("the scrub of the log broke")
+                LOG.exception("log scrubbing failed")
             self._fail(str(error) or type(error).__name__)
 
     async def _rest(self) -> None:
@@ -80,7 +80,7 @@ class HostScrubbing:
             wait_s = self._wait_s()
             if wait_s <= 0:
                 return
-            await asyncio.sleep(min(wait_s, LOOK_S_MAX))
+            await asyncio.sleep(min(wait_s, SLEEP_S_MAX))
 
     def _wait_s(self) -> float:
         # Never wait longer than the interval, even if the clock has jumped.
@@ -100,22 +100,22 @@ class HostScrubbing:
                     await self._worker.call(partial(work.run, self._disk))
                 except OSError as error:
                     # The error does not show that the data is damaged. The next pass checks it again.
-                    LOG.warning("some of the log could not be looked at: %s", error)
+                    LOG.warning("part of the log could not be scrubbed: %s", error)
                     work.damaged.clear()
                 begun = loop.time()
                 damaged = self._scrubbing.done(work)
                 took_s += loop.time() - begun
-                await self._have_repaired(damaged)
+                await self._repair(damaged)
             await asyncio.sleep(max(PAUSE_S_MIN, DUTY * took_s, work.read_bytes / self._rate))
         self._scrubbing.finish(int(time.time() * 1000))
         self.passes += 1
 
-    async def _have_repaired(self, damaged: list[Item]) -> None:
+    async def _repair(self, damaged: list[Item]) -> None:
         """Request repairs and wait for them, so that the bounded repair queue does not overflow."""
         for item in damaged:
             LOG.warning("the scrub found entry %d of shard %d damaged", item.index, item.shard)
             self._snapshots.unreadable(item.shard, item.index)
         asking = {item.shard for item in damaged}
         while asking:
-            await asyncio.sleep(ASKING_S)
+            await asyncio.sleep(REPAIR_POLL_S)
             asking = {shard for shard in asking if self._snapshots.is_repairing(shard)}

@@ -21,18 +21,16 @@ from tallymq.raftlog.errors import (
     Overloaded,
     RaftLogError,
     ShardStopped,
+    Taken,
 )
-from tallymq.raftlog.membership import AddLearner, Change, Configuration, Refusal, node_of
-from tallymq.raftlog.node.admission import is_taken
-from tallymq.raftlog.node.config_changes import MemberChanges
-from tallymq.raftlog.node.leader_hints import ToldLeader
+from tallymq.raftlog.membership import DIRECTORY_BYTES, AddLearner, Bind, Change, Configuration, Refusal, node_of
 from tallymq.raftlog.node.proposal_future import Answer
-from tallymq.raftlog.raft.consensus import Consensus, ProposalKind, ProposalOutcome, ReadKind
+from tallymq.raftlog.raft.consensus import Consensus, Done, ProposalKind, ProposalOutcome, ReadKind
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.settings import METADATA_SHARD, PAYLOAD_BYTES_MAX
 from tallymq.raftlog.transport.codec import encode_entry
 from tallymq.raftlog.wal.log import NodeLog
-from tallymq.txn.model.commands import Acknowledge, Command, Decide, Lease, Prepare, Publish
+from tallymq.txn.model.commands import Command
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Batch, Reference, View
 from tallymq.txn.queries.apply_cost import effort
@@ -40,8 +38,6 @@ from tallymq.txn.queries.apply_cost import effort
 ROUND_BYTES_MAX = 4 * 1024 * 1024
 """Limit on what one shard appends per group commit: enough to keep a disk busy without monopolizing the loop."""
 OK = "ok"
-OF_PLAIN_MESSAGES = frozenset({Publish, Prepare, Decide, Lease, Acknowledge})
-"""By exact type. Followers of the metadata shard may wait for these commands, and for no others."""
 
 Caller = asyncio.Future[Result]
 
@@ -64,6 +60,84 @@ class ShardOwner(Protocol):
 
     def configured(self, shard: int) -> None:
         """Note that the shard's configuration may have changed."""
+
+
+class ToldLeader:
+    """The announced leader of a shard that has no replica on this node, which therefore receives no heartbeats.
+
+    An announcement holds until one for the same or a later term arrives, or the leader disconnects.
+    """
+
+    def __init__(self) -> None:
+        self.leader = ""
+        """The node that last announced its leadership; "" if unknown."""
+        self.term = 0
+
+    def leads(self, node: str, term: int) -> None:
+        """Record that `node` leads in `term`. Announcements for earlier terms are ignored."""
+        if term >= self.term:
+            self.leader, self.term = node, term
+
+    def gone(self, node: str) -> None:
+        """Forget a disconnected leader and its term. It announces itself again when it reconnects."""
+        if self.leader == node:
+            self.leader, self.term = "", 0
+
+
+class MemberChanges:
+    """Submits one shard's membership changes, and binds its members to their data directories.
+
+    Bootstrap members come from settings, which do not identify a disk. The leader binds each one to the directory it
+    reports once it is connected, except during a leadership transfer. Changes requested while a bind is in flight are
+    queued rather than rejected, because their callers do not know about the bind.
+
+    `ended` is called on the loop when a change finishes, and `wake` when there is one to write.
+    """
+
+    def __init__(self, consensus: Consensus, ended: Callable[[], None], wake: Callable[[], None]) -> None:
+        self._consensus = consensus
+        self._ended = ended
+        self._wake = wake
+        self._waiting: list[tuple[Change, Done]] | None = None
+
+    def ask(self, change: Change, done: Done) -> None:
+        """Request a membership change. `done` is called as for `Consensus.propose_configuration`."""
+        if self._waiting is not None:
+            self._waiting.append((change, done))
+        else:
+            self._consensus.propose_configuration(change, partial(self._asked, done))
+            self._wake()
+
+    def maybe_bind(self, directory_of: Callable[[str], bytes]) -> None:
+        """Bind the unbound members whose directory is known. `directory_of(node)` returns b"" if it is not."""
+        consensus = self._consensus
+        is_settled = consensus.configuration_index <= consensus.applied_index
+        if self._waiting is not None or not is_settled or not consensus.is_ready or consensus.is_transferring:
+            return
+        unbound = [place for place in consensus.configuration.places if not place.directory]
+        shown = {place.member: directory_of(place.node) for place in unbound}
+        # One malformed directory ID would get the whole entry rejected.
+        found = {member: directory for member, directory in shown.items() if len(directory) == DIRECTORY_BYTES}
+        if found:
+            self._waiting = []
+            consensus.propose_configuration(Bind(found), self._bound)
+            self._wake()
+
+    def _asked(self, done: Done, outcome: ProposalOutcome) -> None:
+        done(outcome)
+        self._ended()
+
+    def _bound(self, outcome: ProposalOutcome) -> None:
+        # Submit the queued changes in the next loop iteration, to avoid re-entering Raft.
+        asyncio.get_running_loop().call_soon(self._go_on, outcome.kind is ProposalKind.APPLIED)
+
+    def _go_on(self, is_bound: bool) -> None:
+        waiting, self._waiting = self._waiting or [], None
+        for change, done in waiting:
+            self.ask(change, done)
+        if is_bound:
+            # Only on success: a rejected bind would be retried at once and rejected again.
+            self._ended()
 
 
 class ShardHandle:
@@ -202,12 +276,12 @@ class ShardHandle:
             ValueError: The bodies do not match the batches, or the command is too large.
         """
         refusal = self._refusal()
-        if refusal is not None and not (isinstance(refusal, DiskFull) and is_taken(command, refusal.taken)):
+        if refusal is not None and not (isinstance(refusal, DiskFull) and is_admitted(command, refusal.taken)):
             raise refusal
         size = _checked_bytes(command, bodies)
         # Check this first: estimating the apply cost reads the state, which is wasted on a rejected proposal.
-        if not self._proposals.has_room(size):
-            raise Overloaded(f"{self._proposals.held_bytes} bytes wait to be stored in shard {self.number}")
+        if not self._proposals.has_capacity(size):
+            raise Overloaded(f"{self._proposals.held_bytes} bytes are waiting to be stored in shard {self.number}")
         caller = Answer()
         self._proposals.add(command, bodies, caller, size, effort(self.view, command, self.applied_index))
         self._owner.proposed(self.number)
@@ -233,7 +307,7 @@ class ShardHandle:
         if kind is ReadKind.READY:
             caller.set_result(None)
         elif kind is ReadKind.OVERLOADED:
-            caller.set_exception(Overloaded(f"too many reads wait in shard {self.number}"))
+            caller.set_exception(Overloaded(f"too many reads are waiting in shard {self.number}"))
         else:
             caller.set_exception(self._not_here())
 
@@ -355,7 +429,7 @@ class ShardHandle:
         self._entries += 1
         self._appended[self._entries] = taken
         # Every node reads topics, groups and nodes from its own metadata replica, so such changes are never deferred.
-        may_wait = self.number != METADATA_SHARD or all(type(each.command) in OF_PLAIN_MESSAGES for each in taken)
+        may_wait = self.number != METADATA_SHARD or all(each.command.may_defer_replication for each in taken)
         self._consensus.propose((payload,), partial(self._answer, self._entries), may_wait=may_wait)
 
     def _encode(self, proposals: list[Proposal[Caller]]) -> bytes:
@@ -364,7 +438,7 @@ class ShardHandle:
         payload = b"".join(encode_entry(self._stamps.next_ms(), joined))
         if len(payload) > PAYLOAD_BYTES_MAX:
             # An entry larger than a peer frame could never be replicated and would block all later entries.
-            raise ValueError(f"it takes {len(payload)} bytes of an entry, which may have {PAYLOAD_BYTES_MAX}")
+            raise ValueError(f"its entry would have {len(payload)} bytes; the limit is {PAYLOAD_BYTES_MAX}")
         return payload
 
     def _answer(self, entry: int, outcome: ProposalOutcome) -> None:
@@ -385,8 +459,13 @@ class ShardHandle:
         if kind is ProposalKind.NOT_LEADER:
             return NotLeader(self.leader)
         if kind is ProposalKind.OVERLOADED:
-            return Overloaded(f"too much of shard {self.number} is appended and not yet applied")
+            return Overloaded(f"shard {self.number} has too many unapplied entries")
         return OutcomeUnknown(f"shard {self.number} lost its leader while this was being stored")
+
+
+def is_admitted(command: Command, taken: Taken) -> bool:
+    """Return whether a node that is low on disk space still accepts `command`."""
+    return not command.adds_data if taken is Taken.KNOWN else taken is Taken.FREEING and command.frees_space
 
 
 def _fail(caller: Caller, error: Exception) -> None:
@@ -397,8 +476,8 @@ def _fail(caller: Caller, error: Exception) -> None:
 def _checked_bytes(command: Command, bodies: Sequence[Body]) -> int:
     batches: Sequence[Batch] = getattr(command, "batches", ())
     if [batch.length for batch in batches] != [len(body) for body in bodies]:
-        raise ValueError("bodies are not those of the command's batches")
+        raise ValueError("the bodies do not match the command's batches")
     size = proposal_bytes(command, bodies)
     if size > PAYLOAD_BYTES_MAX:
-        raise ValueError(f"a command with its bodies may have {PAYLOAD_BYTES_MAX} bytes")
+        raise ValueError(f"a command with its bodies may have at most {PAYLOAD_BYTES_MAX} bytes")
     return size

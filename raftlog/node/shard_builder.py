@@ -95,14 +95,16 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def make_shards(settings: HostSettings, opened: Opened, host: ShardHost, may_found: Callable[[], bool]) -> list[Shard]:
+def make_shards(
+    settings: HostSettings, opened: Opened, host: ShardHost, may_bootstrap: Callable[[], bool]
+) -> list[Shard]:
     """Build all of the node's shards from their recovered logs and applied states."""
     gaps = Gaps()
-    return [_make_shard(number, settings, opened, host, may_found, gaps) for number in range(settings.shard_count)]
+    return [_make_shard(number, settings, opened, host, may_bootstrap, gaps) for number in range(settings.shard_count)]
 
 
 def _make_shard(
-    number: int, settings: HostSettings, opened: Opened, host: ShardHost, may_found: Callable[[], bool], gaps: Gaps
+    number: int, settings: HostSettings, opened: Opened, host: ShardHost, may_bootstrap: Callable[[], bool], gaps: Gaps
 ) -> Shard:
     generation = opened.log.shard_state(number).generation
     notices = partial(host.notices, number)
@@ -137,7 +139,7 @@ def _make_shard(
         may_apply=replica.may_apply,
         # Entries accepted while the log is full would grow the open batch, which must fit on disk all at once.
         may_append=lambda: not opened.log.is_full and opened.log.tail_bytes < tail_bytes_max,
-        may_bootstrap=may_found,
+        may_bootstrap=may_bootstrap,
         clock_ms=wall_ms,
         on_behind=partial(host.behind, number),
         on_damaged=partial(host.damaged, number),

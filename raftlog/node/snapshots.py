@@ -33,9 +33,9 @@ TURN_S_MAX = 0.002
 """No new slice of work starts after this long. One slice takes up to 3 ms."""
 PAUSE_S_MAX = 0.005
 IDLE_S_MAX = 60.0
-SAID_AGAIN_MS = 3_600_000
+WARN_AGAIN_MS = 3_600_000
 """Minimum interval between warnings about one unreadable entry, whose repair may be retried indefinitely."""
-SAID_MAX = 1_024
+WARNED_MAX = 1_024
 
 
 class SnapshotHost(Protocol):
@@ -59,7 +59,7 @@ class SnapshotHost(Protocol):
         """Report that a shard's state has changed."""
 
 
-class Carrier(Protocol):
+class SnapshotLinks(Protocol):
     """The part of `Links` that snapshots use."""
 
     def send(self, peer: str, shard: int, payload: Sequence[Bytes], urgent: bool, kind: int) -> bool:
@@ -74,13 +74,13 @@ class HostSnapshots:
         settings: HostSettings,
         opened: Opened,
         shards: Sequence[Shard],
-        links: Carrier,
+        links: SnapshotLinks,
         flushes: Flushes,
         host: SnapshotHost,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._links = links
-        self._is_everywhere = settings.is_everywhere
+        self._is_fully_replicated = settings.is_everywhere
         self._host = host
         self._intake = Intake(
             self._taken,
@@ -94,7 +94,7 @@ class HostSnapshots:
         self._waiting: list[int] = []
         self._turns = 0
         # When each unreadable entry was last logged, by (shard, index).
-        self._said_ms: dict[tuple[int, int], int] = {}
+        self._warned_ms: dict[tuple[int, int], int] = {}
         wanted = SnapshotSettings(bytes_per_s=settings.snapshot_bytes_per_second)
         rate, slots = Rate(wanted.bytes_per_s, now_ms()), Slots(wanted.sends_max)
         self.shards = {
@@ -119,7 +119,7 @@ class HostSnapshots:
             installed=partial(self._installed, number),
             peers=lambda: sorted(shard.consensus.configuration.names - {shard.consensus.member}),
             intake=self._intake,
-            is_removable=not self._is_everywhere and number != METADATA_SHARD,
+            is_removable=not self._is_fully_replicated and number != METADATA_SHARD,
         )
 
     def _taken(self) -> Taken | None:
@@ -190,17 +190,17 @@ class HostSnapshots:
         self._do(lambda snapshots: snapshots.received(member, envelope), envelope.shard)
 
     def _damaged(self, shard: int, reference: Reference) -> None:
-        LOG.warning("entry %d of shard %d is damaged here; the other nodes are asked for it", reference.index, shard)
+        LOG.warning("entry %d of shard %d is damaged here; requesting it from peers", reference.index, shard)
         self._do(lambda snapshots: snapshots.damaged(reference), shard)
 
     def unreadable(self, shard: int, index: int) -> None:
         """Request repair of an applied entry that cannot be read locally."""
-        said_ms, now = self._said_ms.get((shard, index)), now_ms()
-        if said_ms is None or now - said_ms >= SAID_AGAIN_MS:
-            if len(self._said_ms) >= SAID_MAX:
-                self._said_ms.clear()
-            self._said_ms[shard, index] = now
-            LOG.warning("entry %d of shard %d cannot be read here; the other nodes are asked for it", index, shard)
+        warned_ms, now = self._warned_ms.get((shard, index)), now_ms()
+        if warned_ms is None or now - warned_ms >= WARN_AGAIN_MS:
+            if len(self._warned_ms) >= WARNED_MAX:
+                self._warned_ms.clear()
+            self._warned_ms[shard, index] = now
+            LOG.warning("entry %d of shard %d cannot be read here; requesting it from peers", index, shard)
         self._do(lambda snapshots: snapshots.unreadable(index), shard)
 
     def synced(self) -> None:
@@ -222,7 +222,7 @@ class HostSnapshots:
             for number in numbers:
                 action(self.shards[number])
         except Exception as error:
-            LOG.exception("snapshots of this node broke")
+            LOG.exception("snapshot processing failed")
             self._stopped = True
             self._host.fail(f"a snapshot could not be taken or sent: {error}")
             return

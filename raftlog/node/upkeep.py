@@ -17,10 +17,10 @@ from tallymq.raftlog.wal.log import NodeLog
 
 LOG = logging.getLogger(__name__)
 
-LOOK_S = 1.0
+POLL_S = 1.0
 KEPT_SHARE = 4
 """Multiples of `flush_log_bytes` that may follow an unapplied entry before it is rewritten at the end of the log."""
-ROOM_SHARE = 8
+FREE_SPACE_SHARE = 8
 """Rewriting such entries may use at most 1/N of the free space."""
 
 
@@ -65,7 +65,7 @@ class Upkeep:
         self.on_flushed: Callable[[], None] = lambda: None
         self.flushes = 0
 
-    def maybe_poke(self) -> None:
+    def maybe_flush(self) -> None:
         """Schedule a flush if enough has been logged. Called after every group commit, so it must be cheap."""
         if self._is_much_logged():
             self._wanted.set()
@@ -91,14 +91,14 @@ class Upkeep:
                 if self._is_due():
                     await self._try_flush()
                 try:
-                    async with asyncio.timeout(LOOK_S):
+                    async with asyncio.timeout(POLL_S):
                         await self._wanted.wait()
                 except TimeoutError:
                     continue
         except Exception as error:
             # Without flushes, recovery time would grow without bound, so stop the node.
-            LOG.exception("upkeep of the store failed")
-            self._on_failed(f"the store cannot be kept: {error}")
+            LOG.exception("store maintenance failed")
+            self._on_failed(f"store maintenance failed: {error}")
 
     def log_full(self) -> None:
         """Release the ballast, because the log had no space for a group commit."""
@@ -123,11 +123,11 @@ class Upkeep:
         settings = self._settings
         is_short = self._free_bytes < settings.free_bytes_min
         logged_bytes = settings.segment_bytes if is_short else KEPT_SHARE * settings.flush_log_bytes
-        stuck = self._log.repeat_waiting(logged_bytes, self._free_bytes // ROOM_SHARE)
+        stuck = self._log.repeat_waiting(logged_bytes, self._free_bytes // FREE_SPACE_SHARE)
         self._has_repeated = self._log.scan_start.is_repeating
         if stuck - self._stuck:
             LOG.warning(
-                "the log gives nothing back for now: too much waits for a majority, or cannot be read, in shards %s",
+                "log space cannot be reclaimed yet: shards %s have too many uncommitted entries, or unreadable ones",
                 sorted(stuck),
             )
         self._stuck = stuck
@@ -156,7 +156,7 @@ class Upkeep:
         self._completed = begun
         names = self._log.flushes.detach()
         if names:
-            LOG.info("%d files of the log are given back", len(names))
+            LOG.info("deleting %d log segments", len(names))
             await self._worker.call(partial(self._log.flushes.remove, names))
         self._store_full = False
         self._flushed_at = asyncio.get_running_loop().time()

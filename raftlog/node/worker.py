@@ -30,7 +30,7 @@ class Worker:
     def start(self, work: Callable[[], object], done: Done) -> None:
         """Run `work` in the thread, then call `done` on the loop with its exception or None."""
         if self._given >= WAITING_MAX:
-            raise RuntimeError(f"{WAITING_MAX} pieces of work are waiting already")
+            raise RuntimeError(f"{WAITING_MAX} jobs are already pending")
         self._given += 1
         self._work.put((work, done))
 

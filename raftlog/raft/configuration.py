@@ -97,7 +97,7 @@ class ConfigurationHistory:
         places = [place for place in found if place is not None]
         # An earlier entry may list the same member without its directory.
         former = {place.member for place in places if not self._is_of_this_disk(place)}
-        return next((p.member for p in places if p.memory == storage_id and p.member not in former), "")
+        return next((p.member for p in places if p.storage_id == storage_id and p.member not in former), "")
 
     def _is_of_this_disk(self, place: Place) -> bool:
         if self._bootstrap.voters:
@@ -118,14 +118,14 @@ class ConfigurationHistory:
         """Return whether any applied configuration lists `node` with this storage ID, even if a later one does not."""
         first = self.at(applied_index).index
         places = (entry.configuration.place_on(node) for entry in self._entries if entry.index <= first)
-        return any(place is not None and place.memory == storage_id for place in places)
+        return any(place is not None and place.storage_id == storage_id for place in places)
 
     def address_of(self, member: str) -> str:
         """Return the address (member ID and storage ID) of a current or former member."""
         known = self._addresses.get(member)
         if known is None:
             found = (entry.configuration.place(member) for entry in reversed(self._entries))
-            known = next((address(member, place.memory) for place in found if place is not None), member)
+            known = next((address(member, place.storage_id) for place in found if place is not None), member)
             # Messages to non-members are rare, and their IDs must not grow the cache without bound.
             if len(self._addresses) < ADDRESSES_MAX:
                 self._addresses[member] = known

@@ -820,7 +820,7 @@ class Raft(SyncObjAdapter):
         place = self.history.latest.place_on(node_of(peer))
         if place is None:
             self.removals.confirm_and_notify(node_of(peer), storage_id)
-        elif place.member != self.member and place.memory != storage_id:
+        elif place.member != self.member and place.storage_id != storage_id:
             # If the change is rejected now, the peer's next request retries it.
             self.propose_configuration(Renew(place.member, storage_id), lambda outcome: None)
 

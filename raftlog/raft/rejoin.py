@@ -68,7 +68,7 @@ class Rejoin:
         if place is None:
             # Either the node was removed, or the entry that added it was lost.
             return not self._is_lost_state_released
-        return place.memory != self._journal.storage_id
+        return place.storage_id != self._journal.storage_id
 
     def is_rebuilding(self) -> bool:
         """Return whether this replica lost state and has not yet regained its former place."""

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
-Guest = TypeVar("Guest")
+Pending = TypeVar("Pending")
 
 LOG = logging.getLogger(__name__)
 
@@ -25,7 +25,7 @@ RETRY_S = 1.0
 """Pause after `accept` fails, typically because the process is out of file descriptors."""
 
 
-def first_of_busiest(addresses: Mapping[Guest, str]) -> Guest:
+def first_of_busiest(addresses: Mapping[Pending, str]) -> Pending:
     """Return the connection to evict: the oldest from the host with the most. `addresses` is ordered oldest first."""
     hosts = Counter(_host(address) for address in addresses.values())
     busiest = max(hosts, key=hosts.__getitem__)
@@ -95,7 +95,7 @@ class Acceptor:
             except ConnectionAbortedError:
                 continue
             except OSError as error:
-                LOG.warning("no connection can be accepted for now: %s", error)
+                LOG.warning("cannot accept connections at the moment: %s", error)
                 await asyncio.sleep(RETRY_S)
                 continue
             task = loop.create_task(self._greet(connection, address_text(address)))

@@ -77,9 +77,9 @@ class Addressed(NamedTuple):
 
 def encode_message(shard: int, message: Message, from_member: str = "", to_member: str = "") -> list[Payload]:
     """Return the buffers of one frame: the length-prefixed header, then each entry's payload."""
-    member, memory = member_and_memory(to_member)
+    member, storage_id = member_and_memory(to_member)
     header = raft_pb2.Message(
-        format_version=FORMAT_VERSION, shard=shard, from_member=from_member, to_member=member, to_memory=memory
+        format_version=FORMAT_VERSION, shard=shard, from_member=from_member, to_member=member, to_memory=storage_id
     )
     payloads: list[Payload] = []
     if type(message) is AppendEntries:
@@ -124,11 +124,6 @@ def encode_message(shard: int, message: Message, from_member: str = "", to_membe
     return [LENGTH.pack(len(packed)) + packed, *payloads]
 
 
-def decode_message(frame: Payload) -> tuple[int, Message]:
-    """Return (shard, message) of one frame; payloads are views of `frame`. Raises DecodeError."""
-    return decode_addressed(frame)[:2]
-
-
 def decode_addressed(frame: Payload) -> Addressed:
     """Decode a frame. Entry payloads are views of `frame`. Raises DecodeError."""
     whole = memoryview(frame)
@@ -136,10 +131,10 @@ def decode_addressed(frame: Payload) -> Addressed:
         raise DecodeError(f"frame of {len(whole)} bytes, more than {FRAME_BYTES_MAX}")
     header, rest = _split(whole, raft_pb2.Message)
     if header.format_version != FORMAT_VERSION:
-        raise DecodeError(f"message format {header.format_version}, this program speaks {FORMAT_VERSION}")
+        raise DecodeError(f"message format {header.format_version}, this version supports {FORMAT_VERSION}")
     for member in (header.from_member, header.to_member):
         if member and (len(member) > MEMBER_LENGTH_MAX or incarnation_of(member) < 0):
-            raise DecodeError("a member id that is none")
+            raise DecodeError("invalid member ID")
     to_member, to_memory = header.to_member, header.to_memory
     if to_memory:
         to_member = address(to_member, to_memory) if to_member else ""
@@ -151,32 +146,32 @@ def _message(header: raft_pb2.Message, rest: memoryview) -> Message:
     if kind == "append_entries":
         return _append_entries(header.append_entries, rest)
     if len(rest):
-        raise DecodeError("bytes after a message that carries no entries")
+        raise DecodeError("trailing bytes after a message without entries")
     if kind == "append_reply":
         return _append_reply(header.append_reply)
     if kind == "request_vote":
         vote = header.request_vote
         _bounded(vote.term, vote.last_index, vote.last_term)
         if not vote.last_term <= vote.term or vote.term == 0:
-            raise DecodeError("a vote is asked for in a term below the log's")
+            raise DecodeError("vote request in term 0 or below its last log term")
         return RequestVote(vote.term, vote.last_index, vote.last_term, vote.trial)
     if kind == "vote_reply":
         reply = header.vote_reply
         _bounded(reply.term)
         return VoteReply(reply.term, reply.granted, reply.trial)
     if kind == "timeout_now":
-        _of_a_leader(header.timeout_now.term)
+        _check_leader_term(header.timeout_now.term)
         return TimeoutNow(header.timeout_now.term)
     if kind == "farewell":
-        _of_a_leader(header.farewell.term)
+        _check_leader_term(header.farewell.term)
         _bounded(header.farewell.index)
         if header.farewell.index == 0:
-            raise DecodeError("a farewell by no entry")
+            raise DecodeError("removal notice with index 0")
         return RemovalNotice(header.farewell.term, header.farewell.index)
-    raise DecodeError("a message of no known kind")
+    raise DecodeError("unknown message kind")
 
 
-def _of_a_leader(term: int) -> None:
+def _check_leader_term(term: int) -> None:
     _bounded(term)
     if term == 0:
         raise DecodeError("a leader in term 0")
@@ -185,14 +180,14 @@ def _of_a_leader(term: int) -> None:
 def _append_entries(append: raft_pb2.AppendEntries, rest: memoryview) -> AppendEntries:
     terms, lengths = list(append.entry_terms), list(append.entry_lengths)
     if len(terms) != len(lengths) or len(terms) > ENTRIES_MAX:
-        raise DecodeError("terms and lengths of the entries do not agree")
+        raise DecodeError("too many entries, or unequal numbers of terms and lengths")
     if sum(lengths) != len(rest):
-        raise DecodeError("lengths of the entries are not those of their bytes")
+        raise DecodeError("entry lengths do not match the payload size")
     _bounded(append.sequence, append.previous_index + len(terms), append.majority_index, append.term)
     last = append.previous_term
     for term in [*terms, append.term]:
         if term < last:
-            raise DecodeError("terms of the entries go back")
+            raise DecodeError("entry terms decrease")
         last = term
     if append.term == 0 or (append.previous_index == 0 and append.previous_term != 0) or 0 in terms:
         raise DecodeError("an entry or a leader in term 0")
@@ -220,7 +215,7 @@ def _append_reply(reply: raft_pb2.AppendReply) -> AppendReply:
         reply.clock_ms,
     )
     if reply.synced_index > reply.proven_index:
-        raise DecodeError("more synced than proven")
+        raise DecodeError("synced index exceeds match index")
     return AppendReply(
         reply.term,
         reply.sequence,
@@ -253,13 +248,13 @@ def _split(whole: memoryview, header_type: type[M]) -> tuple[M, memoryview]:
     try:
         return header_type.FromString(bytes(whole[LENGTH.size : end])), whole[end:]
     except ProtobufDecodeError as error:
-        raise DecodeError("header is not what it should be") from error
+        raise DecodeError("malformed header") from error
 
 
 # Entries
 
 
-class _Turn(NamedTuple):
+class _Conversion(NamedTuple):
     """Converts a field whose struct and protobuf representations differ. `at` is the field's position."""
 
     at: int
@@ -286,16 +281,16 @@ class _Plan:
         # Read all fields in one call: a call per field would dominate the cost of small commands.
         self._values_of: Callable[[Any], tuple[Any, ...]] = _getter([field.name for field in fields])
 
-    def _turn(self, at: int, name: str, kind: Any) -> _Turn | None:  # noqa: ANN401 - any annotation
+    def _turn(self, at: int, name: str, kind: Any) -> _Conversion | None:  # noqa: ANN401 - any annotation
         if self.struct is commands.Decision and name in ("commit", "roll_back"):
-            return _Turn(at, name, _bits_to_bytes, _bytes_to_bits)
+            return _Conversion(at, name, _bits_to_bytes, _bytes_to_bits)
         inner = (get_args(kind) or (kind,))[0]
         if not (isinstance(inner, type) and issubclass(inner, msgspec.Struct)):
-            return _Turn(at, name, tuple, tuple) if get_args(kind) else None
+            return _Conversion(at, name, tuple, tuple) if get_args(kind) else None
         plan = _plan(inner)
         if not get_args(kind):
-            return _Turn(at, name, plan.pack, plan.unpack)
-        return _Turn(
+            return _Conversion(at, name, plan.pack, plan.unpack)
+        return _Conversion(
             at,
             name,
             lambda values: [plan.pack(value) for value in values],
@@ -358,7 +353,7 @@ def encode_entry(stamped_ms: int, joined: Sequence[tuple[commands.Command, Seque
         packed = header.commands.add(**fields)
         own = getattr(getattr(packed, kind), "batches", ())
         if [batch.length for batch in own] != [len(body) for body in command_bodies]:
-            raise ValueError("bodies are not those of the command's batches")
+            raise ValueError("the bodies do not match the command's batches")
         batches.extend(own)
         bodies.extend(command_bodies)
     # `start` has a fixed width, so any nonzero placeholder gives the final header size. Protobuf would omit a zero.
@@ -371,7 +366,7 @@ def encode_entry(stamped_ms: int, joined: Sequence[tuple[commands.Command, Seque
     header_bytes = header.SerializeToString()
     if len(header_bytes) > HEADER_BYTES_MAX:
         # No node could decode this entry, so the shard would stop everywhere, and again after every restart.
-        raise ValueError(f"its header would have {len(header_bytes)} bytes, of at most {HEADER_BYTES_MAX}")
+        raise ValueError(f"its header would have {len(header_bytes)} bytes; the limit is {HEADER_BYTES_MAX}")
     return [LENGTH.pack(len(header_bytes)) + header_bytes, *bodies]
 
 
@@ -381,8 +376,9 @@ def decode_entry(index: int, payload: Payload) -> commands.Entry:
     header, _ = _split(whole, replicated_pb2.Entry)
     if header.format_version > FORMAT_VERSION or header.rules_version > RULES_VERSION:
         raise UnknownEntry(
-            f"entry {index} has format {header.format_version} and rules {header.rules_version}, this program knows "
-            f"{FORMAT_VERSION} and {RULES_VERSION}; install the version that the other nodes run"
+            f"entry {index} has format {header.format_version} and state machine version {header.rules_version}, "
+            f"this node supports {FORMAT_VERSION} and {RULES_VERSION}; "
+            "install the version that the other nodes run"
         )
     return commands.Entry(
         index, header.stamped_ms, tuple([_command(index, packed, len(whole)) for packed in header.commands])

@@ -26,7 +26,7 @@ from tallymq.raftlog.transport.handshake import (
     Greeting,
     HelloRefused,
     Identity,
-    TurnedDown,
+    PeerRejected,
     encode_turned_away,
     reason_of,
 )
@@ -37,8 +37,8 @@ WRITE_BYTES = 1024 * 1024
 
 
 ENDED = "the other end closed it"
-TURNED_AWAY = "it turned this node away"
-LAST_WORD_S = 1.0
+TURNED_AWAY = "it rejected this node"
+REJECTION_TIMEOUT_S = 1.0
 """Time allowed for sending a rejection frame before the connection is aborted."""
 
 
@@ -130,8 +130,8 @@ class PeerConnection(asyncio.BufferedProtocol):
             messages = [frame for frame in frames if frame.kind in KINDS_PASSED_ON]
             if len(messages) < len(frames):
                 self._take_others(frames)
-        except TurnedDown as refusal:
-            self.turn_away(refusal)
+        except PeerRejected as refusal:
+            self.reject(refusal)
             return
         except (FrameRefused, HelloRefused) as refusal:
             self.close(str(refusal))
@@ -180,7 +180,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         self.is_refused_here = True
         self._abort(reason)
 
-    def turn_away(self, refusal: TurnedDown) -> None:
+    def reject(self, refusal: PeerRejected) -> None:
         """Send the peer the reason for its rejection, then close."""
         transport = self._transport
         if transport is None:
@@ -192,7 +192,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         self._flush()
         self._gone(str(refusal))
         transport.close()
-        self._loop.call_later(LAST_WORD_S, transport.abort)
+        self._loop.call_later(REJECTION_TIMEOUT_S, transport.abort)
 
     def _abort(self, reason: str) -> None:
         transport = self._transport

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 
 from tallymq.raftlog.settings import Member
 from tallymq.raftlog.transport.connection import PeerConnection
-from tallymq.raftlog.transport.failure_log import Refusals
+from tallymq.raftlog.transport.failure_log import FailureLog
 from tallymq.raftlog.transport.tls import HUNG_UP, why
 
 BACKOFF_S_MIN = 0.05
@@ -22,17 +22,17 @@ Addresses = Mapping[str, tuple[Member, ...]]
 """Each node's addresses, by node name."""
 
 
-class Dialler:
+class Dialer:
     """Dials a node's peers. `make(peer)` creates the protocol for a connection."""
 
     def __init__(
-        self, make: Callable[[str], PeerConnection], tls: ssl.SSLContext | None, hello_s: float, refusals: Refusals
+        self, make: Callable[[str], PeerConnection], tls: ssl.SSLContext | None, hello_s: float, refusals: FailureLog
     ) -> None:
         self.failed = 0
         self._make = make
         self._tls = tls
         self._hello_s = hello_s
-        self._refusals = refusals
+        self._failures = refusals
         self._addresses: Addresses = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
@@ -83,7 +83,7 @@ class Dialler:
             self.failed += 1
             is_tls = isinstance(error, ssl.SSLError | ConnectionResetError)
             reason = HUNG_UP if isinstance(error, ConnectionResetError) else why(error)
-            self._refusals.member(peer, f"{place.host}:{place.port}", reason, expected=not is_tls)
+            self._failures.member(peer, f"{place.host}:{place.port}", reason, expected=not is_tls)
             return 0.0
         await connection.lost
         return asyncio.get_running_loop().time() - connection.made_at if connection.peer else 0.0

@@ -17,23 +17,23 @@ from collections.abc import Collection
 from tallymq.raftlog.transport.handshake import Greeting, HelloRefused, OtherCopy
 
 
-class Copies:
+class DuplicateDetector:
     """Remembers the last accepted hello of each peer, in memory only."""
 
     def __init__(self) -> None:
         self._newest: dict[str, Greeting] = {}
 
     def check(self, greeting: Greeting, present: Greeting | None) -> None:
-        """Raise HelloRefused if `greeting` comes from a duplicate. `present` is the connected process's hello, if any."""
+        """Raise HelloRefused if `greeting` comes from a duplicate. `present` is the connected process's hello."""
         newest = self._newest.get(greeting.node)
         # The oldest versions send no run ID.
         if newest is None or not (greeting.run and newest.run) or greeting.run == newest.run:
             return
         if greeting.directory == newest.directory:
-            _check_line(greeting, newest)
+            _check_history(greeting, newest)
         if present is not None:
             raise HelloRefused(
-                f"another process is {greeting.node!r}, and connected: one of them has a copied directory"
+                f"another process is already connected as {greeting.node!r}: one of them has a copied directory"
             )
 
     def accepted(self, greeting: Greeting) -> None:
@@ -46,7 +46,7 @@ class Copies:
             del self._newest[node]
 
 
-def _check_line(greeting: Greeting, newest: Greeting) -> None:
+def _check_history(greeting: Greeting, newest: Greeting) -> None:
     """Reject a start that does not descend from the latest accepted start of the same directory."""
     shared = min(greeting.start, newest.start)
     own, met = _run_of(greeting, shared), _run_of(newest, shared)
@@ -54,8 +54,8 @@ def _check_line(greeting: Greeting, newest: Greeting) -> None:
         raise OtherCopy(shared)
     if greeting.start <= newest.start:
         raise HelloRefused(
-            f"it is start {greeting.start} of {greeting.node!r}, and start {newest.start} was here before: one of them "
-            "has a copied directory"
+            f"it is start {greeting.start} of {greeting.node!r}, but start {newest.start} was already seen: "
+            "one of them has a copied directory"
         )
 
 

@@ -14,7 +14,7 @@ STRANGERS_PER_S = 5
 """Maximum log lines per second about unidentified callers, so that they cannot fill the disk."""
 
 
-class Refusals:
+class FailureLog:
     """Logs one node's connection failures. `now_s` is a monotonic clock."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:

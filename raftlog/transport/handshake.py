@@ -26,39 +26,37 @@ class HelloRefused(Exception):
     """The peer is rejected. The message is for the local log and is never sent to the peer."""
 
 
-class TurnedDown(HelloRefused):
+class PeerRejected(HelloRefused):
     """A rejection whose `reason` is sent to the peer, because the peer has to act on it."""
 
     reason = TurnedAway.REASON_UNSPECIFIED
 
 
-class OtherDirectory(TurnedDown):
+class OtherDirectory(PeerRejected):
     """The peer is a cluster node, but presents a different data directory than the one it is bound to."""
 
     reason = TurnedAway.REASON_OTHER_DIRECTORY
 
     def __init__(self) -> None:
-        super().__init__("it has another data directory than the one that its node is known by")
+        super().__init__("its data directory is not the one recorded for that node")
 
 
-class OtherFounders(TurnedDown):
+class BootstrapMismatch(PeerRejected):
     """The peer has different bootstrap members, and so could duplicate existing shards."""
 
     reason = TurnedAway.REASON_OTHER_FOUNDERS
 
     def __init__(self) -> None:
-        super().__init__("it was first started with other `members`, and is not known to be of this cluster")
+        super().__init__("it was first started with different `members` and is not known to belong to this cluster")
 
 
-class OtherCopy(TurnedDown):
+class OtherCopy(PeerRejected):
     """The peer is a cluster node that was seen earlier with another copy of its data directory."""
 
     reason = TurnedAway.REASON_OTHER_COPY
 
     def __init__(self, start: int) -> None:
-        super().__init__(
-            f"its data directory was copied: start {start} of it was another process than the one met here"
-        )
+        super().__init__(f"its data directory was copied: a different process was already seen as its start {start}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,36 +140,36 @@ class Identity:
         try:
             hello = Hello.FromString(payload)
         except DecodeError:
-            raise HelloRefused("its hello is not one") from None
+            raise HelloRefused("its hello is malformed") from None
         self._check_cluster(hello)
         if hello.node == self.node:
             raise HelloRefused(stranger(hello.node))
         if hello.to_node != self.node:
-            raise HelloRefused(f"it looks for {hello.to_node!r}, this node is {self.node!r}")
+            raise HelloRefused(f"it dialed {hello.to_node!r}, but this node is {self.node!r}")
         if certified_name is not None and hello.node != certified_name:
             raise HelloRefused(f"it calls itself {hello.node!r}, its certificate says {certified_name!r}")
         if expected is not None and hello.node != expected:
-            raise HelloRefused(f"{hello.node!r} answered where {expected!r} was dialled")
+            raise HelloRefused(f"{hello.node!r} answered where {expected!r} was dialed")
         return _greeting(hello)
 
     def _check_cluster(self, hello: Hello) -> None:
         """Reject a peer with a different protocol version, cluster name, shard count or replication factor."""
         if hello.format_version != FORMAT_VERSION:
-            raise HelloRefused(f"it speaks version {hello.format_version}, this node {FORMAT_VERSION}")
+            raise HelloRefused(f"it uses peer protocol {hello.format_version}, this node {FORMAT_VERSION}")
         if hello.cluster != self.cluster:
-            raise HelloRefused(f"it is of cluster {hello.cluster!r}, this node of {self.cluster!r}")
+            raise HelloRefused(f"it belongs to cluster {hello.cluster!r}, this node to {self.cluster!r}")
         if hello.shard_count != self.shard_count:
             raise HelloRefused(f"it has {hello.shard_count} shards, this node {self.shard_count}")
         if (hello.copies or VOTERS_MAX) != self.copies:
-            raise HelloRefused(f"it has {hello.copies or VOTERS_MAX} copies of each shard, this node {self.copies}")
+            raise HelloRefused(f"it has {hello.copies or VOTERS_MAX} replicas of each shard, this node {self.copies}")
 
 
 def stranger(node: str) -> str:
     """Return the log text for rejecting a node that is not a peer."""
-    return f"it calls itself {node!r}, which is no other member"
+    return f"it calls itself {node!r}, which is not a peer of this node"
 
 
-def encode_turned_away(refusal: TurnedDown) -> bytes:
+def encode_turned_away(refusal: PeerRejected) -> bytes:
     """Return the payload of a rejection frame."""
     return TurnedAway(reason=refusal.reason).SerializeToString()
 
@@ -181,7 +179,7 @@ def reason_of(payload: bytes) -> int:
     try:
         return TurnedAway.FromString(payload).reason
     except DecodeError:
-        raise HelloRefused("it turns this node away in words that are none") from None
+        raise HelloRefused("it sent a malformed rejection") from None
 
 
 def _greeting(hello: Hello) -> Greeting:

@@ -19,17 +19,17 @@ from typing import Protocol
 from tallymq.raftlog.settings import HostSettings
 from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
 from tallymq.raftlog.transport.connection import PeerConnection
-from tallymq.raftlog.transport.dialer import Addresses, Dialler
-from tallymq.raftlog.transport.duplicates import Copies
-from tallymq.raftlog.transport.failure_log import Refusals
+from tallymq.raftlog.transport.dialer import Addresses, Dialer
+from tallymq.raftlog.transport.duplicates import DuplicateDetector
+from tallymq.raftlog.transport.failure_log import FailureLog
 from tallymq.raftlog.transport.framing import KIND_MESSAGE, Bytes, Frame
 from tallymq.raftlog.transport.handshake import (
+    BootstrapMismatch,
     Greeting,
     HelloRefused,
     Identity,
     OtherDirectory,
-    OtherFounders,
-    TurnedDown,
+    PeerRejected,
     stranger,
 )
 from tallymq.raftlog.transport.tls import HUNG_UP, accepting_context, check_own, dialling_context, shared_authority, why
@@ -47,10 +47,10 @@ class Roster(Protocol):
     def member(self) -> str:
         """This node's member ID in the metadata shard, or ""."""
 
-    def is_former(self, greeting: Greeting) -> bool:
+    def has_wrong_directory(self, greeting: Greeting) -> bool:
         """Return whether a peer presents a different data directory than the one it is bound to."""
 
-    def note_founders(self, greeting: Greeting) -> None:
+    def note_bootstrap_members(self, greeting: Greeting) -> None:
         """Record the bootstrap members that a connecting peer reports. Called before the other checks."""
 
     def is_foreign(self, greeting: Greeting) -> bool:
@@ -63,16 +63,16 @@ class Roster(Protocol):
         """Handle a peer's rejection of this node. `reason` is a `TurnedAway.Reason`."""
 
 
-class Nobody:
+class EmptyRoster:
     """The default roster, which knows nothing about membership."""
 
     member = ""
 
-    def is_former(self, greeting: Greeting) -> bool:
+    def has_wrong_directory(self, greeting: Greeting) -> bool:
         """Treat every data directory as current."""
         return False
 
-    def note_founders(self, greeting: Greeting) -> None:
+    def note_bootstrap_members(self, greeting: Greeting) -> None:
         """Ignore the bootstrap members."""
 
     def is_foreign(self, greeting: Greeting) -> bool:
@@ -119,17 +119,17 @@ class Links:
             settings.peer_hello_ms_max / 1000,
         )
         self._watching: asyncio.Task[None] | None = None
-        self._refusals = Refusals(asyncio.get_running_loop().time)
-        self._dialler = Dialler(
+        self._failures = FailureLog(asyncio.get_running_loop().time)
+        self._dialer = Dialer(
             lambda peer: PeerConnection(self, peer, settings.peer_queue_bytes_max),
             dialling_context(settings.tls) if settings.tls else None,
             settings.peer_hello_ms_max / 1000,
-            self._refusals,
+            self._failures,
         )
         self._peers: Addresses = {member.node: (member,) for member in settings.peers}
-        self._copies = Copies()
+        self._copies = DuplicateDetector()
         self._missing: dict[str, float] = {}
-        self.roster: Roster = Nobody()
+        self.roster: Roster = EmptyRoster()
         self._stopping = False
         if settings.tls is not None and (remark := check_own(settings.tls, settings.node)):
             LOG.warning("the certificate %s %s", settings.tls.certificate, remark)
@@ -140,11 +140,6 @@ class Links:
     def connected(self) -> frozenset[str]:
         """The names of the connected peers."""
         return frozenset(self._connections)
-
-    @property
-    def failed_dials(self) -> int:
-        """The number of failed connection attempts."""
-        return self._dialler.failed
 
     async def start(self) -> None:
         """Listen and start dialing. Raises OSError if the port is unavailable."""
@@ -166,9 +161,9 @@ class Links:
         self._copies.keep(self.identity.peers)
         for peer, connection in list(self._connections.items()):
             if peer not in self._peers:
-                connection.close("it is no member any more")
+                connection.close("it is no longer a member")
             elif refusal := self._refusal_of(connection.greeting):
-                connection.turn_away(refusal)
+                connection.reject(refusal)
 
     def _dial(self) -> None:
         """Dial the peers that this node is responsible for, and those that should have dialed it but are overdue."""
@@ -177,7 +172,7 @@ class Links:
         self._missing = {peer: self._missing.get(peer, now_s) for peer in absent}
         missed_s = self._settings.peer_idle_ms_max / 1000
         missed = {peer for peer, since_s in self._missing.items() if now_s - since_s >= missed_s}
-        self._dialler.dial(
+        self._dialer.dial(
             {peer: places for peer, places in self._peers.items() if places and (self._dials(peer) or peer in missed)}
         )
 
@@ -187,7 +182,7 @@ class Links:
     async def stop(self) -> None:
         """Close all connections and the port, and wait for the tasks to finish."""
         self.abort()
-        await self._dialler.wait_closed()
+        await self._dialer.wait_closed()
         if self._watching is not None:
             await asyncio.gather(self._watching, return_exceptions=True)
         await self._acceptor.wait_closed()
@@ -196,11 +191,11 @@ class Links:
         """Close all connections and the port immediately."""
         self._stopping = True
         self._acceptor.close()
-        self._dialler.close()
+        self._dialer.close()
         if self._watching is not None:
             self._watching.cancel()
         for connection in [*self._connections.values(), *self._ungreeted]:
-            connection.close("this node stops")
+            connection.close("this node is stopping")
 
     def drop(self, peer: str, reason: str) -> None:
         """Close the connection to a peer, which may reconnect."""
@@ -223,8 +218,8 @@ class Links:
                 connection.flush()
             except Exception as error:
                 # The caller is group commit, where an exception from one connection would stop the node.
-                LOG.exception("nothing can be written to node %s", connection.peer)
-                connection.close(f"it could not be written to: {error}")
+                LOG.exception("failed to write to node %s", connection.peer)
+                connection.close(f"a write failed: {error}")
 
     def made(self, connection: PeerConnection) -> bool:
         """Track a connection that awaits its hello, evicting an older one at the limit. Return False when stopping."""
@@ -254,32 +249,32 @@ class Links:
         present = self._connections.get(greeting.node)
         if present is None:
             # If the node is already connected, a second process with its name must not override its report.
-            self.roster.note_founders(greeting)
+            self.roster.note_bootstrap_members(greeting)
         if greeting.node not in self._peers and not self.roster.is_newcomer(greeting):
-            raise OtherFounders if self.roster.is_foreign(greeting) else HelloRefused(stranger(greeting.node))
+            raise BootstrapMismatch if self.roster.is_foreign(greeting) else HelloRefused(stranger(greeting.node))
         if refusal := self._refusal_of(greeting):
             raise refusal
         self._copies.check(greeting, present.greeting if present is not None else None)
         dials = self._dials(greeting.node)
         if present is not None and present.dialled == dials != connection.dialled:
-            raise HelloRefused("it is connected already, by the one of the two that is to dial")
+            raise HelloRefused("a connection in the preferred direction already exists")
 
-    def _refusal_of(self, greeting: Greeting) -> TurnedDown | None:
-        """Return the rejection to send to a peer, if any. A wrong directory takes precedence over a `members` mismatch."""
-        if self.roster.is_former(greeting):
+    def _refusal_of(self, greeting: Greeting) -> PeerRejected | None:
+        """Return the rejection to send to a peer, if any. A wrong directory is reported before a `members` mismatch."""
+        if self.roster.has_wrong_directory(greeting):
             return OtherDirectory()
-        return OtherFounders() if self.roster.is_foreign(greeting) else None
+        return BootstrapMismatch() if self.roster.is_foreign(greeting) else None
 
     def opened(self, connection: PeerConnection) -> None:
         """Start using a connection. It replaces any older one to the same peer, which may be half-open."""
         self._ungreeted.pop(connection, None)
         older = self._connections.pop(connection.peer, None)
         if older is not None:
-            older.close("a newer connection of the same node took its place")
+            older.close("a newer connection from the same node replaced it")
             self._listener.peer_disconnected(connection.peer)
         self._connections[connection.peer] = connection
         self._copies.accepted(connection.greeting)
-        self._refusals.well(connection.peer)
+        self._failures.well(connection.peer)
         LOG.info("connected with node %s at %s", connection.peer, connection.address)
         self._listener.peer_connected(connection.peer)
 
@@ -298,15 +293,15 @@ class Links:
             self.refused_count += 1
             if connection.expected is not None:
                 told = reason if connection.is_refused_here else f"{reason}; {HUNG_UP}"
-                self._refusals.member(connection.expected, connection.address, told, expected=False)
+                self._failures.member(connection.expected, connection.address, told, expected=False)
             else:
-                self._refusals.stranger(connection.address, reason)
+                self._failures.stranger(connection.address, reason)
 
     def _not_greeted(self, address: str, error: Exception) -> None:
         """Record an incoming connection that failed during its TLS handshake."""
         self.handshakes_failed += 1
         if not self._stopping:
-            self._refusals.stranger(address, HUNG_UP if isinstance(error, ConnectionError) else why(error))
+            self._failures.stranger(address, HUNG_UP if isinstance(error, ConnectionError) else why(error))
 
     async def _watch(self) -> None:
         """Send keepalives, redial and close idle connections. A crashed machine does not close its own."""
@@ -330,7 +325,7 @@ class Links:
     def _close_silent(self, now: float) -> None:
         for connection in list(self._connections.values()):
             if now - connection.received_at > self._settings.peer_idle_ms_max / 1000:
-                connection.close(f"nothing was heard for {self._settings.peer_idle_ms_max} ms")
+                connection.close(f"nothing was received for {self._settings.peer_idle_ms_max} ms")
         for connection in list(self._ungreeted):
             if now - connection.made_at > self._settings.peer_hello_ms_max / 1000:
-                connection.close("no hello came in time")
+                connection.close("timed out waiting for its hello")

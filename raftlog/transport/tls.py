@@ -36,7 +36,7 @@ def check_own(files: TlsFiles, node: str) -> str:
     if names != [node]:
         whose = f"node {names[0]!r}" if len(names) == 1 else "no single node"
         raise SettingsRefused(
-            f"the peer certificate {files.certificate} is of {whose}, this node is {node!r}: "
+            f"the peer certificate {files.certificate} belongs to {whose}, but this node is {node!r}: "
             "give it the certificate and the key that were made for it"
         )
     now = dt.datetime.now(dt.UTC)
@@ -67,9 +67,9 @@ def shared_authority(files: TlsFiles) -> str:
     if not files.signs_clients:
         return ""
     return (
-        f"the authority of the nodes, {files.ca}, also signs the certificates of clients: a client's that has the name "
-        "of a node lets it speak as that node, and stop or change everything. Give clients an authority of their own, "
-        "with `client_ca`, or take care that none has such a name"
+        f"the authority of the nodes, {files.ca}, also signs the certificates of clients: a client certificate with a "
+        "node's name can impersonate that node and control the cluster. Give clients their own authority with "
+        "`client_ca`, or make sure that no client certificate has a node's name"
     )
 
 
@@ -108,17 +108,17 @@ def is_of_node(certificate: dict[str, Any] | None, cluster: str) -> bool:
     return ("URI", node_uri(cluster, common_name(certificate))) in (certificate or {}).get("subjectAltName", ())
 
 
-_SAID_BY_THE_OTHER_END = {
-    "UNKNOWN_CA": "it does not accept this node's certificate: not of an authority it knows (compare both peer_ca)",
+_PEER_ALERTS = {
+    "UNKNOWN_CA": "it does not accept this node's certificate: unknown authority (compare both peer_ca)",
     "CERTIFICATE_UNKNOWN": "it does not accept this node's certificate",
     "BAD_CERTIFICATE": "it does not accept this node's certificate",
     "CERTIFICATE_EXPIRED": "it does not accept this node's certificate: expired, or a clock is wrong",
-    "CERTIFICATE_REQUIRED": "it wants a certificate of this node",
-    "HANDSHAKE_FAILURE": "it found no way of TLS that both ends know",
+    "CERTIFICATE_REQUIRED": "it requires a certificate from this node",
+    "HANDSHAKE_FAILURE": "it has no TLS version or cipher in common with this node",
 }
 """Explanations of TLS alerts, keyed by the suffix of their OpenSSL name."""
-_FOUND_HERE = {
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it shows no certificate",
+_LOCAL_ERRORS = {
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it presented no certificate",
     "HTTP_REQUEST": "it speaks HTTP, not TLS",
     "WRONG_VERSION_NUMBER": "it does not speak TLS",
     "UNEXPECTED_EOF_WHILE_READING": "the other end closed it",
@@ -135,11 +135,11 @@ def why(error: BaseException) -> str:
         return f"its certificate is not accepted here: {error.verify_message}"
     reason = getattr(error, "reason", None) or ""
     if isinstance(error, ssl.SSLError) and isinstance(reason, str):
-        for end, sentence in _SAID_BY_THE_OTHER_END.items():
+        for end, sentence in _PEER_ALERTS.items():
             if reason.endswith("ALERT_" + end):
                 return sentence
-        if reason in _FOUND_HERE:
-            return _FOUND_HERE[reason]
+        if reason in _LOCAL_ERRORS:
+            return _LOCAL_ERRORS[reason]
     if isinstance(error, TimeoutError) and not str(error):
         return "no answer in time"
     return str(error) or type(error).__name__

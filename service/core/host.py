@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from tallymq.raftlog.membership import Change, Configuration, Membership, Refusal
-from tallymq.raftlog.node.leader_hints import ToldLeader
+from tallymq.raftlog.node.shard import ToldLeader
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.settings import Member
 from tallymq.txn.model.commands import Command

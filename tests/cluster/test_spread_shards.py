@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import Tally
-from tallymq.raftlog.node.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, desired_voters
 from tests.support.operating import END_S, TOPIC, Operated, operating
 from tests.support.waiting import wait_for
 
@@ -31,7 +31,7 @@ def voters(operated: Operated) -> dict[int, set[str]]:
 def wait_spread(operated: Operated, *names: str) -> None:
     """Wait until every shard is on those of the nodes that are to have it."""
     places = [NodePlace(name) for name in names]
-    wished = {shard: set(wished_voters(places, shard, COPIES)) for shard in range(SHARDS)}
+    wished = {shard: set(desired_voters(places, shard, COPIES)) for shard in range(SHARDS)}
     wait_for(f"the shards to be spread over {names}", lambda: voters(operated) == wished, END_S)
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from tallymq.raftlog.apply.replica import Replica
-from tallymq.raftlog.apply.state_format import bring_up_to_date
+from tallymq.raftlog.apply.state_format import check_format
 from tallymq.raftlog.errors import BodyDamaged, DirectoryFormatUnknown, DirectoryRefused, LogDamaged, LogFull
 from tallymq.raftlog.maintenance.entry_locations import first_location
 from tallymq.raftlog.maintenance.scrubbing import Scrubbing
@@ -82,7 +82,7 @@ def recover_records(data: bytes) -> None:
 def _recover(files: Mapping[str, bytes], pairs: Pairs = (), *, may_lose: bool = True) -> None:
     disk, store = MemoryDisk({name: Content(content) for name, content in files.items()}), MemoryStore(pairs)
     try:
-        bring_up_to_date(store)
+        check_format(store)
         log = NodeLog.open(disk, store, replace(SETTINGS, may_lose=lambda _: may_lose))
     except (LogDamaged, LogFull, DirectoryFormatUnknown):
         return
@@ -149,11 +149,12 @@ def _sound_node() -> tuple[Mapping[str, bytes], Pairs]:
         log.sync()
         if written is not None:
             log.note_synced(written)
-    store = MemoryStore([(applied_key(shard), encode_applied(3, 1_700_000_000_000)) for shard in (0, 1)])
+    store = MemoryStore()
+    check_format(store)
+    store.write([(applied_key(shard), encode_applied(3, 1_700_000_000_000)) for shard in (0, 1)])
     store.write([log.location_pair(shard, index) for shard in (0, 1) for index in range(1, 4)])
     store.write(log.flush_mark({0: 3, 1: 3}))
     log.close()
-    bring_up_to_date(store)
     store.write([(scrub_key(), SCRUBBED), (first_location_key(0), encode_index(1))])
     return {name: bytes(content.data) for name, content in disk.files.items()}, store.pairs()
 

@@ -43,10 +43,10 @@ from tallymq.raftlog.transport.framing import (
     SendQueue,
 )
 from tallymq.raftlog.transport.handshake import (
+    BootstrapMismatch,
     HelloRefused,
     Identity,
     OtherDirectory,
-    OtherFounders,
     encode_turned_away,
     reason_of,
 )
@@ -99,11 +99,11 @@ def frame_seeds() -> list[bytes]:
 def read_message(data: bytes) -> None:
     """A message of consensus: refused, or exactly what it says when it is encoded again."""
     try:
-        shard, message = codec.decode_message(data)
+        shard, message = codec.decode_addressed(data)[:2]
     except codec.DecodeError:
         return
     again = b"".join(bytes(piece) for piece in codec.encode_message(shard, message))
-    assert codec.decode_message(again) == (shard, message)
+    assert codec.decode_addressed(again)[:2] == (shard, message)
 
 
 def message_seeds() -> list[bytes]:
@@ -174,7 +174,7 @@ def turned_away_seeds() -> list[bytes]:
     """For another data directory, for other founders, and for a reason that this version does not know."""
     directory = encode_turned_away(OtherDirectory())
     assert reason_of(directory) == OtherDirectory.reason
-    return [directory, encode_turned_away(OtherFounders()), directory.replace(b"\x01", b"\x63")]
+    return [directory, encode_turned_away(BootstrapMismatch()), directory.replace(b"\x01", b"\x63")]
 
 
 def read_snapshot(data: bytes) -> None:

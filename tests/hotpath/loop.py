@@ -62,11 +62,11 @@ class VirtualWorker:
         """No thread to end."""
 
 
-class VirtualProcessor:
-    """Has time to spare, unless it `is_busy`; and is this thread's own, unless it `is_crowded`."""
+class VirtualCpuMonitor:
+    """Has time to spare, unless it `is_busy`; and is this thread's own, unless it `is_contended`."""
 
     def __init__(self) -> None:
-        self.is_busy = self.is_crowded = False
+        self.is_busy = self.is_contended = False
 
     def share(self, _now_s: float) -> float:
         return float(self.is_busy)

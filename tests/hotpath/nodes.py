@@ -23,7 +23,7 @@ from tallymq.service.core.cluster import Cluster, NodeAddress
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.wiring import Parts, put_together
 from tallymq.txn.model.types import Effect
-from tests.hotpath.loop import CROSSING_S, VirtualProcessor, VirtualWorker
+from tests.hotpath.loop import CROSSING_S, VirtualCpuMonitor, VirtualWorker
 
 NAMES = ("node-1", "node-2", "node-3")
 SEED = 7
@@ -47,7 +47,7 @@ class VirtualLinks:
     """In the place of the links: the real frames and queues, and a wire that never fails."""
 
     def __init__(self, settings: HostSettings, _identity: Identity, listener: Any) -> None:
-        self.is_former: Callable[[Greeting], bool] = lambda greeting: False
+        self.has_wrong_directory: Callable[[Greeting], bool] = lambda greeting: False
         self.node = settings.node
         self.host = listener
         self._others: dict[str, VirtualLinks] = {}
@@ -125,7 +125,7 @@ class HotNode:
         self.host = Host(settings, self, self._opened, "")
         self.links = cast("VirtualLinks", self.host._links)
         self.syncer = cast("VirtualWorker", self.host._syncer)
-        self.processor = cast("VirtualProcessor", self.host._rounds._processor)
+        self.processor = cast("VirtualCpuMonitor", self.host._rounds._cpu)
 
     def start(self) -> None:
         """As `Host.start` does, but for ports, and for tasks that only time brings about."""
@@ -174,7 +174,7 @@ def _virtual() -> Iterator[None]:
         (host_module, "now_ms", now_ms),
         (shard_builder, "now_ms", now_ms),
         (snapshots, "now_ms", now_ms),
-        (group_commit, "Processor", VirtualProcessor),
+        (group_commit, "CpuMonitor", VirtualCpuMonitor),
         (shard_builder, "wall_ms", wall_ms),
         (shard_builder, "random", SimpleNamespace(Random=lambda: chance)),
     ]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.node.group_commit import Rounds
+from tallymq.raftlog.node.group_commit import GroupCommitter
 from tallymq.txn.model.commands import Barrier
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import HotNode, running
@@ -46,10 +46,10 @@ async def _history(nodes: list[HotNode]) -> None:
 
 
 def test_no_turn_forgets_a_deadline_of_whatever_shard(monkeypatch: pytest.MonkeyPatch) -> None:
-    set_timer = Rounds._set_timer
+    set_timer = GroupCommitter._set_timer
     late_ms: list[float] = []
 
-    def looked_at(rounds: Rounds) -> None:
+    def looked_at(rounds: GroupCommitter) -> None:
         set_timer(rounds)
         due_ms = min([member.next_deadline_ms for member in rounds._members.values()])
         timer = rounds._timer
@@ -59,7 +59,7 @@ def test_no_turn_forgets_a_deadline_of_whatever_shard(monkeypatch: pytest.Monkey
         grid_ms = rounds._tick_grid_ms if due_ms - began_ms > rounds._tick_grid_ms else 0
         late_ms.append(timer.when() * 1000 - max(due_ms, began_ms) - grid_ms)
 
-    monkeypatch.setattr(Rounds, "_set_timer", looked_at)
+    monkeypatch.setattr(GroupCommitter, "_set_timer", looked_at)
 
     async def run(folder: Path) -> None:
         with running(folder) as nodes:

@@ -152,7 +152,7 @@ def test_followers_hear_of_a_new_topic_at_once_among_messages_that_they_may_wait
     async def look(leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:
         shard = leader.host.shards[METADATA_SHARD]
         copies = [node.host.shards[METADATA_SHARD] for node in nodes if node is not leader]
-        leader.processor.is_crowded = True
+        leader.processor.is_contended = True
         for number in range(4):
             await stream.frame(10 + number, queue, "publish")
         assert any(copy.last_index < shard.last_index for copy in copies), "one is spared"
@@ -164,12 +164,12 @@ def test_followers_hear_of_a_new_topic_at_once_among_messages_that_they_may_wait
     on_nodes("publish", look, METADATA_SHARD)
 
 
-def follower_rounds(*, is_crowded: bool) -> int:
+def follower_rounds(*, is_contended: bool) -> int:
     """How many rounds the follower with the fewest has for frames that come one after the other."""
     found: list[int] = []
 
     async def look(leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:
-        leader.processor.is_crowded = is_crowded
+        leader.processor.is_contended = is_contended
         before = [node.host.rounds for node in nodes]
         for number in range(FRAMES):
             await stream.frame(10 + number, queue, "publish")
@@ -181,5 +181,5 @@ def follower_rounds(*, is_crowded: bool) -> int:
 
 
 def test_where_processors_are_crowded_one_follower_has_few_rounds() -> None:
-    assert follower_rounds(is_crowded=False) >= FRAMES
-    assert follower_rounds(is_crowded=True) <= FRAMES // 4
+    assert follower_rounds(is_contended=False) >= FRAMES
+    assert follower_rounds(is_contended=True) <= FRAMES // 4

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tallymq.raftlog.apply.replica import Replica
-from tallymq.raftlog.node.group_commit import Rounds
+from tallymq.raftlog.node.group_commit import GroupCommitter
 from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.wal.writer import LogWriter
 from tests.hotpath.loop import VirtualLoop
@@ -42,8 +42,8 @@ def events_of_a_frame(patch: pytest.MonkeyPatch, body_bytes: int = 1024) -> tupl
                 await streams[0].frame(number, 0, "publish")
             note(VirtualLinks, "_flush", "sends")
             note(LogWriter, "write", "writes")
-            note(Rounds, "_synced", "has synced")
-            note(Rounds, "_turn", "looks around")
+            note(GroupCommitter, "_synced", "has synced")
+            note(GroupCommitter, "_turn", "looks around")
             note(Host, "peer_frames", "hears")
             note(Stream, "write", "replies")
             note(Replica, "apply", "applies")

@@ -71,7 +71,7 @@ def test_who_was_promised_its_vote_back_can_do_without_it() -> None:
     assert [(place.member, place.returning) for place in renewed.learners] == [("c+57", True)]
     settled = changed(renewed, Demote("c+57"), 58)
     assert isinstance(settled, Configuration)
-    assert [(place.member, place.memory, place.returning) for place in settled.learners] == [("c+57", 7, False)]
+    assert [(place.member, place.storage_id, place.returning) for place in settled.learners] == [("c+57", 7, False)]
     assert settled.voters == renewed.voters
     assert changed(settled, Demote("c+57"), 59) is Refusal.NOT_A_VOTER
 

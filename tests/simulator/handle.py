@@ -5,7 +5,7 @@ from typing import Any
 
 from tallymq.raftlog.apply.proposals import Body, proposal_bytes
 from tallymq.raftlog.errors import DiskFull, NotLeader
-from tallymq.raftlog.node.shard import ShardHandle, is_taken
+from tallymq.raftlog.node.shard import ShardHandle, is_admitted
 from tallymq.raftlog.raft.consensus import ReadKind
 from tallymq.txn.model.commands import Command
 from tallymq.txn.model.outcomes import Result
@@ -40,7 +40,7 @@ class Handle(ShardHandle):
     def propose_for(self, caller: Caller, command: Command, bodies: Sequence[Body] = ()) -> None:
         """Do as `propose` does."""
         refusal = self._refusal()
-        if isinstance(refusal, DiskFull) and is_taken(command, refusal.taken):
+        if isinstance(refusal, DiskFull) and is_admitted(command, refusal.taken):
             refusal = None
         if refusal is None and not self._proposals.add(command, bodies, caller, proposal_bytes(command, bodies)):  # type: ignore[arg-type]
             refusal = DiskFull("too much waits")

@@ -189,7 +189,7 @@ class Node(Machine):
             configurations=replica.configurations(),
             directory=self.directory,
         )
-        consensus.set_cpu_contended(is_contended=self.world.shape.is_crowded)
+        consensus.set_cpu_contended(is_contended=self.world.shape.is_contended)
         handle = Handle(self, consensus, replica, self.log, stamps, Proposals(ENTRY_BYTES_MAX, QUEUE_BYTES_MAX))
         self.members[shard], self.replicas[shard], self.handles[shard] = consensus, replica, handle
 
@@ -260,7 +260,7 @@ class Node(Machine):
     def send(self, shard: int, peer: str, message: Message) -> None:
         """Let a message to another member leave."""
         world, member = self.world, self.members[shard].member
-        if not self.peers.may_hear(shard, peer):
+        if not self.peers.may_send_to(shard, peer):
             return
         world.watch.sent(self, shard, member, peer, message)
         self.point("before send")

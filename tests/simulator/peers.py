@@ -9,7 +9,7 @@ from tallymq.raftlog.node.members import HostMembers
 from tallymq.raftlog.settings import HostSettings, Member
 from tallymq.raftlog.transport.dialer import Addresses
 from tallymq.raftlog.transport.handshake import Greeting
-from tallymq.raftlog.transport.links import Nobody, Roster
+from tallymq.raftlog.transport.links import EmptyRoster, Roster
 
 if TYPE_CHECKING:
     from tests.simulator.node import Node
@@ -21,7 +21,7 @@ class Peers:
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._greetings: dict[str, Greeting] = {}
-        self.roster: Roster = Nobody()
+        self.roster: Roster = EmptyRoster()
         world = node.world
         settings = HostSettings(
             node=node.name,
@@ -39,7 +39,7 @@ class Peers:
             self._members = HostMembers(settings, self, changed=self._changed, looked=self._bind)
 
         node.loop.run(put_together)
-        self.wake, self.may_hear = self._members.wake, self._members.may_hear
+        self.wake, self.may_send_to = self._members.wake, self._members.may_send_to
 
     def start(self) -> None:
         """All shards are there."""
@@ -51,7 +51,7 @@ class Peers:
 
     def turns_away(self, greeting: Greeting) -> bool:
         """Return whether this node knows another one under that name."""
-        return self.roster.is_former(greeting)
+        return self.roster.has_wrong_directory(greeting)
 
     def connected(self, peer: str) -> None:
         """Note as whom a node shows itself."""

@@ -76,7 +76,7 @@ class Roster:
 
     def has_forgotten(self, shard: int, place: Place) -> bool:
         """Whether a member's node lost what it had said as that member: it comes back as another, by itself."""
-        return self._world.nodes[place.node].shadow.durable[shard].storage_id != place.memory
+        return self._world.nodes[place.node].shadow.durable[shard].storage_id != place.storage_id
 
     def is_rebuilt(self, shard: int) -> bool:
         """Whether every node of a shard that is there is the member it remembers to be, and votes if it did."""

@@ -44,7 +44,7 @@ class Shape:
     topics: int = 2
     gives_up: bool = False
     """Whether what the clerks fetch becomes dead letters, which are deleted now and then."""
-    is_crowded: bool = False
+    is_contended: bool = False
     """Whether leaders spare the followers that a majority does without."""
     lies: bool = False
     """A negative control: syncs do nothing."""
@@ -167,7 +167,7 @@ def _draw_crowded(seed: int, shape: Shape) -> Shape:
     settings = replace(
         shape.consensus, commit_update_late_ms=heartbeat_ms, defer_ms=chance.choice((2, 10, heartbeat_ms))
     )
-    return replace(shape, consensus=settings, is_crowded=True)
+    return replace(shape, consensus=settings, is_contended=True)
 
 
 def _draw_copies(seed: int, shape: Shape) -> Shape:

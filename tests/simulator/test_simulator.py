@@ -105,7 +105,9 @@ def test_shards_on_some_of_the_nodes_move_as_these_come_and_go_and_return_to_whe
     assert places[0] == {"a", "b", "c", "d"}
     assert all(len(voters) == 3 for voters in places[1:])
     assert len(set(map(frozenset, places))) == 4, "each begins elsewhere"
-    returned = [place for shard in range(4) for place in world.roster.newest(shard).voters if place.memory >= DISCARDED]
+    returned = [
+        place for shard in range(4) for place in world.roster.newest(shard).voters if place.storage_id >= DISCARDED
+    ]
     assert returned, "a copy that was given up came back, as another member"
     leaders = [leader for shard in range(4) if (leader := world.leader(shard)) is not None]
     assert [*copies_left(leaders)] == []
@@ -198,7 +200,7 @@ def test_a_shard_whose_log_decayed_is_rebuilt_and_every_promise_kept() -> None:
     world.run()
     assert world.watch.losses >= 3, "each decay hits one shard at least"
     places = [place for shard in range(2) for place in world.roster.newest(shard).voters]
-    assert {place.node for place in places if place.memory} == {"b", "c"}
+    assert {place.node for place in places if place.storage_id} == {"b", "c"}
     assert len(places) == 6, "each of them counts again"
 
 

@@ -285,7 +285,7 @@ class Watch:
         count = 0
         for place in found.voters:
             disk = self._world.roster.disk_of(shard, place.member)
-            terms = self._world.nodes[place.node].shadows[disk].of(shard, place.memory).terms
+            terms = self._world.nodes[place.node].shadows[disk].of(shard, place.storage_id).terms
             count += len(terms) >= index and terms[index - 1] in (term, 0)
         return 2 * count > len(found.voters)
 

@@ -12,8 +12,8 @@ import google_crc32c
 
 from tallymq.raftlog import errors
 from tallymq.raftlog.membership import Change, Membership, Place, Refusal, changed, founding
-from tallymq.raftlog.node.leader_hints import ToldLeader
 from tallymq.raftlog.node.proposal_future import Answer
+from tallymq.raftlog.node.shard import ToldLeader
 from tallymq.raftlog.settings import Member
 from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
 from tallymq.txn import machine

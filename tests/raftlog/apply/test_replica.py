@@ -85,10 +85,10 @@ def test_effects_are_readable_while_the_store_is_stalled_and_written_entry_by_en
     assert store.batches == []
     assert [topic.name for topic in lookup.topics(replica.view, "", 10)] == ["a", "b", "c"]
     assert not replica.flush_writes()
-    assert replica.pending_bytes > 0
+    assert replica._overlay.size_bytes > 0
     store.stalled = False
     assert replica.flush_writes()
-    assert replica.pending_bytes == 0
+    assert replica._overlay.size_bytes == 0
     assert [decode_applied(batch[applied_key(0)]) for batch in store.batches] == [1, 2, 3]
     assert [topic.name for topic in lookup.topics(replica.view, "", 10)] == ["a", "b", "c"]
 
@@ -112,10 +112,10 @@ def test_what_may_wait_for_a_stalled_store_is_bounded() -> None:
         index += 1
         replica.apply(index, 1, create(f"topic{index}"))
         assert index < 100
-    assert 10_000 <= replica.pending_bytes < 20_000
+    assert 10_000 <= replica._overlay.size_bytes < 20_000
     store.stalled = False
     assert replica.may_apply()
-    assert replica.pending_bytes == 0
+    assert replica._overlay.size_bytes == 0
 
 
 def test_an_entry_of_a_newer_version_changes_nothing() -> None:

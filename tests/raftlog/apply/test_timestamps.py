@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from tallymq.raftlog.apply.timestamps import LOOK_MS, SLEWED_PART, STRAY_MS_MAX, Stamps, median_ms
+from tallymq.raftlog.apply.timestamps import COMPARE_MS, SLEWED_PART, STRAY_MS_MAX, Stamps, median_ms
 
 HOUR_MS = 3_600_000
 START_MS = 1_700_000_000_000
@@ -79,10 +79,10 @@ def test_time_that_got_ahead_comes_back_whoever_leads_and_no_lease_lasts_much_lo
             # Another node, which knows no more than what was stamped.
             stamps = clocks.stamps()
             stamps.lead(before, clocks.of_all())
-        clocks.pass_by(LOOK_MS)
-        assert before + LOOK_MS - LOOK_MS // SLEWED_PART - STRAY_MS_MAX <= stamps.next_ms() <= before + LOOK_MS
+        clocks.pass_by(COMPARE_MS)
+        assert before + COMPARE_MS - COMPARE_MS // SLEWED_PART - STRAY_MS_MAX <= stamps.next_ms() <= before + COMPARE_MS
     for _ in range(10):
-        clocks.pass_by(LOOK_MS)
+        clocks.pass_by(COMPARE_MS)
         assert stamps.next_ms() == clocks.wall_ms
 
 
@@ -91,14 +91,14 @@ def test_time_that_followed_a_wrong_clock_back_meets_it_once_it_is_right() -> No
     stamps = clocks.stamps()
     clocks.wall_ms -= HOUR_MS
     for _ in range(10 * 3_600):
-        clocks.pass_by(LOOK_MS)
+        clocks.pass_by(COMPARE_MS)
         stamps.next_ms()
     assert stamps.next_ms() == clocks.wall_ms
     clocks.wall_ms += HOUR_MS
     before = stamps.next_ms()
     for _ in range(10 * 3_600):
-        clocks.pass_by(LOOK_MS)
-        assert before <= stamps.next_ms() <= before + LOOK_MS + LOOK_MS // SLEWED_PART
+        clocks.pass_by(COMPARE_MS)
+        assert before <= stamps.next_ms() <= before + COMPARE_MS + COMPARE_MS // SLEWED_PART
         before = stamps.next_ms()
     assert before == clocks.wall_ms
 
@@ -109,7 +109,7 @@ def test_of_two_clocks_that_differ_neither_draws_time_back() -> None:
     for wrong_ms in (-HOUR_MS, HOUR_MS):
         stamps.lead(START_MS, lambda wrong_ms=wrong_ms: [clocks.wall_ms, clocks.wall_ms + wrong_ms])
         for _ in range(3_600):
-            clocks.pass_by(LOOK_MS)
+            clocks.pass_by(COMPARE_MS)
             assert stamps.next_ms() == clocks.wall_ms
 
 

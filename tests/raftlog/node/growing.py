@@ -105,7 +105,7 @@ class Growing(Cluster):
 
     # Changing
 
-    def wants(self, shard: int, wished: Collection[str]) -> tuple[ShardHandle, Change] | None:
+    def wants(self, shard: int, desired: Collection[str]) -> tuple[ShardHandle, Change] | None:
         """The leader and what to ask of it next; None: nothing now."""
         handle = self.leader(shard)
         if handle is None or not handle.is_configuration_applied:
@@ -113,17 +113,17 @@ class Growing(Cluster):
         name = self.name_of(handle)
         change = next_change(
             handle.configuration,
-            {node: self.places[node] for node in wished},
-            Wished(frozenset(wished)),
+            {node: self.places[node] for node in desired},
+            Wished(frozenset(desired)),
             name,
             handle.has_caught_up,
             self.hosts[name].connected_peers(),
         )
         return None if change is None else (handle, change)
 
-    async def step(self, shard: int, wished: Collection[str]) -> Change | None:
+    async def step(self, shard: int, desired: Collection[str]) -> Change | None:
         """Take the next step of a shard, if there is one now; what it was."""
-        found = self.wants(shard, wished)
+        found = self.wants(shard, desired)
         if found is None:
             return None
         handle, change = found
@@ -134,22 +134,22 @@ class Growing(Cluster):
             return change if await handle.change_members(change) is None else None
         return None
 
-    def is_there(self, shard: int, wished: Collection[str]) -> bool:
+    def is_there(self, shard: int, desired: Collection[str]) -> bool:
         """Whether a shard has the members wished, by its leader."""
         handle = self.leader(shard)
         if handle is None or not handle.is_configuration_applied:
             return False
-        return is_as_wished(handle.configuration, Wished(frozenset(wished)))
+        return is_as_wished(handle.configuration, Wished(frozenset(desired)))
 
-    def is_reached(self, wished: Collection[str]) -> bool:
-        return all(self.is_there(shard, wished) for shard in SHARDS)
+    def is_reached(self, desired: Collection[str]) -> bool:
+        return all(self.is_there(shard, desired) for shard in SHARDS)
 
-    async def reach(self, wished: Collection[str]) -> None:
+    async def reach(self, desired: Collection[str]) -> None:
         """Change the members of every shard until they are those wished."""
 
         async def drive(shard: int) -> None:
-            while not self.is_there(shard, wished):
-                await self.step(shard, wished)
+            while not self.is_there(shard, desired):
+                await self.step(shard, desired)
                 await asyncio.sleep(0.01)
 
         async with asyncio.timeout(60):

@@ -12,7 +12,7 @@ import pytest
 
 from tallymq.raftlog.membership import Configuration, Place
 from tallymq.raftlog.node import bootstrap, opening
-from tallymq.raftlog.node.bootstrap import Founding
+from tallymq.raftlog.node.bootstrap import BootstrapGuard
 from tallymq.raftlog.node.members import HostMembers, PeerLinks
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import Member
@@ -63,7 +63,7 @@ async def test_a_founder_with_an_empty_disk_ends_although_it_names_new_founders_
                 not found_nothing(cluster, new)
                 or (
                     cluster.ears["n3"].reasons
-                    and all(f"{name} founds no shard, for" in caplog.text for name in new[1:])
+                    and all(f"{name} cannot bootstrap, because" in caplog.text for name in new[1:])
                 )
             ),
             "n3 to end, and the others to hear that there is a cluster",
@@ -103,7 +103,7 @@ async def test_where_two_founders_have_one_more_name_no_shard_is_founded_twice(
         cluster.members = [cluster.places[name] for name in ("n0", *ALL)]
         await cluster.start(*two)
         await until(
-            lambda: not found_nothing(cluster, two) or all(f"{name} founds no shard" in caplog.text for name in two),
+            lambda: not found_nothing(cluster, two) or all(f"{name} cannot bootstrap" in caplog.text for name in two),
             "the two to hear that there is a cluster",
         )
         assert found_nothing(cluster, two)
@@ -121,7 +121,8 @@ async def test_new_machines_that_are_more_than_the_cluster_they_name_hear_of_it_
         await cluster.start(*new)
         await until(
             lambda: (
-                not found_nothing(cluster, new) or all(f"{name} founds no shard, for n" in caplog.text for name in new)
+                not found_nothing(cluster, new)
+                or all(f"{name} cannot bootstrap, because n" in caplog.text for name in new)
             ),
             "them to hear that there is a cluster",
         )
@@ -140,7 +141,7 @@ async def test_founders_of_two_minds_found_nothing_until_they_agree(
         cluster.members = [cluster.places[name] for name in ("n1", "n2", "n3")]
         await cluster.start("n1", "n2")
         await until(
-            lambda: all(f"{name} founds no shard, for n" in caplog.text for name in ("n1", "n2", "n3")),
+            lambda: all(f"{name} cannot bootstrap, because n" in caplog.text for name in ("n1", "n2", "n3")),
             "them to say that they are of two minds",
         )
         assert found_nothing(cluster, cluster.hosts)
@@ -166,7 +167,7 @@ async def test_a_cluster_that_ran_with_a_founder_of_another_mind_goes_on_with_it
 
     try:
         for module in (bootstrap, opening):
-            monkeypatch.setattr(module, "digest_of_founders", lambda settings: b"")
+            monkeypatch.setattr(module, "bootstrap_digest", lambda settings: b"")
         for name in three:
             await start(name)
         for shard in SHARDS:
@@ -231,34 +232,34 @@ def test_a_founder_waits_for_one_that_is_missing_until_either_has_dialled_the_ot
     """The one that is missing may be about to say that there is a cluster. Most first starts are over by then."""
     members = [Member(name, "127.0.0.1", 7071) for name in ALL]
     settings, connected, now_s = settings_for(tmp_path, "n1", members, copies=COPIES), {"n2", "n3"}, 100.0
-    founding = Founding(settings, lambda node: node in connected, lambda: now_s)
-    assert not founding.may_found()
+    founding = BootstrapGuard(settings, lambda node: node in connected, lambda: now_s)
+    assert not founding.may_bootstrap()
     connected |= {"n4", "n5"}
-    assert founding.may_found(), "nobody is missing"
+    assert founding.may_bootstrap(), "nobody is missing"
     connected -= {"n4", "n5"}
     now_s += 2 * settings.peer_idle_ms_max / 1000
-    assert founding.may_found()
+    assert founding.may_bootstrap()
     connected.clear()
-    assert not founding.may_found()
+    assert not founding.may_bootstrap()
     assert not caplog.text
     now_s = 130.0
-    assert not founding.may_found()
-    assert "n1 founds no shard yet" in caplog.text
+    assert not founding.may_bootstrap()
+    assert "n1 cannot bootstrap yet" in caplog.text
 
 
 def test_a_founder_founds_nothing_while_one_of_its_members_names_others_or_says_that_it_does(tmp_path: Path) -> None:
     members = [Member(name, "127.0.0.1", 7071) for name in ALL]
     settings = settings_for(tmp_path, "n1", members, copies=COPIES)
-    founding = Founding(settings, lambda node: True, lambda: 0.0)
-    founding.note_founders(Greeting("n9", founders=b"other"), has_data=False)
-    assert founding.may_found(), "whoever else names this node is to wait, not this one"
-    founding.note_founders(Greeting("n2", founders=b"other"), has_data=False)
+    founding = BootstrapGuard(settings, lambda node: True, lambda: 0.0)
+    founding.note_bootstrap_members(Greeting("n9", founders=b"other"), has_data=False)
+    assert founding.may_bootstrap(), "whoever else names this node is to wait, not this one"
+    founding.note_bootstrap_members(Greeting("n2", founders=b"other"), has_data=False)
     founding.disagree("n3", has_data=False)
-    assert not founding.may_found()
+    assert not founding.may_bootstrap()
     for peer in ("n2", "n3"):
-        assert not founding.may_found()
-        founding.note_founders(Greeting(peer, founders=founding.digest), has_data=False)
-    assert founding.may_found()
+        assert not founding.may_bootstrap()
+        founding.note_bootstrap_members(Greeting(peer, founders=founding.digest), has_data=False)
+    assert founding.may_bootstrap()
 
 
 async def test_new_machines_that_name_the_nodes_of_a_cluster_found_no_second_one_and_say_why(
@@ -268,7 +269,7 @@ async def test_new_machines_that_name_the_nodes_of_a_cluster_found_no_second_one
     names = [f"node-{number}" for number in range(1, 13)]
     members = [Member(name, "127.0.0.1", port) for name, port in zip(names, free_ports(12), strict=True)]
     missing = ", ".join(sorted(names[:9]))
-    lines = [f"{name} founds no shard yet: of the 12 `members` more than half" for name in names[9:]]
+    lines = [f"{name} cannot bootstrap yet: it needs a majority of the 12 `members`" for name in names[9:]]
     async with AsyncExitStack() as stack:
         settings = [
             settings_for(tmp_path, name, members, copies=COPIES, peer_ping_ms=250, peer_idle_ms_max=500)
@@ -281,5 +282,5 @@ async def test_new_machines_that_name_the_nodes_of_a_cluster_found_no_second_one
             "them to say that they wait",
         )
         assert not any(shard.leader or shard.last_index for shard in shards)
-        assert f"{missing} cannot be. Start those that do not run." in caplog.text
+        assert f"{missing}. Start those that are not running." in caplog.text
         assert "let it join with `tallymq node add`" in caplog.text

@@ -150,15 +150,15 @@ async def test_a_voter_that_was_away_while_all_others_were_replaced_finds_them(t
         await cluster.stop("n2")
         # One that dials it and one that it would have to dial, if it knew of them.
         await cluster.join("n0", "n4")
-        wished = ("n0", "n2", "n4")
-        await cluster.reach(wished)
+        desired = ("n0", "n2", "n4")
+        await cluster.reach(desired)
         cluster.tell(without=("n1", "n3"))
         for name in ("n1", "n3"):
             await cluster.stop(name)
         await cluster.start("n2")
         back = cluster.hosts["n2"]
         await until(lambda: back.connected_peers() == {"n0", "n4"}, "n2 to find the others")
-        await cluster.agree_on_members(wished)
+        await cluster.agree_on_members(desired)
         await cluster.stop("n0")
         for shard in SHARDS:
             assert await cluster.publish(shard, 100 + shard) >= 0
@@ -216,13 +216,13 @@ def knowing(tmp_path: Path, *known: tuple[str, bytes]) -> HostMembers:
 async def test_a_copy_that_is_out_of_date_turns_nobody_away_whom_the_metadata_knows(tmp_path: Path) -> None:
     """Seed 11001271: the node that came with a new disk led that shard, and nobody else could bring it up to date."""
     members = knowing(tmp_path, ("n2+5", PRESENT), ("n2", FORMER))
-    assert not members.is_former(Greeting("n2", PRESENT, member="n2+5"))
-    assert members.is_former(Greeting("n2", FORMER, member="n2"))
+    assert not members.has_wrong_directory(Greeting("n2", PRESENT, member="n2+5"))
+    assert members.has_wrong_directory(Greeting("n2", FORMER, member="n2"))
 
 
 async def test_where_the_metadata_knows_no_disk_of_one_that_was_added_any_shard_may(tmp_path: Path) -> None:
     members = knowing(tmp_path, ("n2+5", b""), ("n2+3", FORMER))
-    assert members.is_former(Greeting("n2", PRESENT, member="n2+5"))
+    assert members.has_wrong_directory(Greeting("n2", PRESENT, member="n2+5"))
 
 
 @pytest.mark.parametrize("in_the_metadata", [b"", PRESENT])
@@ -231,7 +231,7 @@ async def test_a_founder_that_any_shard_knows_by_another_disk_is_turned_away(
 ) -> None:
     """It led a shard, and lost its disk before the leader of the metadata had met it: that one took the new for it."""
     members = knowing(tmp_path, ("n2", in_the_metadata), ("n2", FORMER))
-    assert members.is_former(Greeting("n2", PRESENT, member="n2"))
+    assert members.has_wrong_directory(Greeting("n2", PRESENT, member="n2"))
 
 
 @pytest.mark.parametrize(
@@ -295,11 +295,11 @@ async def test_a_node_that_joined_is_nobody_with_another_directory(tmp_path: Pat
 
 async def test_no_more_than_five_nodes_found_a_cluster(tmp_path: Path) -> None:
     seven = [Member(f"n{number}", "127.0.0.1", 7070 + number) for number in range(1, 8)]
-    with pytest.raises(SettingsRefused, match="7 nodes are to found the cluster, and a shard lives on 5 at most"):
+    with pytest.raises(SettingsRefused, match="7 bootstrap members are listed, but a shard has at most 5 voters"):
         await host_module.Host.start(settings_for(tmp_path, "n1", seven), Ear())
     assert not (tmp_path / "n1" / "node.json").exists()
     many = [Member(f"n{number}", "127.0.0.1", 7070 + number) for number in range(1, 18)]
-    with pytest.raises(SettingsRefused, match="17 nodes are to found the cluster, and it may have 16"):
+    with pytest.raises(SettingsRefused, match="17 bootstrap members are listed, but a cluster may have 16"):
         await host_module.Host.start(settings_for(tmp_path, "n1", many, copies=3), Ear())
 
 

@@ -3,7 +3,7 @@
 import asyncio
 
 from tallymq.raftlog.membership import DIRECTORY_BYTES, AddLearner
-from tallymq.raftlog.node.config_changes import MemberChanges
+from tallymq.raftlog.node.shard import MemberChanges
 from tallymq.raftlog.raft.consensus import ProposalOutcome
 from tests.raftlog.raft.test_transfer import led, settle
 from tests.raftlog.raft.world import World

@@ -19,7 +19,7 @@ from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.raft.messages import TimeoutNow
 from tallymq.raftlog.storage.starts import EARLIER_RUNS_MAX, STARTS_FILE, count_start
 from tallymq.raftlog.transport.connection import PeerConnection
-from tallymq.raftlog.transport.duplicates import Copies
+from tallymq.raftlog.transport.duplicates import DuplicateDetector
 from tallymq.raftlog.transport.handshake import Greeting, HelloRefused, OtherCopy, OtherDirectory
 from tests.raftlog.node.growing import NAMES, SHARDS, Growing, Load, growing
 from tests.raftlog.node.traffic import settings_for
@@ -61,7 +61,7 @@ async def told_off(cluster: Growing, folder: Path, name: str, *by: str, is_attri
     ended = cluster.ears[name].reasons
     await until(lambda: ended or refusals(cluster, *by) >= before + 2 * len(by), "the copy to be refused by all")
     assert bool(ended) == is_attributed
-    assert all("the command that this prints, with an empty data directory" in reason for reason in ended)
+    assert all("the command that this prints and an empty data directory" in reason for reason in ended)
     assert not copy.connected_peers()
     assert not any(shard.is_leader for shard in copy.shards.values())
     await copy.stop()
@@ -195,7 +195,7 @@ async def test_what_is_meant_for_the_new_member_is_never_said_to_the_old_one(tmp
         old = await with_the_old_directory_of_n1(cluster, tmp_path)
         for name in ("n2", "n3"):
             # As in the moment before the links learn of it.
-            cluster.hosts[name]._membership.is_former = lambda greeting: False  # type: ignore[method-assign]
+            cluster.hosts[name]._membership.has_wrong_directory = lambda greeting: False  # type: ignore[method-assign]
         lasts = [shard.last_index for shard in old.shards.values()]
         await add_again(cluster)
         for shard in SHARDS:
@@ -243,8 +243,8 @@ async def test_what_is_meant_for_a_member_is_not_said_to_a_copy_under_its_name(t
     )
     members.start(cast("dict[int, Consensus]", {0: shard}))
     members.stop()
-    assert not members.may_hear(0, address("n1+5", memory))
-    assert members.may_hear(0, "n2")
+    assert not members.may_send_to(0, address("n1+5", memory))
+    assert members.may_send_to(0, "n2")
 
 
 def greeting(directory: bytes, start: int, run: bytes, *earlier_runs: bytes) -> Greeting:
@@ -252,7 +252,7 @@ def greeting(directory: bytes, start: int, run: bytes, *earlier_runs: bytes) -> 
 
 
 def test_of_one_directory_the_newest_start_counts() -> None:
-    copies = Copies()
+    copies = DuplicateDetector()
     fifth = greeting(b"d", 5, b"r")
     copies.accepted(fifth)
     copies.check(fifth, fifth)
@@ -271,7 +271,7 @@ def test_of_one_directory_the_newest_start_counts() -> None:
 
 
 def test_a_later_start_counts_only_where_it_comes_after_the_one_that_was_met() -> None:
-    copies = Copies()
+    copies = DuplicateDetector()
     copies.accepted(greeting(b"d", 5, b"5", b"4", b"3"))
     copies.check(greeting(b"d", 7, b"7", b"6", b"5", b"4"), None)
     # It does not tell so far back.
@@ -283,7 +283,7 @@ def test_a_later_start_counts_only_where_it_comes_after_the_one_that_was_met() -
 
 def test_a_node_that_still_runs_is_not_ended_by_one_who_met_a_copy_that_was_made_under_it() -> None:
     """The others would let the copy in once it is gone."""
-    copies = Copies()
+    copies = DuplicateDetector()
     copies.accepted(greeting(b"d", 6, b"copy", b"node"))
     with pytest.raises(HelloRefused) as refusal:
         copies.check(greeting(b"d", 5, b"node"), None)

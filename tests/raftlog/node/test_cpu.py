@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tallymq.raftlog.node import cpu
-from tallymq.raftlog.node.cpu import CROWDED_S, LOOK_S, Processor
+from tallymq.raftlog.node.cpu import CONTENDED_S, SAMPLE_S, CpuMonitor
 
 
 def compute(seconds: float) -> None:
@@ -18,23 +18,23 @@ def compute(seconds: float) -> None:
 
 
 def test_a_thread_that_computes_is_busy_and_one_that_waits_is_not() -> None:
-    looked = Processor()
+    looked = CpuMonitor()
     try:
-        compute(2 * LOOK_S)
+        compute(2 * SAMPLE_S)
         # Where it had to share the processor, it wanted to run all the same.
         assert looked.share(time.monotonic()) > 0.9
         began_s = time.monotonic()
-        threading.Event().wait(2 * LOOK_S)
+        threading.Event().wait(2 * SAMPLE_S)
         assert looked.share(time.monotonic()) < 0.5
-        assert time.monotonic() - began_s >= LOOK_S
+        assert time.monotonic() - began_s >= SAMPLE_S
     finally:
         looked.close()
 
 
 def test_the_figure_is_renewed_now_and_then_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    looked = Processor()
+    looked = CpuMonitor()
     monkeypatch.setattr(looked, "_times", lambda: pytest.fail("nothing is read again so soon"))
-    assert looked.share(time.monotonic() + LOOK_S / 4) == 0
+    assert looked.share(time.monotonic() + SAMPLE_S / 4) == 0
     looked.close()
 
 
@@ -43,15 +43,15 @@ def test_without_the_kernels_count_the_threads_own_has_to_do(monkeypatch: pytest
         raise FileNotFoundError
 
     monkeypatch.setattr(cpu.os, "open", refuse)
-    looked = Processor()
-    compute(2 * LOOK_S)
+    looked = CpuMonitor()
+    compute(2 * SAMPLE_S)
     assert looked.share(time.monotonic()) > 0
     looked.close()
 
 
 def test_the_file_is_given_back() -> None:
     before = len(os.listdir("/proc/self/fd"))
-    looked = Processor()
+    looked = CpuMonitor()
     looked.close()
     looked.close()
     assert len(os.listdir("/proc/self/fd")) == before
@@ -60,11 +60,11 @@ def test_the_file_is_given_back() -> None:
 def test_a_thread_that_had_to_wait_for_a_processor_is_crowded_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel's counts are given: what else runs on this machine is not known."""
     counts = iter([(0.0, 0.0), (0.9, 0.01), (1.0, 0.11), (1.0, 0.11), (1.0, 0.11)])
-    looked, now_s, found = Processor(), time.monotonic(), []
+    looked, now_s, found = CpuMonitor(), time.monotonic(), []
     monkeypatch.setattr(looked, "_times", lambda: next(counts))
-    for passed_s in (1.0, 1.0, 1.0, CROWDED_S / 2, CROWDED_S):
+    for passed_s in (1.0, 1.0, 1.0, CONTENDED_S / 2, CONTENDED_S):
         now_s += passed_s
         looked.share(now_s)
-        found.append(looked.is_crowded)
+        found.append(looked.is_contended)
     looked.close()
     assert found == [False, False, True, True, False]

@@ -19,9 +19,9 @@ from tallymq.raftlog.maintenance.disk_space import (
     Settling,
     make_way,
 )
-from tallymq.raftlog.node.group_commit import FULL_RETRY_S, Rounds
+from tallymq.raftlog.node.group_commit import FULL_RETRY_S, GroupCommitter
 from tallymq.raftlog.node.host import Host
-from tallymq.raftlog.node.shard import is_taken
+from tallymq.raftlog.node.shard import is_admitted
 from tallymq.raftlog.node.shard_builder import IN_FLIGHT_BYTES_MAX
 from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings, Space
@@ -100,7 +100,7 @@ def test_what_frees_room_is_taken_longest_and_new_messages_go_first() -> None:
     drop = commands.DropDeadLetters("g", "t", 1, 0, 5, 100)
     lease = commands.Lease("g", "t", 0, 1, 1, 1, 1, False)
     decide = commands.Decide("g", "", "call", ())
-    by_room = {taken: [is_taken(one, taken) for one in (publish, lease, decide, trim, drop)] for taken in Taken}
+    by_room = {taken: [is_admitted(one, taken) for one in (publish, lease, decide, trim, drop)] for taken in Taken}
     assert by_room == {
         Taken.KNOWN: [False, True, True, True, True],
         Taken.FREEING: [False, False, False, True, True],
@@ -121,7 +121,7 @@ def test_nodes_come_and_go_where_all_disks_are_full() -> None:
         commands_nodes.CancelOperation(5, "operator"),
         commands_nodes.EndOperation(5, 1, ""),
     ]
-    assert [command for command in asked if not is_taken(command, Taken.FREEING)] == []
+    assert [command for command in asked if not is_admitted(command, Taken.FREEING)] == []
 
 
 def test_the_reserve_is_made_with_room_to_spare_given_up_once_and_made_again() -> None:
@@ -270,7 +270,7 @@ async def test_while_the_disk_is_full_one_timer_tries_again_however_often_the_no
 
     loop = asyncio.get_running_loop()
     member = SimpleNamespace(next_deadline_ms=1 << 60, tick=lambda: None)
-    rounds = Rounds(
+    rounds = GroupCommitter(
         cast("NodeLog", SimpleNamespace(write_round=write_round, open_bytes=0)),
         cast("Worker", None),
         cast("dict[int, Consensus]", {0: member}),

@@ -52,10 +52,10 @@ async def test_a_node_that_is_taken_out_before_it_was_added_to_all_shards_hears_
     async with growing(tmp_path) as cluster:
         await cluster.join("n4")
         newcomer, some = cluster.hosts["n4"], (0, 1)
-        for wanted, wished in (("learner", (*NAMES, "n4")), ("none", NAMES)):
+        for wanted, desired in (("learner", (*NAMES, "n4")), ("none", NAMES)):
             for shard in some:
                 while newcomer.membership(shard) != wanted:
-                    await cluster.step(shard, wished)
+                    await cluster.step(shard, desired)
                     await asyncio.sleep(0.01)
             cluster.tell(without=("n4",))
         await until(lambda: newcomer.is_removed, "n4 to hear of it")

@@ -17,11 +17,11 @@ def forget_outcome(answer: asyncio.Future[Refusal | None]) -> None:
     answer.add_done_callback(lambda done: done.cancelled() or done.exception())
 
 
-async def step(cluster: Growing, wished: Collection[str], *, is_awaited: bool) -> int:
+async def step(cluster: Growing, desired: Collection[str], *, is_awaited: bool) -> int:
     """Ask for the next step of each shard, and perhaps wait for it; how many there were."""
     for shard in SHARDS:
         await cluster.led(shard)
-    found = [found for shard in SHARDS if (found := cluster.wants(shard, wished))]
+    found = [found for shard in SHARDS if (found := cluster.wants(shard, desired))]
     asked = [handle.change_members(change) for handle, change in found]
     if is_awaited:
         await asyncio.gather(*asked, return_exceptions=True)
@@ -33,12 +33,12 @@ async def step(cluster: Growing, wished: Collection[str], *, is_awaited: bool) -
     return len(asked)
 
 
-async def change_under_kills(cluster: Growing, wished: Collection[str], victim: str) -> int:
+async def change_under_kills(cluster: Growing, desired: Collection[str], victim: str) -> int:
     """Lead the shards to those wished; after each step, or in the middle of it, a node is killed. How many were."""
     kills = 0
     async with asyncio.timeout(60):
-        while not cluster.is_reached(wished):
-            if await step(cluster, wished, is_awaited=kills % 2 == 0):
+        while not cluster.is_reached(desired):
+            if await step(cluster, desired, is_awaited=kills % 2 == 0):
                 name = victim or cluster.name_of(await cluster.led(kills % 4))
                 await cluster.abort(name)
                 await cluster.start(name)

@@ -2,38 +2,38 @@
 
 import pytest
 
-from tallymq.raftlog.node.linger import CLOCK_S, ENOUGH_BYTES, SILENCE_S, WAIT_S_MAX, Company
+from tallymq.raftlog.node.group_commit import CLOCK_S, ENOUGH_BYTES, QUIET_S, WAIT_S_MAX, Linger
 
 KIB = 1024
 
 
 def test_nobody_waits_for_nobody() -> None:
-    assert Company().wait_s(0, 0, 5.0) == 0
+    assert Linger().wait_s(0, 0, 5.0) == 0
 
 
 def test_a_round_waits_until_no_more_callers_come() -> None:
-    company = Company()
-    assert company.wait_s(1, KIB, 5.0) == pytest.approx(SILENCE_S)
-    assert company.wait_s(1, KIB, 5.002) == pytest.approx(SILENCE_S - 0.002)
-    assert company.wait_s(2, KIB, 5.002) == pytest.approx(SILENCE_S), "one more: perhaps there are others"
-    assert company.wait_s(2, KIB, 5.002 + SILENCE_S) == 0
+    company = Linger()
+    assert company.wait_s(1, KIB, 5.0) == pytest.approx(QUIET_S)
+    assert company.wait_s(1, KIB, 5.002) == pytest.approx(QUIET_S - 0.002)
+    assert company.wait_s(2, KIB, 5.002) == pytest.approx(QUIET_S), "one more: perhaps there are others"
+    assert company.wait_s(2, KIB, 5.002 + QUIET_S) == 0
 
 
 def test_a_round_that_never_gets_silence_begins_all_the_same() -> None:
-    company, now_s = Company(), 5.0
+    company, now_s = Linger(), 5.0
     for callers in range(1, 1_000):
         if company.wait_s(callers, KIB, now_s) == 0:
             break
-        now_s += SILENCE_S / 2
-    assert 5.0 + WAIT_S_MAX - CLOCK_S <= now_s < 5.0 + WAIT_S_MAX + SILENCE_S
+        now_s += QUIET_S / 2
+    assert 5.0 + WAIT_S_MAX - CLOCK_S <= now_s < 5.0 + WAIT_S_MAX + QUIET_S
 
 
 def test_what_is_worth_a_round_by_itself_waits_for_nobody() -> None:
-    assert Company().wait_s(1, ENOUGH_BYTES, 5.0) == 0
+    assert Linger().wait_s(1, ENOUGH_BYTES, 5.0) == 0
 
 
 def test_the_next_round_has_a_wait_of_its_own() -> None:
-    company = Company()
+    company = Linger()
     company.wait_s(1, KIB, 5.0)
     assert company.wait_s(1, KIB, 6.0) == 0
-    assert company.wait_s(1, KIB, 6.0) == pytest.approx(SILENCE_S)
+    assert company.wait_s(1, KIB, 6.0) == pytest.approx(QUIET_S)

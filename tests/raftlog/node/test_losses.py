@@ -59,7 +59,7 @@ async def test_a_damaged_shard_is_rebuilt_by_itself_and_counts_again(tmp_path: P
 
         def counts_again() -> bool:
             place = (cluster.leader(1) or handle).configuration.place_on("n2")
-            return place is not None and place.memory != 0 and "n2" in (cluster.leader(1) or handle).voters
+            return place is not None and place.storage_id != 0 and "n2" in (cluster.leader(1) or handle).voters
 
         await until(counts_again, "the vote to be given back", 60)
         await cluster.agree()

@@ -14,7 +14,7 @@ from tallymq.raftlog.settings import HostSettings, Member
 from tests.raftlog.node.traffic import settings_for
 
 MEMBERS = tuple(Member(f"n{number}", "127.0.0.1", 7070 + number) for number in range(1, 4))
-REPLACED = "`tallymq node replace n1 n1`, and start it anew with the command that this prints"
+REPLACED = "`tallymq node replace n1 n1`, and restart it with the command that this prints"
 
 
 def no_store(data: Path) -> None:
@@ -57,11 +57,11 @@ def test_in_a_cluster_a_node_that_lost_something_is_to_be_replaced(
 ) -> None:
     text = refused(settings_for(tmp_path, members=MEMBERS, joins=joins), damage)
     assert REPLACED in text
-    assert text.endswith("Never put back an old copy of it.")
+    assert text.endswith("Never restore it from a backup.")
     assert "restore" not in text.lower()
 
 
 def test_a_node_that_was_always_alone_may_go_on_from_a_copy(tmp_path: Path) -> None:
     text = refused(settings_for(tmp_path), no_store)
-    assert "If this node was always alone, put back a copy" in text
+    assert "If this node was never in a cluster, restore a backup" in text
     assert REPLACED in text, "others may have been added since"

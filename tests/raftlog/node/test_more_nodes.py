@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 from tallymq.raftlog.membership import Demote, Promote
-from tallymq.raftlog.node.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, desired_voters
 from tallymq.raftlog.settings import METADATA_SHARD, Member
 from tests.raftlog.node.growing import SHARDS
 from tests.raftlog.node.test_spread_shards import COPIES, Spread
@@ -37,7 +37,7 @@ async def test_seven_founders_hold_the_metadata_and_five_of_them_vote(tmp_path: 
             await ensure_queue(await cluster.led(shard))
         assert cluster.memberships() == ["voter"] * 5 + ["learner"] * 2
         for shard in SHARDS:
-            voters = wished_voters([NodePlace(name) for name in SEVEN], shard, COPIES)
+            voters = desired_voters([NodePlace(name) for name in SEVEN], shard, COPIES)
             assert set((await cluster.led(shard)).voters) == voters
             await cluster.publish(shard, shard)
         await cluster.agree()

@@ -20,12 +20,12 @@ from tallymq.raftlog.membership import (
 from tallymq.raftlog.node.placement import (
     NodePlace,
     Wished,
+    desired_voters,
+    interim_voters,
     is_as_wished,
     next_change,
     successors,
-    wished_for_now,
     wished_members,
-    wished_voters,
 )
 from tallymq.raftlog.settings import Member
 
@@ -112,16 +112,16 @@ a b f     | d+9 e+8 | def   | de |   | -
 
 @pytest.mark.parametrize("line", TABLE.strip().splitlines())
 def test_the_next_change_is(line: str) -> None:
-    voters, learners, wished, lagging, unreachable, expected = (part.strip() for part in line.split("|"))
+    voters, learners, desired, lagging, unreachable, expected = (part.strip() for part in line.split("|"))
     configuration = Configuration(members(voters), members(learners))
     found = next_change(
         configuration,
-        places_of(wished.lower()),
-        Wished(frozenset(wished.lower())),
+        places_of(desired.lower()),
+        Wished(frozenset(desired.lower())),
         "a",
         lambda node: node not in lagging,
         PLACES.keys() - set(unreachable),
-        {name.lower() for name in wished if name.isupper()},
+        {name.lower() for name in desired if name.isupper()},
     )
     assert said(found) == expected
     if isinstance(found, AddLearner):
@@ -133,11 +133,11 @@ def test_whose_disk_is_full_gives_its_copy_up_first() -> None:
 
     def first(voters: str, learners: str = "", full: str = "") -> str:
         rebuilt = tuple(msgspec.structs.replace(place, returning=True) for place in members(learners))
-        wished, heard = Wished(frozenset("aef")), PLACES.keys() - {"f"}
+        desired, heard = Wished(frozenset("aef")), PLACES.keys() - {"f"}
         change = next_change(
             Configuration(members(voters), rebuilt),
             PLACES,
-            wished,
+            desired,
             "a",
             lambda node: node not in learners,
             heard,
@@ -165,7 +165,7 @@ def subsets(names: str, low: int, high: int) -> list[frozenset[str]]:
 @pytest.mark.long
 def test_every_wish_is_reached_by_allowed_steps_and_never_through_a_lost_majority(before: set[str]) -> None:
     cases = itertools.product(subsets("abcdefg", 1, 5), subsets("abcdefg", 0, 2), (True, False))
-    for wished, lost, waits in cases:
+    for desired, lost, waits in cases:
         alive = PLACES.keys() - lost
         leader = min(before & alive, default="")
         if 2 * len(before & alive) <= len(before):
@@ -174,12 +174,12 @@ def test_every_wish_is_reached_by_allowed_steps_and_never_through_a_lost_majorit
         for _ in range(40):
             change = next_change(
                 configuration,
-                places_of(wished),
-                Wished(wished),
+                places_of(desired),
+                Wished(desired),
                 leader,
                 lambda node: True,
                 alive,
-                awaited=wished if waits else (),
+                awaited=desired if waits else (),
             )
             if change is None:
                 break
@@ -191,26 +191,26 @@ def test_every_wish_is_reached_by_allowed_steps_and_never_through_a_lost_majorit
             if leader not in voters:
                 leader = min(voters & alive)
         else:
-            pytest.fail(f"{before} to {wished} without {lost} never ends")
+            pytest.fail(f"{before} to {desired} without {lost} never ends")
         # Room has to be made where there is none; otherwise nobody goes before somebody came.
         if waits:
-            assert least >= min(len(before), len(wished), 4)
-        elif 2 * len(wished & before & alive) > len(wished & before):
-            assert {place.node for place in configuration.voters} <= wished, "who is not wished goes"
-        if wished <= alive:
-            assert is_as_wished(configuration, Wished(wished)), (before, wished, lost, configuration)
+            assert least >= min(len(before), len(desired), 4)
+        elif 2 * len(desired & before & alive) > len(desired & before):
+            assert {place.node for place in configuration.voters} <= desired, "who is not wished goes"
+        if desired <= alive:
+            assert is_as_wished(configuration, Wished(desired)), (before, desired, lost, configuration)
 
 
 def test_copies_go_one_for_one_however_many_are_still_to_come() -> None:
-    for wished in subsets("abcdefg", 3, 3):
-        for slow in subsets("".join(sorted(wished - set("abc"))), 0, 3):
+    for desired in subsets("abcdefg", 3, 3):
+        for slow in subsets("".join(sorted(desired - set("abc"))), 0, 3):
             configuration, counts = Configuration(members("a b c")), []
             for index in range(10, 40):
                 leader = min(place.node for place in configuration.voters)
                 change = next_change(
                     configuration,
                     PLACES,
-                    Wished(wished),
+                    Wished(desired),
                     leader,
                     lambda node, slow=slow: node not in slow,
                     PLACES.keys(),
@@ -222,16 +222,16 @@ def test_copies_go_one_for_one_however_many_are_still_to_come() -> None:
                 configuration = after
                 counts.append(len(configuration.voters))
             voters = {place.node for place in configuration.voters}
-            assert wished - slow <= voters
-            assert min(counts, default=3) == len(voters) == 3, (wished, slow)
+            assert desired - slow <= voters
+            assert min(counts, default=3) == len(voters) == 3, (desired, slow)
 
 
 def test_a_copy_is_kept_while_one_that_lost_its_disk_has_still_to_join() -> None:
     """It was to be given up for that one: until it is there again two would be left, of which none may be lost."""
 
     def change(voters: str, awaited: str, heard: str = "abc") -> str:
-        wished, staying = Wished(frozenset("ab")), places_of("abc")
-        return said(next_change(Configuration(members(voters)), staying, wished, "a", lambda _: True, heard, awaited))
+        desired, staying = Wished(frozenset("ab")), places_of("abc")
+        return said(next_change(Configuration(members(voters)), staying, desired, "a", lambda _: True, heard, awaited))
 
     assert change("a b c", awaited="d") == "-"
     assert change("a b c", awaited="") == "remove c"
@@ -244,8 +244,8 @@ def test_who_lost_its_disk_goes_also_while_another_one_is_still_to_come() -> Non
     (coming,) = members("e+9")
 
     def change(learner: Place, heard: str) -> str:
-        now, wished = Configuration(members("a c d"), (learner,)), Wished(frozenset("ae"))
-        return said(next_change(now, places_of("ace"), wished, "a", lambda node: node != "e", heard, "ade"))
+        now, desired = Configuration(members("a c d"), (learner,)), Wished(frozenset("ae"))
+        return said(next_change(now, places_of("ace"), desired, "a", lambda node: node != "e", heard, "ade"))
 
     assert change(coming, "ace") == "remove d"
     assert change(msgspec.structs.replace(coming, returning=True), "ace") == "remove d"
@@ -260,32 +260,32 @@ def test_who_leaves_the_cluster_goes_before_others_also_where_it_leads() -> None
 
 
 def test_of_two_copies_that_may_go_the_one_goes_without_which_as_many_zones_have_one() -> None:
-    now, wished = Configuration(members("a b c e")), Wished(frozenset("ade"))
+    now, desired = Configuration(members("a b c e")), Wished(frozenset("ade"))
     zones = dict(zip("abcde", "xyzyz", strict=True))
-    found = next_change(now, PLACES, wished, "a", lambda node: node != "d", PLACES.keys() - {"d"}, zones=zones)
+    found = next_change(now, PLACES, desired, "a", lambda node: node != "d", PLACES.keys() - {"d"}, zones=zones)
     assert said(found) == "remove c"
     here = zones | {"c": "y", "b": "z"}
-    found = next_change(now, PLACES, wished, "a", lambda node: node != "d", PLACES.keys() - {"d"}, zones=here)
+    found = next_change(now, PLACES, desired, "a", lambda node: node != "d", PLACES.keys() - {"d"}, zones=here)
     assert said(found) == "remove b"
 
 
 def test_up_to_five_nodes_hold_every_shard() -> None:
     nodes = [NodePlace(name) for name in "abcde"]
     for shard in range(8):
-        assert wished_voters(nodes, shard) == set("abcde")
-        assert wished_voters(nodes[:3], shard) == set("abc")
+        assert desired_voters(nodes, shard) == set("abcde")
+        assert desired_voters(nodes[:3], shard) == set("abc")
 
 
 def test_where_there_are_fewer_copies_than_nodes_all_get_their_share_and_the_first_shard_is_everywhere() -> None:
     nodes = [NodePlace(name) for name in "abcde"]
-    held = [wished_voters(nodes, shard, copies=3) for shard in range(1, 16)]
+    held = [desired_voters(nodes, shard, copies=3) for shard in range(1, 16)]
     assert all(len(names) == 3 for names in held)
     assert {name: sum(name in names for names in held) for name in "abcde"} == dict.fromkeys("abcde", 9)
-    assert wished_voters(nodes, 0, copies=3) == set("abcde")
-    assert wished_voters(nodes[:2], 1, copies=3) == set("ab")
+    assert desired_voters(nodes, 0, copies=3) == set("abcde")
+    assert desired_voters(nodes[:2], 1, copies=3) == set("ab")
     zoned = [NodePlace(name, zone) for name, zone in zip("abcde", "xxyyz", strict=True)]
     for shard in range(1, 16):
-        found = wished_voters(zoned, shard, copies=3)
+        found = desired_voters(zoned, shard, copies=3)
         assert len({node.zone for node in zoned if node.name in found}) == 3, "never together where they can be apart"
 
 
@@ -293,8 +293,8 @@ def test_of_more_nodes_five_are_chosen_across_the_zones_and_all_get_their_share(
     nodes = [NodePlace(name, zone) for name, zone in zip("abcdefghi", "xxxyyyzzz", strict=True)]
     counts = dict.fromkeys("abcdefghi", 0)
     for shard in range(90):
-        found = wished_voters(nodes, shard)
-        assert found == wished_voters(nodes[::-1], shard)
+        found = desired_voters(nodes, shard)
+        assert found == desired_voters(nodes[::-1], shard)
         assert sorted(sum(node.zone == zone and node.name in found for node in nodes) for zone in "xyz") == [1, 2, 2]
         for name in found:
             counts[name] += 1
@@ -302,27 +302,27 @@ def test_of_more_nodes_five_are_chosen_across_the_zones_and_all_get_their_share(
 
 
 def test_a_shard_is_as_wished_only_when_all_that_is_asked_for_is_there() -> None:
-    wished = Wished(frozenset("ab"))
-    assert is_as_wished(Configuration(members("a b+4")), wished)
-    assert not is_as_wished(Configuration(members("a b+4"), members("c+5")), wished)
-    assert not is_as_wished(Configuration(members("a b c")), wished)
+    desired = Wished(frozenset("ab"))
+    assert is_as_wished(Configuration(members("a b+4")), desired)
+    assert not is_as_wished(Configuration(members("a b+4"), members("c+5")), desired)
+    assert not is_as_wished(Configuration(members("a b c")), desired)
     assert said(Promote("a")) == "promote a"
     assert said(Remove("a")) == "remove a"
 
 
 def test_who_stays_is_to_vote_until_all_the_wished_do() -> None:
     now = Configuration(members("a b c"))
-    assert wished_for_now(now, frozenset("abd"), "abcd", "d") == set("abcd")
-    assert wished_for_now(now, frozenset("abd"), "abd", "") == set("abd"), "it leaves the cluster"
-    assert wished_for_now(now, frozenset("ab"), "abc", "") == set("ab"), "nobody is to come"
+    assert interim_voters(now, frozenset("abd"), "abcd", "d") == set("abcd")
+    assert interim_voters(now, frozenset("abd"), "abd", "") == set("abd"), "it leaves the cluster"
+    assert interim_voters(now, frozenset("ab"), "abc", "") == set("ab"), "nobody is to come"
     (rebuilt,) = members("c")
     two = Configuration(members("a b"), (msgspec.structs.replace(rebuilt, returning=True),))
-    assert wished_for_now(two, frozenset("abd"), "abcd", "") == set("abcd"), "its copy may be there first"
-    assert wished_for_now(two, frozenset("ab"), "abc", "") == set("ab"), "nobody is to come"
-    assert wished_for_now(now, frozenset("ab"), "abc", "", "bd") == set("abc"), "it lost its disk, and will join again"
+    assert interim_voters(two, frozenset("abd"), "abcd", "") == set("abcd"), "its copy may be there first"
+    assert interim_voters(two, frozenset("ab"), "abc", "") == set("ab"), "nobody is to come"
+    assert interim_voters(now, frozenset("ab"), "abc", "", "bd") == set("abc"), "it lost its disk, and will join again"
     full = Configuration(members("a b c d e"))
-    assert wished_for_now(full, frozenset("abf"), "abcdef", "g") == set("abcdef"), "it may be dead for good"
-    assert wished_for_now(full, frozenset("abf"), "abcdef", "f") == set("abf"), "no room"
+    assert interim_voters(full, frozenset("abf"), "abcdef", "g") == set("abcdef"), "it may be dead for good"
+    assert interim_voters(full, frozenset("abf"), "abcdef", "f") == set("abf"), "no room"
 
 
 def test_what_is_given_up_is_spread_over_those_who_can_lead_it() -> None:
@@ -361,22 +361,22 @@ a b c d h | e f g | abcde |   |   | remove h
 
 @pytest.mark.parametrize("line", HOLDING.strip().splitlines())
 def test_where_more_nodes_have_a_copy_than_may_vote_the_next_change_is(line: str) -> None:
-    voters, learners, wished, lagging, unreachable, expected = (part.strip() for part in line.split("|"))
+    voters, learners, desired, lagging, unreachable, expected = (part.strip() for part in line.split("|"))
     listening = tuple(
         msgspec.structs.replace(place, returning=f"{place.node}!" in learners)
         for place in members(learners.replace("!", ""))
     )
     configuration, heard = Configuration(members(voters), listening), PLACES.keys() - set(unreachable)
-    everywhere = Wished(frozenset(wished), frozenset(PLACES) - set(wished))
+    everywhere = Wished(frozenset(desired), frozenset(PLACES) - set(desired))
     found = next_change(configuration, PLACES, everywhere, "a", lambda node: node not in lagging, heard)
     is_done = found is None and is_as_wished(configuration, everywhere)
     assert ("done" if is_done else said(found)) == expected
     assert found is None or not isinstance(changed(configuration, found, 50), Refusal)
 
 
-@pytest.mark.parametrize("wished", subsets("abcdefg", 5, 5), ids=lambda names: "".join(sorted(names)))
-def test_votes_go_from_node_to_node_and_nobody_loses_its_copy(wished: frozenset[str]) -> None:
-    everywhere = Wished(wished, frozenset(PLACES) - wished)
+@pytest.mark.parametrize("desired", subsets("abcdefg", 5, 5), ids=lambda names: "".join(sorted(names)))
+def test_votes_go_from_node_to_node_and_nobody_loses_its_copy(desired: frozenset[str]) -> None:
+    everywhere = Wished(desired, frozenset(PLACES) - desired)
     configuration, leader = Configuration(members("a b c d e"), members("f g")), "a"
     for index in range(10, 30):
         change = next_change(configuration, PLACES, everywhere, leader, lambda node: True, PLACES.keys())
@@ -393,4 +393,4 @@ def test_votes_go_from_node_to_node_and_nobody_loses_its_copy(wished: frozenset[
 def test_all_nodes_hold_the_metadata_shard_and_five_vote_there() -> None:
     nodes = [NodePlace(name, zone) for name, zone in zip("abcdefg", "xxxxyyz", strict=True)]
     assert wished_members(nodes, 0, copies=3) == (set("abefg"), set("cd"))
-    assert wished_members(nodes, 1, copies=3) == (wished_voters(nodes, 1, copies=3), set())
+    assert wished_members(nodes, 1, copies=3) == (desired_voters(nodes, 1, copies=3), set())

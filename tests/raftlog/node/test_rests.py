@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tallymq.raftlog.membership import Configuration, Place
-from tallymq.raftlog.node.reclaimer import REST_S_MAX, ROUND_S, STALLED_S_MAX, HostReclaiming
+from tallymq.raftlog.node.reclaimer import REST_S_MAX, ROUND_S, STALLED_S_MAX, Reclaimer
 from tallymq.raftlog.storage.disk import total_bytes
 from tests.raftlog.node.traffic import settings_for
 from tests.raftlog.wal.test_freeing import OneShard
@@ -19,7 +19,7 @@ from tests.support.reclaim_machine import StoredState
 from tests.support.waiting import until
 
 
-def driven(shard: OneShard, folder: Path, *members: str, free_bytes_min: int = 0) -> HostReclaiming:
+def driven(shard: OneShard, folder: Path, *members: str, free_bytes_min: int = 0) -> Reclaimer:
     """What drives the passes over a shard's log, on a node that does nothing else; as a rule it is alone."""
     configuration = Configuration(tuple(Place(name, name, "", 0) for name in members or ("n1",)))
     member: Any = SimpleNamespace(configuration=configuration, configuration_at=lambda index: b"", rebase=lambda: None)
@@ -32,11 +32,11 @@ def driven(shard: OneShard, folder: Path, *members: str, free_bytes_min: int = 0
 
     settings = settings_for(folder, free_bytes_min=free_bytes_min)
     settings.data_directory.mkdir()
-    return HostReclaiming(settings, shard.log, shard.store, {0: state}, {0: member}, upkeep, wake, pytest.fail)
+    return Reclaimer(settings, shard.log, shard.store, {0: state}, {0: member}, upkeep, wake, pytest.fail)
 
 
 @asynccontextmanager
-async def flushed(reclaiming: HostReclaiming) -> AsyncIterator[None]:
+async def flushed(reclaiming: Reclaimer) -> AsyncIterator[None]:
     """The store was flushed: a rest has begun, and passes come after it."""
     reclaiming._upkeep.on_flushed()
     running = asyncio.create_task(reclaiming.run())
@@ -124,7 +124,7 @@ async def test_a_node_that_began_alone_keeps_the_end_of_its_log_once_others_foll
 ) -> None:
     """Else whoever is away for a minute needs the whole state. Its settings go on naming nobody else."""
     shard = OneShard()
-    await driven(shard, tmp_path, *members)._give_back()
+    await driven(shard, tmp_path, *members)._reclaim()
     assert (shard.log.flushes.released == 0) == (len(members) > 1)
 
 
@@ -153,5 +153,5 @@ async def test_the_log_grows_for_followers_that_are_behind_until_room_is_short_o
     reclaiming = driven(shard, tmp_path)
     reclaiming.serve(lambda _, is_short: 0 if is_short else 5, lambda _, index: None)
     reclaiming.note_space(free_percent * total_bytes(tmp_path) // 100, is_full=False, copies_wait=copies_wait)
-    await reclaiming._give_back()
+    await reclaiming._reclaim()
     assert (shard.log.shard_state(0).base_index == 5) == is_kept

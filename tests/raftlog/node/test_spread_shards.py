@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import DirectoryOfAnotherNode
-from tallymq.raftlog.node.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, desired_voters
 from tallymq.raftlog.settings import METADATA_SHARD
 from tests.raftlog.node.growing import ALL, SHARDS, Growing
 from tests.raftlog.node.traffic import ensure_queue, publish
 from tests.support.waiting import until
 
 COPIES = 3
-FOUNDED = {shard: wished_voters([NodePlace(name) for name in ALL], shard, COPIES) for shard in SHARDS}
+FOUNDED = {shard: desired_voters([NodePlace(name) for name in ALL], shard, COPIES) for shard in SHARDS}
 
 
 class Spread(Growing):
@@ -26,10 +26,10 @@ class Spread(Growing):
         super().__init__(folder, copies=COPIES, **more)
         self.members = [self.places[name] for name in ALL]
 
-    async def reach_each(self, wished: Mapping[int, Collection[str]]) -> None:
+    async def reach_each(self, desired: Mapping[int, Collection[str]]) -> None:
         """Change the members of these shards until they are those wished."""
         async with asyncio.timeout(60):
-            for shard, names in wished.items():
+            for shard, names in desired.items():
                 while not self.is_there(shard, names):
                     await self.step(shard, names)
                     await asyncio.sleep(0.01)
@@ -159,7 +159,7 @@ async def test_a_node_gives_back_the_room_of_a_copy_that_was_taken_away(tmp_path
 async def test_a_node_that_is_out_of_all_its_shards_knows_it_though_it_never_had_the_others(tmp_path: Path) -> None:
     async with spread(tmp_path) as cluster:
         four = [NodePlace(name) for name in ALL if name != "n5"]
-        await cluster.reach_each({shard: wished_voters(four, shard, COPIES) for shard in SHARDS})
+        await cluster.reach_each({shard: desired_voters(four, shard, COPIES) for shard in SHARDS})
         cluster.tell(without=("n5",))
         await until(lambda: cluster.hosts["n5"].is_removed, "n5 to hear of it")
         await until(lambda: not cluster.hosts["n5"].connected_peers(), "n5 to be let go")

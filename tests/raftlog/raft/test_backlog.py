@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from tallymq.raftlog.node.stopping import fittest
+from tallymq.raftlog.node.host import best_candidates
 from tallymq.raftlog.raft.consensus import Space
 from tallymq.raftlog.raft.messages import AppendReply, TimeoutNow
-from tallymq.raftlog.transport.codec import decode_message, encode_message
+from tallymq.raftlog.transport.codec import decode_addressed, encode_message
 from tests.raftlog.raft.test_membership import beat, settle
 from tests.raftlog.raft.world import SETTINGS, SHARD, Node, World
 
@@ -64,8 +64,10 @@ def test_a_target_with_a_full_disk_is_preferred_to_one_with_a_backlog() -> None:
     world.nodes["b"].consensus.set_space(Space.SCARCE)
     bring_back_c(world, leader)
     assert leader.consensus.best_successor == "b"
-    assert fittest(leader.consensus.peer_copies(), ["b", "c"]) == ["b"], "also when the leader shuts down"
-    assert fittest(leader.consensus.peer_copies(), ["c"]) == ["c"], "and a target with a backlog is better than none"
+    assert best_candidates(leader.consensus.peer_copies(), ["b", "c"]) == ["b"], "also when the leader shuts down"
+    assert best_candidates(leader.consensus.peer_copies(), ["c"]) == ["c"], (
+        "and a target with a backlog is better than none"
+    )
 
 
 def test_a_leader_elected_with_a_backlog_transfers_to_a_voter_without_one() -> None:
@@ -110,4 +112,4 @@ def test_a_reply_from_an_earlier_version_reports_no_backlog() -> None:
     """A reply without a backlog has exactly the bytes that the earlier version sends."""
     earlier = bytes.fromhex("0e0000000801100322080803100418092008")
     assert b"".join(encode_message(SHARD, AppendReply(3, 4, 9, 8))) == earlier
-    assert decode_message(earlier) == (SHARD, AppendReply(3, 4, 9, 8, has_backlog=False))
+    assert decode_addressed(earlier)[:2] == (SHARD, AppendReply(3, 4, 9, 8, has_backlog=False))

@@ -146,7 +146,7 @@ def test_a_node_that_gave_up_its_replica_promises_nothing_and_can_be_readded() -
         assert node.consensus.health == "ok", "nothing was damaged"
     place = leader.consensus.configuration.place_on("c")
     assert place is not None
-    assert (place.memory, node.consensus.member) == (node.log.shard_state(SHARD).storage_id, place.member)
+    assert (place.storage_id, node.consensus.member) == (node.log.shard_state(SHARD).storage_id, place.member)
     assert node.state == leader.state
     assert not node.consensus.is_removed
 

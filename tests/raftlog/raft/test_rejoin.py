@@ -87,7 +87,7 @@ def test_any_leader_readds_the_replica_and_promotes_it_once_caught_up() -> None:
         settle(world)
     place = leader.consensus.configuration.place_on("c")
     assert place is not None
-    assert (place.memory, place.returning) == (0xFEED, False)
+    assert (place.storage_id, place.returning) == (0xFEED, False)
     assert place.member in leader.consensus.configuration.voter_names
     assert node.consensus.member == place.member != "c"
     assert node.consensus.health == "ok"
@@ -211,7 +211,7 @@ def test_a_node_that_rejoined_was_removed_and_is_readded_becomes_a_member() -> N
     beat(world, leader, 12)
     place = leader.consensus.configuration.place_on("c")
     assert place is not None
-    assert (place.memory, node.consensus.member) == (9, place.member)
+    assert (place.storage_id, node.consensus.member) == (9, place.member)
     assert not place.returning, "a rejoin does not promote a node that was no voter"
     change(world, leader, Promote(place.member))
     settle(world)
@@ -325,16 +325,16 @@ def place(member: str, **more: object) -> Place:
 def test_a_rejoin_removes_the_vote_and_assigns_a_new_id() -> None:
     now = Configuration((place("a"), place("b"), place("c+3")))
     found = changed(now, Renew("c+3", 5), 20)
-    assert found == Configuration((place("a"), place("b")), (place("c+20", memory=5, returning=True),))
+    assert found == Configuration((place("a"), place("b")), (place("c+20", storage_id=5, returning=True),))
     assert isinstance(found, Configuration)
     assert decode_configuration(encode_configuration(found)) == found
     again = changed(found, Renew("c+20", 6), 25)
-    assert again == Configuration((place("a"), place("b")), (place("c+25", memory=6, returning=True),))
-    assert changed(found, Promote("c+20"), 21) == Configuration((place("a"), place("b"), place("c+20", memory=5)))
+    assert again == Configuration((place("a"), place("b")), (place("c+25", storage_id=6, returning=True),))
+    assert changed(found, Promote("c+20"), 21) == Configuration((place("a"), place("b"), place("c+20", storage_id=5)))
     listener = Configuration((place("a"),), (place("d+2"),))
-    assert changed(listener, Renew("d+2", 4), 9) == Configuration((place("a"),), (place("d+9", memory=4),))
-    demoted = changed(Configuration((place("a"), place("c+20", memory=5))), Demote("c+20"), 30)
-    assert demoted == Configuration((place("a"),), (place("c+20", memory=5),)), (
+    assert changed(listener, Renew("d+2", 4), 9) == Configuration((place("a"),), (place("d+9", storage_id=4),))
+    demoted = changed(Configuration((place("a"), place("c+20", storage_id=5))), Demote("c+20"), 30)
+    assert demoted == Configuration((place("a"),), (place("c+20", storage_id=5),)), (
         "an operator's demotion takes precedence"
     )
     assert changed(listener, Renew("a", 1), 9) is Refusal.LAST_VOTER

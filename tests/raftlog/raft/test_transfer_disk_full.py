@@ -9,7 +9,7 @@ from tallymq.proto import raft_pb2
 from tallymq.raftlog.membership import AddLearner
 from tallymq.raftlog.raft.consensus import ProposalKind, Space
 from tallymq.raftlog.raft.messages import AppendReply, RequestVote, TimeoutNow
-from tallymq.raftlog.transport.codec import decode_message, encode_message
+from tallymq.raftlog.transport.codec import decode_addressed, encode_message
 from tests.raftlog.raft.test_membership import beat, change, settle
 from tests.raftlog.raft.world import SETTINGS, World
 
@@ -159,13 +159,13 @@ def test_the_lacks_space_field_is_compatible_with_earlier_versions() -> None:
     """The field was added later. A reply without it does not mean a full disk."""
     full = AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000, lacks_space=True)
     frame = b"".join(encode_message(1, full))
-    assert decode_message(frame) == (1, full)
+    assert decode_addressed(frame)[:2] == (1, full)
     parsed = raft_pb2.Message.FromString(frame[4:])
     parsed.append_reply.ClearField("lacks_space")
     plain = AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000)
     earlier = b"".join(encode_message(1, plain))
     assert parsed.SerializeToString() == earlier[4:], "apart from the field, the bytes are those of the earlier version"
-    assert decode_message(earlier) == (1, plain)
+    assert decode_addressed(earlier)[:2] == (1, plain)
     # A version without field 8 sees the same message, and skips the unknown field at its end.
     append_reply, lacks_space = parsed.append_reply.SerializeToString(), b"\x40\x01"
     assert full_reply(frame) == append_reply + lacks_space

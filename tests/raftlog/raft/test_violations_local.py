@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tallymq.raftlog.raft.consensus import ProposalKind
-from tallymq.raftlog.transport.codec import DecodeError, decode_message
+from tallymq.raftlog.transport.codec import DecodeError, decode_addressed
 from tests.raftlog.raft.stock import StockWorld
 from tests.raftlog.raft.world import SETTINGS, SHARD, World
 
@@ -221,4 +221,4 @@ def test_nothing_is_acknowledged_before_it_is_synced(names: str) -> None:
 )
 def test_a_pickled_message_is_rejected_without_being_unpickled(frame: bytes) -> None:
     with pytest.raises(DecodeError):
-        decode_message(frame)
+        decode_addressed(frame)

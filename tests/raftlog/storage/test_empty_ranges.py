@@ -11,7 +11,7 @@ import pytest
 from rocksdict import ReadOptions
 
 from tallymq.raftlog.apply import replica
-from tallymq.raftlog.apply.replica import LOOKS_MAX, Overlay, ShardView
+from tallymq.raftlog.apply.replica import SEEKS_MAX, Overlay, ShardView
 from tallymq.raftlog.storage import empty_ranges, rocks
 from tallymq.raftlog.storage.keys import state_key
 from tallymq.txn.model import keys
@@ -82,8 +82,8 @@ def looked(chooser: random.Random) -> tuple[bytes, bytes]:
 def test_scans_are_correct_after_any_writes_and_deletes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chooser = random.Random(seed)
     monkeypatch.setattr(empty_ranges, "RANGES_MAX", chooser.choice((1, 5, 100)))
-    monkeypatch.setattr(replica, "LOOKS_MAX", chooser.choice((1, 2, 100)))
-    monkeypatch.setattr(replica, "FIRST_LOOKS_MAX", chooser.choice((1, 2, 100)))
+    monkeypatch.setattr(replica, "SEEKS_MAX", chooser.choice((1, 2, 100)))
+    monkeypatch.setattr(replica, "FIRST_SEEKS_MAX", chooser.choice((1, 2, 100)))
     store, known = MemoryStore(), empty_ranges.Gaps()
     shards = {shard: (ShardView(Overlay(store), shard, GENERATION, known), MemoryStore()) for shard in (0, SHARD)}
     for _ in range(4_000):
@@ -157,7 +157,7 @@ def test_a_scan_over_thousands_of_empty_ranges_makes_few_store_reads() -> None:
     start, end = turns[0][:-16], keys.end_of(turns[0][:-16])
     store.looks = 0
     assert [key for key, _ in view.range(start, end, 1_000)] == turns[::5]
-    assert store.looks <= LOOKS_MAX
+    assert store.looks <= SEEKS_MAX
     store.delete(*turns[::5])
     assert view.range(start, end, 1_000) == []
     store.looks = 0
@@ -227,7 +227,7 @@ def test_writes_to_many_sections_do_not_cause_their_tombstones_to_be_rescanned()
     """A thousand producer groups whose checks are all decided."""
     store, known = Marking(), empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
-    lines = range(3 * LOOKS_MAX)
+    lines = range(3 * SEEKS_MAX)
     gone = [keys.inquiry_key(line, number, 1, 0) for line in lines for number in range(20)]
     put(store, known, *gone)
     store.delete(*gone)
@@ -245,7 +245,7 @@ def test_a_seek_past_thousands_of_empty_ranges_makes_bounded_store_reads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each message behind one that is stuck may leave a gap."""
-    monkeypatch.setattr(replica, "FIRST_LOOKS_MAX", 10)
+    monkeypatch.setattr(replica, "FIRST_SEEKS_MAX", 10)
     store, known = Marking(), empty_ranges.Gaps()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     turns = [keys.lock_key(SEAT, key_hash, 0) for key_hash in range(100)]

@@ -21,7 +21,6 @@ from tallymq.raftlog.transport.codec import (
     UnknownEntry,
     decode_addressed,
     decode_entry,
-    decode_message,
     encode_entry,
     encode_message,
 )
@@ -141,7 +140,7 @@ def payload(*commands: c.Command) -> bytes:
 
 @pytest.mark.parametrize("message", MESSAGES)
 def test_a_message_comes_back_as_it_was(message) -> None:
-    shard, decoded = decode_message(joined(message))
+    shard, decoded = decode_addressed(joined(message))[:2]
     assert shard == 3
     assert decoded == message
 
@@ -149,7 +148,7 @@ def test_a_message_comes_back_as_it_was(message) -> None:
 def test_a_message_says_whose_it_is_and_for_whom() -> None:
     frame = b"".join(encode_message(3, TimeoutNow(5), "a", "d+57"))
     assert decode_addressed(frame) == (3, TimeoutNow(5), "a", "d+57")
-    assert decode_message(frame) == (3, TimeoutNow(5))
+    assert decode_addressed(frame)[:2] == (3, TimeoutNow(5))
     assert decode_addressed(joined(TimeoutNow(5)))[2:] == ("", "")
 
 
@@ -158,7 +157,7 @@ def test_payloads_of_a_message_are_passed_on_and_not_copied() -> None:
     buffers = encode_message(1, AppendEntries(3, 4, 5, 2, 5, (LogEntry(2, body),)))
     assert buffers[1] is body
     frame = b"".join(buffers)
-    _, decoded = decode_message(frame)
+    _, decoded = decode_addressed(frame)[:2]
     assert isinstance(decoded, AppendEntries)
     assert decoded.entries[0].payload.obj is frame
 
@@ -168,9 +167,9 @@ def test_a_message_cut_short_or_with_more_behind_it_is_refused(message) -> None:
     frame = joined(message)
     for end in (0, 1, 3, 4, len(frame) // 2, len(frame) - 1):
         with pytest.raises(DecodeError):
-            decode_message(frame[:end])
+            decode_addressed(frame[:end])
     with pytest.raises(DecodeError):
-        decode_message(frame + b"x")
+        decode_addressed(frame + b"x")
 
 
 def test_any_garbage_is_refused_and_nothing_else_happens() -> None:
@@ -181,7 +180,7 @@ def test_any_garbage_is_refused_and_nothing_else_happens() -> None:
         for _ in range(chance.randint(1, 4)):
             frame[chance.randrange(len(frame))] = chance.randrange(256)
         try:
-            decode_message(bytes(frame))
+            decode_addressed(bytes(frame))
         except DecodeError:
             refused += 1
     assert refused > 5_000
@@ -218,7 +217,7 @@ def test_any_garbage_is_refused_and_nothing_else_happens() -> None:
 def test_a_message_that_means_nothing_is_refused(change) -> None:
     header = raft_pb2.Message(**{"format_version": 1, "shard": 1, **change}).SerializeToString()
     with pytest.raises(DecodeError):
-        decode_message(LENGTH.pack(len(header)) + header)
+        decode_addressed(LENGTH.pack(len(header)) + header)
 
 
 def test_every_command_comes_back_as_it_was_with_its_batches_in_place() -> None:

@@ -33,9 +33,9 @@ def test_nodes_hear_each_other_only_with_the_same_number_of_copies_and_an_earlie
     """A shard's bootstrap members follow from it."""
     three, everywhere = identity("one", "two", copies=3), identity("one", "two")
     assert identity("two", "one", copies=3).check(three.hello("two"), "one", "one").node == "one"
-    with pytest.raises(HelloRefused, match="it has 3 copies of each shard, this node 5"):
+    with pytest.raises(HelloRefused, match="it has 3 replicas of each shard, this node 5"):
         identity("two", "one").check(three.hello("two"), "one", "one")
-    with pytest.raises(HelloRefused, match="it has 5 copies of each shard, this node 3"):
+    with pytest.raises(HelloRefused, match="it has 5 replicas of each shard, this node 3"):
         identity("two", "one", copies=3).check(everywhere.hello("two"), "one", "one")
     assert not Hello.FromString(everywhere.hello("two")).copies, "the very bytes that an earlier version sends"
 

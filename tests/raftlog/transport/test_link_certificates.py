@@ -64,7 +64,7 @@ async def test_the_log_says_once_why_a_member_is_refused(
     one = Node(settings_of("n1", both, authority.issue("n1")))
     two = Node(settings_of("n2", both, stranger.issue("n2")))
     async with running(one, two):
-        await until(lambda: one.links.failed_dials >= 4 and two.links.handshakes_failed >= 4)
+        await until(lambda: one.links._dialer.failed >= 4 and two.links.handshakes_failed >= 4)
     warnings = [(record.name, record.getMessage()) for record in caplog.records if record.levelname == "WARNING"]
     assert len(warnings) == 2, warnings
     dialler = next(text for _, text in warnings if text.startswith("no connection with node n2"))
@@ -106,7 +106,7 @@ def test_an_expired_certificate_is_told_and_another_nodes_is_refused(authority: 
     assert check_own(authority.issue("n1"), "n1") == ""
     assert "expired at" in check_own(authority.issue("n1", "n1-old", days=-1), "n1")
     assert "was not issued by" in check_own(replace(stranger.issue("n1"), ca=authority.path), "n1")
-    with pytest.raises(SettingsRefused, match="is of node 'n2', this node is 'n1'"):
+    with pytest.raises(SettingsRefused, match="belongs to node 'n2', but this node is 'n1'"):
         check_own(authority.issue("n2"), "n1")
 
 

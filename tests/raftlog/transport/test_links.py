@@ -11,8 +11,8 @@ import pytest
 from tallymq.proto.hello_pb2 import Hello
 from tallymq.raftlog.settings import FRAME_BYTES_MAX, Member, SettingsRefused, TlsFiles
 from tallymq.raftlog.transport.connection import PeerConnection
-from tallymq.raftlog.transport.dialer import Dialler
-from tallymq.raftlog.transport.failure_log import Refusals
+from tallymq.raftlog.transport.dialer import Dialer
+from tallymq.raftlog.transport.failure_log import FailureLog
 from tallymq.raftlog.transport.framing import HEADER, KIND_HELLO, KIND_MESSAGE, KIND_TURNED_AWAY
 from tallymq.raftlog.transport.handshake import (
     HELLO_BYTES_MAX,
@@ -21,7 +21,7 @@ from tallymq.raftlog.transport.handshake import (
     OtherDirectory,
     encode_turned_away,
 )
-from tallymq.raftlog.transport.links import UNGREETED_MAX, Nobody
+from tallymq.raftlog.transport.links import UNGREETED_MAX, EmptyRoster
 from tallymq.raftlog.transport.tls import accepting_context
 from tests.raftlog.node.linked import Node, a_hello, client_context, members, running, settings_of, told
 from tests.support.certificates import Authority
@@ -172,11 +172,11 @@ async def test_only_the_node_that_was_dialled_can_turn_this_one_away(
     """A founder ends for such a word; a client's certificate may be of the same authority."""
     both, told_by = members("n1", "n2"), []
 
-    class Listening(Nobody):
+    class Listening(EmptyRoster):
         def turned_away(self, peer: str, reason: int) -> None:
             told_by.append(peer)
 
-    async def turn_away(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def reject(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readexactly(HEADER.size)
         word = encode_turned_away(OtherDirectory())
         writer.write(HEADER.pack(len(word), KIND_TURNED_AWAY, 0) + word)
@@ -186,7 +186,7 @@ async def test_only_the_node_that_was_dialled_can_turn_this_one_away(
     one = Node(settings_of("n1", both, authority.issue("n1")))
     one.links.roster = Listening()
     tls = accepting_context(authority.issue(name))
-    async with await asyncio.start_server(turn_away, "127.0.0.1", both[1].port, ssl=tls), running(one):
+    async with await asyncio.start_server(reject, "127.0.0.1", both[1].port, ssl=tls), running(one):
         await until(lambda: one.links.refused_count >= 2)
     assert bool(told_by) is is_heard
 
@@ -197,7 +197,7 @@ async def test_a_peer_that_hangs_up_again_and_again_is_dialled_ever_more_rarely(
     """As one of a version that says what this one does not know: each time all shards were told, and the log."""
     pauses_s: list[float] = []
 
-    async def hang_up(_self: Dialler, _peer: str, _place: Member) -> float:
+    async def hang_up(_self: Dialer, _peer: str, _place: Member) -> float:
         return 0.01
 
     async def sleep(pause_s: float) -> None:
@@ -205,10 +205,10 @@ async def test_a_peer_that_hangs_up_again_and_again_is_dialled_ever_more_rarely(
         if len(pauses_s) == 8:
             raise asyncio.CancelledError
 
-    monkeypatch.setattr(Dialler, "_dial", hang_up)
+    monkeypatch.setattr(Dialer, "_dial", hang_up)
     monkeypatch.setattr("random.uniform", lambda _low, high: high)
     monkeypatch.setattr("asyncio.sleep", sleep)
-    dialler = Dialler(pytest.fail, None, 0, Refusals(lambda: 0))
+    dialler = Dialer(pytest.fail, None, 0, FailureLog(lambda: 0))
     dialler.dial({"n2": members("n2")})
     await dialler.wait_closed()
     assert pauses_s == [0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 2, 2]
@@ -219,7 +219,7 @@ async def test_a_server_of_another_authority_learns_nothing(authority: Authority
     one = Node(settings_of("n1", both, authority.issue("n1")))
     false = Node(settings_of("n2", both, replace(stranger.issue("n2"), ca=authority.path)))
     async with running(one, false):
-        await until(lambda: false.links.refused_count >= 1 or one.links.failed_dials >= 2)
+        await until(lambda: false.links.refused_count >= 1 or one.links._dialer.failed >= 2)
         context = client_context(authority.issue("n1"), authority.path)
         assert await told(false.settings.listen_port, context, a_hello()) == b""
         assert not one.links.connected
@@ -302,8 +302,8 @@ async def test_what_a_stuck_peer_does_not_take_is_bounded(authority: Authority) 
 async def test_another_process_under_the_name_of_a_connected_node_does_not_say_who_its_founders_are() -> None:
     noted: list[bytes] = []
 
-    class Noting(Nobody):
-        def note_founders(self, greeting: Greeting) -> None:
+    class Noting(EmptyRoster):
+        def note_bootstrap_members(self, greeting: Greeting) -> None:
             noted.append(greeting.founders)
 
     both = members("n1", "n2")

@@ -77,7 +77,7 @@ def test_check_passes_without_writing_binding_or_connecting(arguments, capsys):
         ("--data used --set shards=8", "was made with shards = 4"),
         ("--data used --processes 3", "holds a single node"),
         ("--set joins=true", "needs the address of a member"),
-        (f"--set members={SEVEN}", "7 nodes are to found the cluster"),
+        (f"--set members={SEVEN}", "7 bootstrap members are listed"),
         (f"--join 127.0.0.1:1 --token {TOKEN} --tls-ca missing", "--tls-ca: there is no file missing"),
         (f"--join 127.0.0.1:1 --token {TOKEN} --tls-ca junk", "cannot use --tls-ca junk"),
         (f"--join 127.0.0.1:1 --token {TOKEN} --set advertise=0.0.0.0:1", "advertise is 0.0.0.0:1"),

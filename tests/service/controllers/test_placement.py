@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.errors import DiskFull
 from tallymq.raftlog.membership import AddLearner, Configuration, Place, Promote, founding
-from tallymq.raftlog.node.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, desired_voters
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service.auth.authority import fingerprint_of, is_issued_by
 from tallymq.service.auth.tokens import Token
@@ -367,7 +367,7 @@ async def test_copies_go_to_where_the_zones_want_them_before_anybody_asks_for_an
     zones = dict(zip((f"node-{number}" for number in range(1, 6)), "aabbc", strict=True))
     founders = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70/{zones[name]}" for name in zones)
     places = [NodePlace(name, zone) for name, zone in zones.items()]
-    wished = {shard: wished_voters(places, shard, copies=3) for shard in range(4)}
+    wished = {shard: desired_voters(places, shard, copies=3) for shard in range(4)}
     assert {len({zones[name] for name in wished[shard]}) for shard in wished} == {3}
     async with running(tmp_path, instant=True, members=founders, copies="3") as node:
 

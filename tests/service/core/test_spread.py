@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, relay_pb2
-from tallymq.raftlog.node.placement import NodePlace, wished_voters
+from tallymq.raftlog.node.placement import NodePlace, desired_voters
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, SPREAD_FORMAT_VERSION
 from tallymq.service.auth.tokens import Token
@@ -31,7 +31,7 @@ COPIES, SHARD = 3, 3
 
 
 def wished(*names: str, shard: int = SHARD) -> frozenset[str]:
-    return wished_voters([NodePlace(name) for name in names], shard, COPIES)
+    return desired_voters([NodePlace(name) for name in names], shard, COPIES)
 
 
 @pytest.fixture

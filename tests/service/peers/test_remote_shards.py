@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2, relay_pb2
-from tallymq.raftlog.node.leader_hints import ToldLeader
+from tallymq.raftlog.node.shard import ToldLeader
 from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
 from tallymq.service.controllers.watching import wait_until
 from tallymq.service.core.errors import Refused
