@@ -63,7 +63,7 @@ def _remedy(settings: HostSettings) -> str:
             "If this node was never in a cluster, restore a backup of its whole data directory. In a cluster, do not: "
             f"{replace}."
         )
-    return f"If that is lost or damaged, replace this node: {replace}. Never restore it from a backup."
+    return f"If that is lost or damaged, replace this node: {replace}. Never start it from a backup."
 
 
 def _open(settings: HostSettings) -> Opened:

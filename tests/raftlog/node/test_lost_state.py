@@ -57,7 +57,7 @@ def test_in_a_cluster_a_node_that_lost_something_is_to_be_replaced(
 ) -> None:
     text = refused(settings_for(tmp_path, members=MEMBERS, joins=joins), damage)
     assert REPLACED in text
-    assert text.endswith("Never restore it from a backup.")
+    assert text.endswith("Never start it from a backup.")
     assert "restore" not in text.lower()
 
 
