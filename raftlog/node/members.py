@@ -273,9 +273,7 @@ class HostMembers:
             return False
         # A joining node may appear removed because the entry that added it was truncated. That is impossible once it
         # has applied the entry. A node removed before applying it keeps waiting, as no leader will send it.
-        return all(_removal_is_committed(shard) for shard in self._awaited()) or _join_is_applied(
-            shards[METADATA_SHARD]
-        )
+        return all(map(_removal_is_committed, self._awaited())) or _join_is_applied(shards[METADATA_SHARD])
 
     def _held(self) -> list[Consensus]:
         """Return the shards whose configurations are current: the metadata shard and those with a local replica."""

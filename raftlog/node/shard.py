@@ -59,7 +59,7 @@ class ShardOwner(Protocol):
         """Return the data directory ID to which the shard may bind a connected node; b"" if unknown."""
 
     def configured(self, shard: int) -> None:
-        """Note that the shard's configuration may have changed."""
+        """Note that the shard's configuration may have changed. Also called while the shard is being constructed."""
 
 
 class ToldLeader:

@@ -12,11 +12,11 @@ from typing import Protocol
 from tallymq.raftlog.apply.proposals import Proposals
 from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.apply.timestamps import Stamps
-from tallymq.raftlog.errors import RaftLogError, StoreFailed, StoreFull
+from tallymq.raftlog.errors import StoreFailed, StoreFull
 from tallymq.raftlog.membership import Place
 from tallymq.raftlog.node.opening import Opened
 from tallymq.raftlog.node.placement import NodePlace, Wished, wished_members
-from tallymq.raftlog.node.shard import Caller, ShardHandle
+from tallymq.raftlog.node.shard import Caller, ShardHandle, ShardOwner
 from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message, Payload
@@ -38,18 +38,8 @@ DEFER_MS = 40
 """Until an uncommitted entry is also sent to deferred followers. Longer than a busy node's group commit."""
 
 
-class ShardHost(Protocol):
-    """The part of the host that a shard uses."""
-
-    @property
-    def refusal(self) -> RaftLogError | None:
-        """The error with which the node currently rejects proposals, or None."""
-
-    def wake(self, shard: int | None = None) -> None:
-        """Schedule a group commit step."""
-
-    def proposed(self, shard: int) -> None:
-        """Note that the shard has queued proposals."""
+class ShardHost(ShardOwner, Protocol):
+    """The part of the host that a shard's components use."""
 
     def fail(self, reason: str) -> None:
         """Stop the node."""
@@ -63,17 +53,11 @@ class ShardHost(Protocol):
     def role(self, shard: int, is_leader: bool) -> None:
         """Report that leadership began or ended."""
 
-    def directory_of(self, shard: int, node: str) -> bytes:
-        """Return the data directory ID to which the shard may bind a connected node; b"" if unknown."""
-
     def behind(self, shard: int, peer: str) -> None:
         """Report that a follower needs a snapshot."""
 
     def damaged(self, shard: int, index: int) -> None:
         """Report that an applied entry needed by a follower is unreadable."""
-
-    def configured(self, shard: int) -> None:
-        """Note that the configuration may have changed. Also called while the shard is being constructed."""
 
 
 @dataclass(frozen=True, slots=True)
