@@ -78,7 +78,7 @@ def test_another_nodes_certificate_is_one_clear_sentence_and_nothing_is_made(
 ) -> None:
     free = ("--listen", "127.0.0.1:0", "--listen-metrics", "127.0.0.1:0", "--set", "free_bytes_min=0")
     ended = refused(tmp_path, *free, *arguments("node-1", free_ports(2), authority.issue("node-2")))
-    assert_one_sentence(ended, 2, "is of node 'node-2', this node is 'node-1'")
+    assert_one_sentence(ended, 2, "belongs to node 'node-2', but this node is 'node-1'")
     assert not (tmp_path / "tallymq-data").exists()
 
 

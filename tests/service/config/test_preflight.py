@@ -70,7 +70,7 @@ def test_check_passes_without_writing_binding_or_connecting(arguments, capsys):
         (f"{SERVER}junk --processes 3", "server_key holds no PEM private key"),
         (f"{SERVER}certs/node-2-key.pem", "the key does not belong to the certificate"),
         (f"{SERVER}certs/node-1-key.pem --set client_ca=junk", "client_ca junk: it holds no PEM certificate"),
-        (f"{PEER} --node node-2", "is of node 'node-1', this node is 'node-2'"),
+        (f"{PEER} --node node-2", "belongs to node 'node-1', but this node is 'node-2'"),
         (f"{PEER} --set peer_ca_key=certs/node-1-key.pem", "is not the key of a certificate in peer_ca"),
         ("--data junk/data", "junk is not a directory"),
         ("--data certs", "contains unrelated files"),
