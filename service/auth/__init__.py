@@ -1,1 +1,5 @@
-"""Identities and authorization, the certificate authority and join tokens."""
+"""Authentication and authorization.
+
+`access` makes every authorization decision. `authority`, `tokens` and `join_identity` let a new node and the cluster
+authenticate each other. `certificates` validates this node's own certificates.
+"""

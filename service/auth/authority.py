@@ -1,4 +1,4 @@
-"""The cluster's authority on this node: signs the certificate of a machine that was let in, and says who it is."""
+"""The cluster's certificate authority (CA), which signs the certificates of joining nodes."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from tallymq.proto import certificates
 from tallymq.service.config.settings import ServerSettings
 
 REQUEST_BYTES_MAX = 16 << 10
-"""No certificate signing request of an elliptic curve comes near it."""
+"""Far more than any signing request with an elliptic-curve key needs."""
 UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, UnsupportedAlgorithm)
-"""What the library raises, at once or when it is asked more, for what is no certificate, or none that it can read."""
+"""What `cryptography` raises for an invalid or unsupported certificate, when parsing it or on later access."""
 
 
 class AuthorityUnusable(ValueError):
-    """The files of the authority cannot be used; the text is one sentence for a person."""
+    """The CA files cannot be used. The message is one sentence for the operator."""
 
 
 class RequestUnusable(ValueError):
-    """The certificate signing request is none that this authority signs; the text says why."""
+    """The CA does not sign this request. The message says why."""
 
 
 class Authority:
-    """A certificate and its key. `pem` is the whole file of it, as every node of the cluster is to trust it."""
+    """A CA certificate and its key. `pem` is the whole CA file, which every node of the cluster must trust."""
 
     def __init__(self, pem: bytes, certificate: x509.Certificate, key: certificates.SigningKey) -> None:
         self.pem = pem
@@ -39,7 +39,7 @@ class Authority:
 
     @classmethod
     def open(cls, ca: Path, key: Path) -> Authority:
-        """Read both files; raises AuthorityUnusable."""
+        """Load the CA certificate and key. Raises AuthorityUnusable."""
         pem = ca.read_bytes()
         try:
             found = serialization.load_pem_private_key(key.read_bytes(), password=None)
@@ -47,7 +47,7 @@ class Authority:
         except (OSError, ValueError, TypeError) as error:
             raise AuthorityUnusable(f"cannot use peer_ca {ca} with peer_ca_key {key}: {error}") from None
         if not isinstance(found, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
-            raise AuthorityUnusable(f"peer_ca_key {key} is neither an elliptic curve's key nor one of RSA")
+            raise AuthorityUnusable(f"peer_ca_key {key} is neither an elliptic-curve key nor an RSA key")
         for issuer in issuers:
             if issuer.public_key() == found.public_key():
                 return cls(pem, issuer, found)
@@ -55,11 +55,11 @@ class Authority:
 
     @property
     def fingerprint(self) -> bytes:
-        """SHA-256 of the certificate: what a token says of the cluster."""
+        """SHA-256 of the CA certificate, by which a join token identifies the cluster."""
         return fingerprint_of(self.certificate)
 
     def sign(self, request: SigningRequest, hosts: Sequence[str], cluster: str) -> bytes:
-        """Return the certificate of a node of a cluster, PEM, for its name and the hosts where it is reached."""
+        """Return a PEM certificate for a node of `cluster`, valid for its name and `hosts`."""
         signed = certificates.leaf(
             self.certificate, self._key, request.public_key, request.node, hosts, cluster=cluster
         )
@@ -67,7 +67,7 @@ class Authority:
 
 
 def open_authority(settings: ServerSettings) -> Authority | None:
-    """Return the authority that the settings name, None if they name no key; raises AuthorityUnusable."""
+    """Return the configured CA, or None if no CA key is configured. Raises AuthorityUnusable."""
     if settings.peer_ca_key is None:
         return None
     if settings.peer_ca is None:
@@ -76,7 +76,7 @@ def open_authority(settings: ServerSettings) -> Authority | None:
 
 
 def signs_clients(settings: ServerSettings) -> bool:
-    """Return whether the nodes' authority also issued clients' certificates, or that of their authority."""
+    """Return whether the peer CA is also the client CA, or issued it."""
     client_ca, peer_ca = settings.client_ca, settings.peer_ca
     if client_ca is None or peer_ca is None:
         return False
@@ -84,13 +84,13 @@ def signs_clients(settings: ServerSettings) -> bool:
         clients = x509.load_pem_x509_certificates(client_ca.read_bytes())
         nodes = x509.load_pem_x509_certificates(peer_ca.read_bytes())
     except (OSError, *UNREADABLE):
-        # OpenSSL knows more kinds of these files, and whoever uses them says what is wrong.
+        # OpenSSL accepts more file formats, and the code that loads these files reports any real error.
         return client_ca == peer_ca
     return any(client == node or is_issued_by(client, node) for client in clients for node in nodes)
 
 
 class SigningRequest:
-    """What a new machine asks to have signed: its own key, under the name of the node it is to be."""
+    """A joining node's certificate signing request: its name and its public key."""
 
     def __init__(self, node: str, public_key: ec.EllipticCurvePublicKey) -> None:
         self.node = node
@@ -98,29 +98,29 @@ class SigningRequest:
 
     @classmethod
     def parse(cls, pem: bytes) -> SigningRequest:
-        """Read it; raises RequestUnusable. Whoever sent it has the key: that is what its signature proves."""
+        """Parse a request and verify its signature, which proves possession of the key. Raises RequestUnusable."""
         try:
             if len(pem) > REQUEST_BYTES_MAX:
                 raise RequestUnusable(f"it has more than {REQUEST_BYTES_MAX} bytes")
             request = x509.load_pem_x509_csr(pem)
             names, key = certificates.common_names(request.subject), request.public_key()
-            is_proved = request.is_signature_valid
+            is_signed = request.is_signature_valid
         except RequestUnusable:
             raise
         except Exception as error:
-            # Whatever a stranger sends, and whatever the library makes of it.
-            raise RequestUnusable("it is no certificate signing request in PEM") from error
+            # The input is untrusted, and the library may raise any exception for it.
+            raise RequestUnusable("it is not a PEM certificate signing request") from error
         if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-            raise RequestUnusable("its key is none of the curve P-256")
-        if not is_proved:
-            raise RequestUnusable("its signature is not of its key")
+            raise RequestUnusable("its key is not a P-256 key")
+        if not is_signed:
+            raise RequestUnusable("its signature does not match its key")
         if len(names) != 1:
-            raise RequestUnusable("it names no single node")
+            raise RequestUnusable("it does not have exactly one common name")
         return cls(names[0], key)
 
     @property
     def key_digest(self) -> bytes:
-        """SHA-256 of the key, by which the same machine is known when it asks again."""
+        """SHA-256 of the public key, which identifies the same node when it retries."""
         encoded = self.public_key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
         return hashlib.sha256(encoded).digest()
 
@@ -131,7 +131,7 @@ def fingerprint_of(certificate: x509.Certificate) -> bytes:
 
 
 def find_pinned(pem: bytes, fingerprint: bytes) -> x509.Certificate | None:
-    """Return the certificate of this fingerprint, None if it is not there or the text is none of certificates."""
+    """Return the certificate with this fingerprint, or None if it is missing or `pem` is invalid."""
     try:
         found = x509.load_pem_x509_certificates(pem)
     except UNREADABLE:
@@ -140,7 +140,7 @@ def find_pinned(pem: bytes, fingerprint: bytes) -> x509.Certificate | None:
 
 
 def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
-    """Return whether an authority signed a certificate."""
+    """Return whether `issuer` signed a certificate directly."""
     try:
         certificate.verify_directly_issued_by(issuer)
     except (*UNREADABLE, InvalidSignature):

@@ -1,4 +1,4 @@
-"""The certificates that this node shows: whether they are usable and when they expire. Read once, at the start."""
+"""Checks that this node's certificates are usable, and reads when they expire. Both happen once, at startup."""
 
 from __future__ import annotations
 
@@ -58,11 +58,11 @@ def _cause(settings: ServerSettings, error: OSError) -> str:
 
 
 def ends_ms(path: Path) -> int:
-    """Return when a certificate, or one it comes with, ends, Unix time; 0 where that cannot be told."""
+    """Return the earliest expiry in a certificate chain as Unix milliseconds, or 0 if it cannot be read."""
     try:
         chain = x509.load_pem_x509_certificates(path.read_bytes())
     except (OSError, ValueError) as error:
-        # It was good enough for OpenSSL a moment ago: no reason not to serve.
-        log.warning("cannot tell when a certificate ends", file=str(path), error=str(error))
+        # OpenSSL has just accepted the file, so this must not stop the node.
+        log.warning("cannot read the expiry time of a certificate", file=str(path), error=str(error))
         return 0
     return min(int(certificate.not_valid_after_utc.timestamp() * 1_000) for certificate in chain)

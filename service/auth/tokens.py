@@ -1,9 +1,9 @@
-"""The token that lets a new machine in: one line of text, shown once, which the new machine redeems.
+"""Join tokens: one line of text, shown once, that a new node redeems to join the cluster.
 
-`tallymq1.NODE.SECRET.AUTHORITY`: the node's name; 32 random bytes, of which the cluster keeps only the digest; and by
-what the new machine knows the cluster before it tells the secret. AUTHORITY is the SHA-256 of the certificate of the
-cluster's authority, behind a "-" where clients are served without TLS, or a "-" alone where there is no authority at
-all. Bytes are base64url without padding. A token is in no log and in no error.
+The format is `tallymq1.NODE.SECRET.AUTHORITY`. SECRET is 32 random bytes, of which the cluster stores only the digest.
+AUTHORITY lets the node authenticate the cluster before it sends the secret. It is the SHA-256 of the CA certificate,
+prefixed with "-" if clients are served without TLS, or "-" alone if there is no CA. Bytes are encoded as base64url
+without padding. A token must never appear in a log or an error.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ _TEXT = re.compile(rf"tallymq1\.([A-Za-z0-9][A-Za-z0-9._-]{{0,62}})\.({_BYTES})\
 
 
 class TokenUnreadable(ValueError):
-    """The text is no token. The sentence does not repeat it."""
+    """The text is not a token. The message does not quote it."""
 
 
 @dataclass(frozen=True)
 class Token:
-    """What a new machine is given. `authority`: 32 bytes, b"" if the cluster has none; `is_tls`: clients are served so.
+    """A join token. `authority` is the CA fingerprint, empty without a CA. `is_tls`: clients are served over TLS.
 
-    `is_tls` without an authority cannot be written: there is nothing to know the cluster by.
+    `is_tls` without an authority cannot be encoded, because the node could not authenticate the cluster.
     """
 
     node: str
@@ -36,12 +36,12 @@ class Token:
 
     @property
     def digest(self) -> bytes:
-        """What the cluster keeps of the secret."""
+        """The digest of the secret, which the cluster stores."""
         return digest_of(self.secret)
 
     @property
     def text(self) -> str:
-        """The one line."""
+        """The encoded token."""
         mark = "" if self.is_tls and self.authority else "-"
         return f"tallymq1.{self.node}.{_encoded(self.secret)}.{mark}{_encoded(self.authority)}"
 
@@ -50,20 +50,20 @@ class Token:
 
 
 def parse(text: str) -> Token:
-    """Return what a line says; raises TokenUnreadable. Anything but the very line that was shown is refused."""
+    """Decode a token. Raises TokenUnreadable unless the text is exactly its canonical encoding."""
     found = _TEXT.fullmatch(text.strip())
     if found is None:
-        raise TokenUnreadable("this is no token of `tallymq node add`: copy the whole line, from tallymq1. on")
+        raise TokenUnreadable("this is not a token from `tallymq node add`: copy the whole line, starting at tallymq1.")
     node, secret, authority = found.groups()
     known = authority[-43:] if len(authority) >= 43 else ""
     token = Token(node, _decoded(secret), _decoded(known), is_tls=len(authority) == 43)
     if token.text != text.strip():
-        raise TokenUnreadable("this token was changed on its way: copy the whole line again")
+        raise TokenUnreadable("this token is corrupted: copy the whole line again")
     return token
 
 
 def digest_of(secret: bytes) -> bytes:
-    """Return what the cluster keeps of a secret: 32 bytes from which nobody gets the secret back."""
+    """Return the SHA-256 of a secret."""
     return hashlib.sha256(secret).digest()
 
 

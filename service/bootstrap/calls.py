@@ -1,10 +1,12 @@
-"""How a machine that joins speaks with the cluster: it knows whom it speaks with before it tells the secret.
+"""The calls of a joining node, which authenticates the cluster before it sends the token's secret.
 
-Nothing is known of the cluster but the fingerprint in the token. So the certificate of its authority is asked for
-first, of whoever answers, and is believed only if it has that fingerprint; the secret goes over connections alone whose
-other end shows a certificate of that authority, for the host that was dialled. Where clients are served without TLS
-the same question keeps the secret from another cluster and a mistyped token from being spent, but proves nothing:
-whoever is on the way can read the secret, or show the certificate, which is public.
+The node knows only the CA fingerprint in its token. It first fetches the CA certificate from an unauthenticated server
+and accepts it only if the fingerprint matches. It then sends the secret only over connections whose server certificate
+was issued by that CA for the dialled host.
+
+If clients are served without TLS, the same check keeps a token from being sent to another cluster or spent when
+mistyped, but it authenticates nothing: an attacker on the path can read the secret or present the public CA
+certificate.
 """
 
 from __future__ import annotations
@@ -30,9 +32,9 @@ from tallymq.service.config.settings import Address
 from tallymq.service.fronts.grpc.status import DETAILS_KEY
 
 ASK_S_MAX = 60.0
-"""How long to try: elections, and nodes that restart, are over by then."""
+"""How long to retry. Elections and node restarts are over by then."""
 ASK_AGAIN_S_MAX = 5.0
-"""How long a machine that has joined asks whether it is still a node: the cluster may be down, and wait for it."""
+"""How long a joined node tries to confirm its membership. Short, because the cluster may be down and need this node."""
 CALL_S = 15.0
 CONNECT_S = 5.0
 PAUSE_S = 0.5
@@ -43,14 +45,14 @@ GRPC_ADDRESS_HTTP_PROXY."""
 
 
 class JoinFailed(Exception):
-    """The machine has not joined; the text is one sentence for a person, and what to do."""
+    """The node has not joined. The message tells the operator why and what to do; `refusal` is the error's name."""
 
-    def __init__(self, sentence: str, refusal: str = "") -> None:
-        super().__init__(sentence)
+    def __init__(self, message: str, refusal: str = "") -> None:
+        super().__init__(message)
         self.refusal = refusal
 
 
-class _TryElsewhere(Exception):
+class _Retry(Exception):
     def __init__(self, why: str, leader_address: str = "") -> None:
         super().__init__(why)
         self.leader_address = leader_address
@@ -58,7 +60,7 @@ class _TryElsewhere(Exception):
 
 @dataclass(frozen=True)
 class ClientFiles:
-    """PEM files for speaking with the cluster before this machine has any of its own; each may be missing."""
+    """Optional PEM files for calling the cluster before this node has its own certificate."""
 
     ca: Path | None = None
     certificate: Path | None = None
@@ -68,43 +70,43 @@ class ClientFiles:
 def ask(
     addresses: tuple[Address, ...], token: Token, files: ClientFiles, request: admin_pb2.JoinRequest
 ) -> admin_pb2.JoinReply:
-    """Return what the cluster answers, of whichever node can; raises JoinFailed."""
+    """Send a join request, retrying across nodes until one answers it. Raises JoinFailed."""
     deadline = time.monotonic() + ASK_S_MAX
     while True:
         try:
-            return _round(addresses, lambda address: _ask_one(address, token, files, request))
-        except _TryElsewhere as failure:
+            return _try_each(addresses, lambda address: _ask_one(address, token, files, request))
+        except _Retry as failure:
             if time.monotonic() + PAUSE_S > deadline:
-                raise JoinFailed(f"no node let this machine in: {failure}") from None
+                raise JoinFailed(f"no node admitted this one: {failure}") from None
         threading.Event().wait(PAUSE_S)
 
 
-def check_still_a_node(
+def confirm_membership(
     addresses: tuple[Address, ...], token: Token, files: ClientFiles, request: admin_pb2.JoinRequest
 ) -> None:
-    """Raise JoinFailed where the cluster says that a machine that joined is its node no more.
+    """Raise JoinFailed if the cluster reports that this node is no longer a member.
 
-    Where nobody can say, it is as if it was: a node must be able to start while the others do not run.
+    Without an answer, assume that it still is: a node must be able to start while the others are down.
     """
     end_s = time.monotonic() + ASK_AGAIN_S_MAX
     try:
-        _round(addresses, lambda address: _ask_one(address, token, files, request, end_s))
-    except _TryElsewhere:
+        _try_each(addresses, lambda address: _ask_one(address, token, files, request, end_s))
+    except _Retry:
         return
     except JoinFailed as failure:
         if failure.refusal == "MEMBERSHIP_ENDED":
             raise
 
 
-def _round(addresses: tuple[Address, ...], ask_one: Callable[[str], admin_pb2.JoinReply]) -> admin_pb2.JoinReply:
-    """Ask each node once, and whom they name as the leader."""
-    to_ask, asked, last = [str(address) for address in addresses], set[str](), _TryElsewhere("nobody was asked")
+def _try_each(addresses: tuple[Address, ...], ask_one: Callable[[str], admin_pb2.JoinReply]) -> admin_pb2.JoinReply:
+    """Try each address once, following redirects to the leader."""
+    to_ask, asked, last = [str(address) for address in addresses], set[str](), _Retry("no address was tried")
     while to_ask and len(asked) < len(addresses) + HOPS_MAX:
         address = to_ask.pop(0)
         asked.add(address)
         try:
             return ask_one(address)
-        except _TryElsewhere as failure:
+        except _Retry as failure:
             last = failure
             if failure.leader_address and failure.leader_address not in asked:
                 to_ask.insert(0, failure.leader_address)
@@ -116,7 +118,8 @@ def _ask_one(
 ) -> admin_pb2.JoinReply:
     with _channel(address, _credentials(address, token, files, end_s)) as channel:
         if token.authority:
-            # However the connection is trusted: an answer of another authority is refused when the token is spent.
+            # Check even with --tls-ca or without TLS: a reply from another CA would be rejected only after the token is
+            # spent.
             _authority_at(address, channel, token, end_s)
         try:
             return admin_pb2_grpc.AdminStub(channel).Join(request, timeout=_timeout_s(end_s))
@@ -125,15 +128,15 @@ def _ask_one(
 
 
 def _timeout_s(end_s: float) -> float:
-    """Return how long the next question may take, where all are to be answered by `end_s` of the monotonic clock."""
+    """Return the timeout of the next call, given an overall deadline `end_s` on the monotonic clock."""
     left_s = end_s - time.monotonic()
     if left_s <= 0:
-        raise _TryElsewhere("there is no more time")
+        raise _Retry("timed out")
     return min(CALL_S, left_s)
 
 
 def _credentials(address: str, token: Token, files: ClientFiles, end_s: float) -> grpc.ChannelCredentials | None:
-    """Return by what the cluster is known, None where clients are served without TLS."""
+    """Return the credentials that authenticate the cluster, or None if it serves clients without TLS."""
     if files.ca is not None:
         return _trusting(files.ca.read_bytes(), files)
     if not token.is_tls:
@@ -149,21 +152,21 @@ def _trusting(roots: bytes, files: ClientFiles) -> grpc.ChannelCredentials:
 
 
 def _pinned_authority(address: str, token: Token, files: ClientFiles, end_s: float) -> bytes:
-    """Return the certificate of the authority that the token names, PEM, as whoever answers at `address` has it."""
+    """Fetch the CA certificate that the token pins from the unauthenticated server at `address`, as PEM."""
     host, _, port = address.rpartition(":")
     try:
-        shown = ssl.get_server_certificate((host.strip("[]"), int(port)), timeout=min(CONNECT_S, _timeout_s(end_s)))
+        presented = ssl.get_server_certificate((host.strip("[]"), int(port)), timeout=min(CONNECT_S, _timeout_s(end_s)))
     except ssl.SSLError:
-        raise JoinFailed(f"{address} does not speak TLS, and the token says that the cluster does") from None
+        raise JoinFailed(f"{address} does not use TLS, but the token is for a cluster that does") from None
     except OSError as error:
-        raise _TryElsewhere(f"{address}: {error}") from None
-    # Whoever it is, it is asked nothing but what everybody may know.
-    with _channel(address, _trusting(shown.encode(), files)) as channel:
+        raise _Retry(f"{address}: {error}") from None
+    # The server is not authenticated yet, so ask it only for the public CA certificate.
+    with _channel(address, _trusting(presented.encode(), files)) as channel:
         return _authority_at(address, channel, token, end_s)
 
 
 def _authority_at(address: str, channel: grpc.Channel, token: Token, end_s: float) -> bytes:
-    """Ask for the authority that the token names, and return its certificate, PEM; raises JoinFailed for another."""
+    """Fetch the CA certificate that the token pins, as PEM. Raises JoinFailed if the server has another CA."""
     try:
         stub = admin_pb2_grpc.AdminStub(channel)
         found = stub.GetAuthority(admin_pb2.GetAuthorityRequest(), timeout=_timeout_s(end_s)).authority
@@ -171,9 +174,7 @@ def _authority_at(address: str, channel: grpc.Channel, token: Token, end_s: floa
         raise _failure(address, error) from None
     authority = find_pinned(found.encode(), token.authority)
     if authority is None:
-        raise JoinFailed(
-            f"{address} is not of the cluster that the token is for: it has another authority; the token was not sent"
-        )
+        raise JoinFailed(f"{address} is not in the token's cluster: it has another authority; the token was not sent")
     return authority.public_bytes(Encoding.PEM)
 
 
@@ -184,28 +185,28 @@ def _channel(address: str, credentials: grpc.ChannelCredentials | None) -> grpc.
 
 
 def _failure(address: str, error: grpc.RpcError) -> Exception:
-    """Return what a failed call means: to be tried elsewhere, or the end."""
+    """Map a failed call to `_Retry` or `JoinFailed`."""
     info = _error_info(error)
     if info is not None:
-        sentence = f"{error.details()} {info.metadata['hint']}".strip()
+        message = f"{error.details()} {info.metadata['hint']}".strip()
         if info.metadata["retryable"] == "true":
-            return _TryElsewhere(f"{address}: {sentence}", info.metadata["leader_address"])
-        return JoinFailed(sentence, info.reason)
+            return _Retry(f"{address}: {message}", info.metadata["leader_address"])
+        return JoinFailed(message, info.reason)
     if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
-        return _TryElsewhere(f"{address}: {error.details()}")
+        return _Retry(f"{address}: {error.details()}")
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-        return JoinFailed(f"{address} runs a version of TallyMQ that lets no machine in")
+        return JoinFailed(f"{address} runs a version of TallyMQ that does not support joining")
     return JoinFailed(f"{address} answered {error.code().name}: {error.details()}")
 
 
 def _error_info(error: grpc.RpcError) -> ErrorInfo | None:
-    """Return what the status carries of our own."""
+    """Return the ErrorInfo of a failed call, if it has one."""
     encoded = [item.value for item in error.trailing_metadata() or () if item.key == DETAILS_KEY]
     return decode_details(encoded[0]) if encoded else None
 
 
 def decode_details(encoded: bytes) -> ErrorInfo | None:
-    """Return what is our own in the details of a status; None where nothing is, or nothing that can be read."""
+    """Return the ErrorInfo in encoded status details, or None if it is missing or malformed."""
     info = ErrorInfo()
     try:
         details = Status.FromString(encoded).details

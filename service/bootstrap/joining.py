@@ -1,8 +1,8 @@
-"""How a machine becomes a node of a running cluster: `tallymqd --join HOST:PORT --token T`.
+"""Joins a running cluster: `tallymqd --join HOST:PORT --token T`.
 
-It makes its key, asks with the token, checks that the answer is of the cluster that the token names, and writes
-certificates and settings into its data directory; then it runs as any node. Each step leaves a file, so whoever is
-killed on the way is started again with the same command; where the last file lies there is nothing left to do.
+The node generates a key, redeems the token, verifies that the reply is from the cluster that the token pins, and writes
+its certificates and settings to the data directory. Then it starts like any other node. Each step leaves a file, so the
+same command resumes an interrupted join, and redeems nothing once the settings file exists.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, SPREAD_FORMAT
 from tallymq.service.auth.authority import UNREADABLE, find_pinned, is_issued_by
 from tallymq.service.auth.certificates import check_server_certificate
 from tallymq.service.auth.tokens import SECRET_BYTES, Token, TokenUnreadable, parse
-from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed, ask, check_still_a_node
+from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed, ask, confirm_membership
 from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
 from tallymq.service.config.addresses import ANYWHERE
 from tallymq.service.config.loading import SettingsError, is_loopback, load, unreadable
@@ -33,14 +33,14 @@ from tallymq.service.config.settings import AGREED, SETTINGS, Address, MemberSet
 from tallymq.service.config.text import trimmed
 from tallymq.service.config.values import CLIENT_PORT, SCHEME, BadValue, parse_address, parse_value, read_address
 
-OF_THE_CLUSTER = ("cluster", "members", "joins", "shards", "copies")
-"""Settings that the answer brings."""
+CLUSTER_SETTINGS = ("cluster", "members", "joins", "shards", "copies")
+"""Settings that come from the cluster and cannot be given with --join."""
 _BY_KEY = {setting.key: setting for setting in SETTINGS}
 
 
 @dataclass(frozen=True)
 class Wish:
-    """What the command line asks for. `options` are keys of settings with their texts; they are kept."""
+    """The arguments of a join. `options` are settings as text, and are saved in the settings file."""
 
     addresses: tuple[Address, ...]
     token: Token
@@ -52,7 +52,7 @@ class Wish:
 def read_wish(
     join: str, token: str, files: ClientFiles, environment: Mapping[str, str], options: Mapping[str, str]
 ) -> Wish:
-    """Return what a command line asks for; raises SettingsError."""
+    """Parse and validate the arguments of a join. Raises SettingsError."""
     try:
         addresses = tuple(read_address(part, CLIENT_PORT) for part in _urls(join))
     except BadValue:
@@ -92,34 +92,34 @@ def _check_client_files(files: ClientFiles) -> None:
         raise SettingsError(f"cannot use --tls-cert {files.certificate} with --tls-key {files.key}: {error}") from None
 
 
-def check_join(wish: Wish) -> ServerSettings:
+def check_join(arguments: Wish) -> ServerSettings:
     """Return the settings known before joining, without writing or connecting. Raises SettingsError, OSError."""
-    settings = _tried(wish)
+    settings = _initial_settings(arguments)
     files = JoiningFiles(settings.data)
     if files.has_joined:
-        _check_same(files, wish.token)
-        return load(files.settings, wish.environment, wish.options)
+        _check_same(files, arguments.token)
+        return load(files.settings, arguments.environment, arguments.options)
     if files.data.is_dir():
         files.check_is_new()
     return settings
 
 
-def join(wish: Wish) -> Path:
-    """Return the file of settings of the node that this machine is now; raises SettingsError, JoinFailed."""
-    settings = _tried(wish)
+def join(arguments: Wish) -> Path:
+    """Join unless already joined, and return the path of the settings file. Raises SettingsError, JoinFailed."""
+    settings = _initial_settings(arguments)
     files = JoiningFiles(settings.data)
     try:
         with files.held():
             if files.has_joined:
-                _check_same(files, wish.token)
-                _check_still_a_node(wish, settings, files)
+                _check_same(files, arguments.token)
+                _confirm_membership(arguments, settings, files)
                 return files.settings
             _check_ports(settings)
             key = files.load_or_make_key()
-            reply = ask(wish.addresses, wish.token, wish.files, _request(settings, wish.token, key))
-            _check(reply, wish.token, key)
+            reply = ask(arguments.addresses, arguments.token, arguments.files, _request(settings, arguments.token, key))
+            _check_reply(reply, arguments.token, key)
             files.write_certificates(reply.certificate, reply.authority, reply.client_authority)
-            values, members = _settings(reply, files, wish)
+            values, members = _settings(reply, files, arguments)
             files.write_settings(values, members)
     except DirectoryUnusable as error:
         raise SettingsError(str(error)) from None
@@ -128,67 +128,69 @@ def join(wish: Wish) -> Path:
     return files.settings
 
 
-def _tried(wish: Wish) -> ServerSettings:
-    """Return the settings as far as they are known, so that what is wrong is said before the token is used."""
-    given = dict(wish.options) | {"node": wish.token.node}
-    of_the_cluster = [setting for setting in SETTINGS if setting.key in OF_THE_CLUSTER]
-    told = [f"option {setting.key}" for setting in of_the_cluster if setting.key in wish.options]
-    told += [f"variable {setting.variable}" for setting in of_the_cluster if setting.variable in wish.environment]
-    if told:
-        # Another value than the cluster's would spend the token on a node that every other refuses.
-        raise SettingsError(f"{told[0]}: the cluster says it; leave it out with --join")
-    if trimmed(wish.options.get("node", wish.token.node)) != wish.token.node:
-        raise SettingsError(f"option node: the token is for {wish.token.node}")
-    if wish.token.is_tls:
-        # Its certificate comes with the answer.
+def _initial_settings(arguments: Wish) -> ServerSettings:
+    """Return the settings known before joining, validated so that errors are found before the token is spent."""
+    given = dict(arguments.options) | {"node": arguments.token.node}
+    cluster_settings = [setting for setting in SETTINGS if setting.key in CLUSTER_SETTINGS]
+    conflicts = [f"option {setting.key}" for setting in cluster_settings if setting.key in arguments.options]
+    conflicts += [
+        f"variable {setting.variable}" for setting in cluster_settings if setting.variable in arguments.environment
+    ]
+    if conflicts:
+        # A value that differs from the cluster's would spend the token on a node that all others reject.
+        raise SettingsError(f"{conflicts[0]}: the cluster sets it; leave it out with --join")
+    if trimmed(arguments.options.get("node", arguments.token.node)) != arguments.token.node:
+        raise SettingsError(f"option node: the token is for {arguments.token.node}")
+    if arguments.token.is_tls:
+        # The server certificate arrives with the reply.
         given["insecure"] = "true"
-    settings = load(None, wish.environment, given)
+    settings = load(None, arguments.environment, given)
     check_server_certificate(settings)
     if settings.processes > 1:
-        raise SettingsError("a token lets one node in: leave out `processes`, and add each node by itself")
+        raise SettingsError("a token admits one node: leave out `processes`, and add each node separately")
     for key in ("advertise" if settings.advertise else "listen", "listen_peers"):
         address = getattr(settings, key)
         if address.host in ANYWHERE or address.port == 0:
             option = "--set advertise=HOST:PORT" if key == "advertise" else f"--{key.replace('_', '-')}"
-            raise SettingsError(f"{key} is {address}: say with {option} where others reach this node")
-    if not wish.token.authority and not settings.insecure and not is_loopback(settings.listen_peers.host):
+            raise SettingsError(f"{key} is {address}: use {option} to set the address at which others reach this node")
+    if not arguments.token.authority and not settings.insecure and not is_loopback(settings.listen_peers.host):
         raise SettingsError(
-            f"listen_peers is {settings.listen_peers}, beyond loopback, and the nodes of this cluster speak without "
-            "TLS: say --insecure"
+            f"listen_peers is {settings.listen_peers}, beyond loopback, and the nodes of this cluster do not use "
+            "TLS: pass --insecure to allow that"
         )
     return settings
 
 
 def _check_same(files: JoiningFiles, token: Token) -> None:
-    """Refuse a token that is not for the node that this machine became: of another name, or of another cluster."""
+    """Raise SettingsError if the token is for another node or cluster than the one in the data directory."""
     node = files.setting("node")
     if node != token.node:
         raise SettingsError(f"{files.data} is the data directory of {node}, the token is for {token.node}: use another")
     known = files.ca.read_bytes() if files.ca.is_file() else b""
-    is_of_it = find_pinned(known, token.authority) is not None if token.authority else not known
-    if not is_of_it:
+    is_same_cluster = find_pinned(known, token.authority) is not None if token.authority else not known
+    if not is_same_cluster:
         raise SettingsError(
-            f"{files.data} is the data directory of {node} in the cluster {files.setting('cluster')}, the token is of "
+            f"{files.data} is the data directory of {node} in the cluster {files.setting('cluster')}, the token is for "
             "another cluster: use another --data"
         )
 
 
-def _check_still_a_node(wish: Wish, settings: ServerSettings, files: JoiningFiles) -> None:
-    """Say it where the membership was taken away: the node would run, and be heard by nobody. Raises JoinFailed.
+def _confirm_membership(arguments: Wish, settings: ServerSettings, files: JoiningFiles) -> None:
+    """Raise JoinFailed if this node was removed from the cluster: it would run, but its peers would ignore it.
 
-    The secret is not told: a token that was given out since is for a machine with an empty directory.
+    The secret is not sent, because a token issued since then is meant for a node with an empty data directory.
     """
-    asking = replace(wish.token, secret=bytes(SECRET_BYTES))
-    request = _request(settings, asking, files.load_or_make_key())
+    redacted = replace(arguments.token, secret=bytes(SECRET_BYTES))
+    request = _request(settings, redacted, files.load_or_make_key())
     request.has_joined = True
     try:
-        check_still_a_node(wish.addresses, asking, wish.files, request)
+        confirm_membership(arguments.addresses, redacted, arguments.files, request)
     except JoinFailed as failure:
-        raise JoinFailed(f"{files.data} is of no use any more: {failure}") from None
+        raise JoinFailed(f"{files.data} can no longer be used: {failure}") from None
 
 
 def _check_ports(settings: ServerSettings) -> None:
-    """Refuse ports that are taken while nothing has been asked for yet."""
+    """Raise SettingsError if a port is unavailable, before the token is spent."""
     for key in ("listen", "listen_peers", "listen_metrics"):
         address: Address = getattr(settings, key)
         try:
@@ -213,29 +215,29 @@ def _request(settings: ServerSettings, token: Token, key: ec.EllipticCurvePrivat
     )
 
 
-def _check(reply: admin_pb2.JoinReply, token: Token, key: ec.EllipticCurvePrivateKey) -> None:
-    """Refuse an answer that is not of the token's cluster, or not for this machine."""
+def _check_reply(reply: admin_pb2.JoinReply, token: Token, key: ec.EllipticCurvePrivateKey) -> None:
+    """Raise JoinFailed unless the reply has a certificate for this node from the CA that the token pins."""
     if not token.authority:
         return
     authority = find_pinned(reply.authority.encode(), token.authority)
     if authority is None:
-        raise JoinFailed("the answer is not of the cluster that the token is for: its authority is another one")
+        raise JoinFailed("the reply is not from the token's cluster: it has another authority")
     try:
         certificate = x509.load_pem_x509_certificate(reply.certificate.encode())
         is_ours = certificate.public_key() == key.public_key()
         names = certificates.common_names(certificate.subject)
     except UNREADABLE:
-        raise JoinFailed("the answer holds no certificate for this machine") from None
+        raise JoinFailed("the reply has no valid certificate") from None
     if not is_ours or names != [token.node]:
-        raise JoinFailed("the answer holds a certificate that is not for this machine")
+        raise JoinFailed("the certificate in the reply is not for this node")
     if not is_issued_by(certificate, authority):
-        raise JoinFailed("the answer holds a certificate that the cluster's authority did not sign")
+        raise JoinFailed("the certificate in the reply was not signed by the cluster's authority")
 
 
 def _settings(
-    reply: admin_pb2.JoinReply, files: JoiningFiles, wish: Wish
+    reply: admin_pb2.JoinReply, files: JoiningFiles, arguments: Wish
 ) -> tuple[dict[str, object], list[MemberSetting]]:
-    """Return what the file of settings is to hold: what the cluster says, then what the command line says."""
+    """Return the contents of the settings file: the cluster's values, overridden by the command line."""
     values: dict[str, object] = {
         "node": reply.node,
         "cluster": reply.cluster,
@@ -247,17 +249,17 @@ def _settings(
     }
     if reply.certificate:
         values |= {"peer_certificate": files.certificate, "peer_key": files.key, "peer_ca": files.ca}
-    if reply.certificate and wish.token.is_tls:
+    if reply.certificate and arguments.token.is_tls:
         values |= {"server_certificate": files.certificate, "server_key": files.key}
     if reply.client_authority:
         values["client_ca"] = files.client_ca
-    values |= {key: _as_in_file(key, text) for key, text in wish.options.items()}
+    values |= {key: _as_in_file(key, text) for key, text in arguments.options.items()}
     values["data"] = files.data
     return values, [_member(node) for node in reply.nodes]
 
 
 def _as_in_file(key: str, text: str) -> object:
-    """Return a value as a file of settings has it; whatever is wrong with it is found when the file is read."""
+    """Convert a setting to its type in the settings file. An invalid value is reported when the file is loaded."""
     try:
         value = parse_value(_BY_KEY[key], text)
     except BadValue:
@@ -272,5 +274,5 @@ def _as_in_file(key: str, text: str) -> object:
 def _member(node: admin_pb2.NodeStatus) -> MemberSetting:
     peer, client = parse_address(node.peer_address), parse_address(node.client_address)
     if peer is None or client is None:
-        raise JoinFailed(f"the answer does not say where {node.node} is")
+        raise JoinFailed(f"the reply has no valid address for {node.node}")
     return MemberSetting(node.node, peer, client)

@@ -1,7 +1,6 @@
-"""Lets dead letters go that were kept long enough: the leader of each shard looks for them now and then.
+"""Deletes dead letters after their retention time. Each shard's leader scans for them periodically.
 
-What goes is decided by the rules (`txn.dead_letter`), at one place of the log. Here is only when to look, and how much
-at once.
+The state machine decides what a command deletes. This module only decides when to propose one, and its size.
 """
 
 from __future__ import annotations
@@ -13,59 +12,61 @@ import structlog
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.peers.replica_queries import PLACES
+from tallymq.service.peers.replica_queries import POSITIONS_AT_ONCE
 from tallymq.txn.model.answers import Seat
 from tallymq.txn.model.commands import DropDeadLetters, rules_version
 from tallymq.txn.model.outcomes import DeadLettersDropped
 from tallymq.txn.queries import lookup
 
-LOOK_MS = 300_000
-"""Pause between looks: they were kept for days."""
+INTERVAL_MS = 300_000
+"""Interval between scans. It can be long, because dead letters are kept for days."""
 DROPPED_AT_ONCE = 1_000
 
 log = structlog.get_logger("tallymq.service.controllers.dead_letters")
 
 
 class ShardDeadLetters:
-    """Of one shard; works while this node leads it. `turn`: all look at the same times, and are to do so one by one."""
+    """Scans one shard while this node leads it. All shards are due at the same times, so `lock` serializes them."""
 
-    def __init__(self, cluster: Cluster, shard: Shard, kept_ms: int, turn: asyncio.Lock) -> None:
+    def __init__(self, cluster: Cluster, shard: Shard, kept_ms: int, lock: asyncio.Lock) -> None:
         self._cluster = cluster
         self._shard = shard
         self._kept_ms = kept_ms
-        self._turn = turn
+        self._lock = lock
         self._after = b""
         self.alarm = Alarm(lambda: shard.clock_ms)
 
     def start(self) -> None:
-        """Look now, and every `LOOK_MS`."""
-        self.alarm.start(self._look, log.bind(work="dead letters", shard=self._shard.number))
+        """Scan now and every `INTERVAL_MS`."""
+        self.alarm.start(self._scan, log.bind(work="dead letters", shard=self._shard.number))
 
-    async def _look(self) -> None:
-        """Look at all places; where one is refused, the next look goes on from there."""
+    async def _scan(self) -> None:
+        """Scan all group positions. After an error the next scan resumes from the same page."""
         until_ms = self._shard.clock_ms - self._kept_ms
         after: bytes | None = self._after
         while after is not None and self._shard.is_leader:
             self._after = after
-            async with self._turn:
+            async with self._lock:
                 await asyncio.sleep(0)
-                seats, after = lookup.dead_letters_past(self._shard.view, until_ms, after, PLACES)
-            for seat in seats:
-                await self._drop(seat, until_ms)
+                positions, after = lookup.dead_letters_past(self._shard.view, until_ms, after, POSITIONS_AT_ONCE)
+            for position in positions:
+                await self._drop(position, until_ms)
         self._after = b""
-        self.alarm.set_due(self._shard.clock_ms + LOOK_MS)
+        self.alarm.set_due(self._shard.clock_ms + INTERVAL_MS)
 
-    async def _drop(self, seat: Seat, until_ms: int) -> None:
-        """Let go what is old enough at one place; nothing while a member may not know how, as in an upgrade.
+    async def _drop(self, position: Seat, until_ms: int) -> None:
+        """Delete the expired dead letters of one group on one queue, if all members support the command.
 
-        There may be millions, and nobody waits for it: others have as much time as it takes.
+        There may be millions and no client waits, so pause after each command for as long as it took.
         """
-        command = DropDeadLetters(seat.group, seat.topic, seat.topic_id, seat.queue, until_ms, DROPPED_AT_ONCE)
+        command = DropDeadLetters(
+            position.group, position.topic, position.topic_id, position.queue, until_ms, DROPPED_AT_ONCE
+        )
         if not self._cluster.members_know(self._shard, rules_version([command])):
             return
         now_s = asyncio.get_running_loop().time
         began_s = now_s()
-        # Refused where the group or the topic is being deleted: then they go with it.
+        # The command is rejected if the group or topic is being deleted, which also deletes its dead letters.
         while isinstance(result := await self._cluster.ask(self._shard, command), DeadLettersDropped):
             if result.complete:
                 return
@@ -74,19 +75,19 @@ class ShardDeadLetters:
 
 
 class DeadLetters:
-    """Of every shard that this node leads. `kept_ms`: from when they were given up on; 0: for ever."""
+    """Scans all led shards. `kept_ms` counts from when a message became a dead letter; 0 keeps them forever."""
 
     def __init__(self, cluster: Cluster, kept_ms: int) -> None:
-        turn = asyncio.Lock()
+        lock = asyncio.Lock()
         shards = cluster.shards.values() if kept_ms else ()
-        self._shards = [ShardDeadLetters(cluster, shard, kept_ms, turn) for shard in shards]
+        self._shards = [ShardDeadLetters(cluster, shard, kept_ms, lock) for shard in shards]
 
     def start(self) -> None:
-        """Begin to look."""
+        """Start scanning."""
         for each in self._shards:
             each.start()
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop scanning."""
         for each in self._shards:
             each.alarm.close()

@@ -1,8 +1,8 @@
-"""Brings the members of each shard to where the registry wants them, and ends the operation once they are there.
+"""Moves each shard's membership to the desired state of the node registry, and ends the operation when it is reached.
 
-The leader of each shard takes one step at a time, and remembers nothing: whoever leads next goes on from what the
-shard's configuration says. The leader of the metadata shard ends an operation once it is complete, by its own copies
-and, of shards that it has none of, by their leaders' word. Nothing here waits for who asked for it.
+Each shard's leader makes one change at a time and keeps no state, so the next leader continues from the shard's
+configuration. The metadata leader ends an operation once its own replicas, and the leaders of the other shards, show
+that it is complete. Nothing here depends on the client that started the operation.
 """
 
 from __future__ import annotations
@@ -27,30 +27,30 @@ from tallymq.txn.model.commands import EndOperation
 from tallymq.txn.model.types import NodeStage, OperationStage
 from tallymq.txn.queries import lookup
 
-LOOK_MS = 250
-"""How soon to look again while something is awaited that comes without a notice: a copy that catches up, a node."""
-KEPT_MS = 5_000
-"""The same while nobody who could come is here: copies are kept as they are, perhaps for days."""
-WATCH_MS = 5_000
-"""Pause between looks at which shards nobody leads."""
-SHORT_MS = 120_000
-"""So long a node has no room for its copies before a cancelled operation ends without them: disks hang for moments."""
-ASKED_AT_ONCE = 64
-"""Shards, of each of which another node may have to be asked."""
+POLL_MS = 250
+"""Poll interval while waiting for something without a notification, such as a replica catching up."""
+IDLE_POLL_MS = 5_000
+"""Poll interval while none of the awaited nodes is connected, which may last for days."""
+LEADERLESS_POLL_MS = 5_000
+"""Interval at which leaderless shards are recorded."""
+DISK_FULL_MS_MAX = 120_000
+"""How long a node may lack disk space before a cancelled operation ends without its replicas. Disks stall briefly."""
+QUERIED_AT_ONCE = 64
+"""Shards queried concurrently. Each may need a request to another node."""
 
 log = structlog.get_logger("tallymq.service.controllers.placement")
 
 
 def places_of(nodes: Sequence[NodeInfo], *, adding: str = "", removing: str = "", zone: str = "") -> list[NodePlace]:
-    """Return the nodes among which copies are spread: as the registry says, or once one has come and another gone.
+    """Return the nodes that get replicas: those in the registry, optionally after adding one and removing another.
 
-    `zone`: where the one that comes will be, if that is said; it is where it was only if it has not been removed. One
-    that lost its disk is among them until it is back.
+    `zone` is the added node's zone; the default is its registered zone, unless it was removed. A node that lost its
+    disk is included while it waits to rejoin.
     """
     zones = {
         node.name: node.zone
         for node in nodes
-        # Of one that is new nobody knows yet where it is reached.
+        # A waiting node has an address only if it was a member before.
         if node.stage is NodeStage.JOINED or (node.stage is NodeStage.WAITING and node.peer_host)
     }
     zones.pop(removing, None)
@@ -60,22 +60,22 @@ def places_of(nodes: Sequence[NodeInfo], *, adding: str = "", removing: str = ""
     return [NodePlace(*place) for place in zones.items()]
 
 
-def wished_of(cluster: Cluster, shard: int) -> Wished:
-    """Return who is to have a shard, by what the registry says; none where it has no nodes.
+def desired_members(cluster: Cluster, shard: int) -> Wished:
+    """Return a shard's desired members according to the registry; none if the registry is empty.
 
-    One that lost its disk is to have again what it had: until it is back its place stays free, and nothing else moves.
+    A node that lost its disk gets its old replicas back. Until it rejoins, its slots stay empty and nothing else moves.
     """
     nodes = lookup.nodes(cluster.metadata.view)
-    return _present(wished_members(places_of(nodes), shard, cluster.copies), nodes)
+    return _only_joined(wished_members(places_of(nodes), shard, cluster.copies), nodes)
 
 
-def _present(wished: Wished, nodes: Sequence[NodeInfo]) -> Wished:
+def _only_joined(desired: Wished, nodes: Sequence[NodeInfo]) -> Wished:
     joined = {node.name for node in nodes if node.stage is NodeStage.JOINED}
-    return Wished(wished.voters & joined, wished.learners & joined)
+    return Wished(desired.voters & joined, desired.learners & joined)
 
 
-class ShardPlacing:
-    """The members of one shard; works while this node leads it."""
+class ShardPlacement:
+    """Changes the members of one shard while this node leads it."""
 
     def __init__(self, cluster: Cluster, shard: Shard, absences: Absences) -> None:
         self._cluster = cluster
@@ -84,26 +84,27 @@ class ShardPlacing:
         self.alarm = Alarm(cluster.now_ms)
 
     async def run(self) -> None:
-        """Take the next step whenever there is one, for ever."""
-        await self.alarm.serve(self._step, log.bind(work="placing", shard=self._shard.number))
+        """Make the next change whenever one is needed, until cancelled."""
+        await self.alarm.serve(self._step, log.bind(work="placement", shard=self._shard.number))
 
     async def _step(self) -> None:
         shard, view = self._shard, self._cluster.metadata.view
         if not shard.is_leader:
             return
-        if self._is_left_out() and len(shard.configuration.voters) > 1:
-            # What it would go by stays as it was. Whoever leads next sees to the members, to this one among them. Where
-            # there is nobody else yet, the last that it knew says who is to come.
-            await self._ask(None)
+        if self._is_removed() and len(shard.configuration.voters) > 1:
+            # The local registry is no longer updated, so let the next leader change the members, including this node. A
+            # sole voter cannot transfer leadership and continues from the registry that it last saw.
+            await self._change(None)
             self.alarm.set_due(self._cluster.now_ms() + RETRY_MS)
             return
-        if not lookup.operations(view, 0, 1) and not self._are_founders_known():
+        if not lookup.operations(view, 0, 1) and not self._are_bootstrap_members_registered():
             return
         if self._cluster.metadata.health != HEALTHY:
-            # What it says of the nodes is old, and nobody knows how old.
+            # The local registry is stale by an unknown amount.
             self.alarm.set_due(self._cluster.now_ms() + RETRY_MS)
             return
-        # Only the metadata shard says which disk a node is: until then another machine may be connected under its name.
+        # Only the metadata shard binds a node to its storage ID. Until it has, another machine could be connected under
+        # that name.
         named = {place.node for each in (shard, self._cluster.metadata) for place in each.configuration.places}
         registered = lookup.nodes(view)
         nodes = [
@@ -112,68 +113,69 @@ class ShardPlacing:
             if node.stage is NodeStage.JOINED and (shard.number == METADATA_SHARD or node.name in named)
         ]
         complete = wished_members(places_of(registered), shard.number, self._cluster.copies)
-        wished = _present(complete, registered)
-        change, pause_ms = None, LOOK_MS
+        desired = _only_joined(complete, registered)
+        change, pause_ms = None, POLL_MS
         if shard.is_configuration_applied:
-            if is_as_wished(shard.configuration, wished):
+            if is_as_wished(shard.configuration, desired):
                 return
             change = next_change(
                 shard.configuration,
                 {node.name: Member(node.name, node.peer_host, node.peer_port) for node in nodes},
-                wished,
+                desired,
                 self._cluster.node,
                 shard.has_caught_up,
                 self._cluster.host.connected_peers(),
-                awaited=self._awaited(complete, wished, registered),
+                awaited=self._awaited(complete, desired, registered),
                 full={copy.member for copy in shard.peer_copies() if copy.lacks_space},
                 zones={node.name: node.zone for node in registered},
             )
-            if change is None and not self._is_coming(wished):
-                pause_ms = KEPT_MS
-        if change is None or await self._ask(change):
-            # What was changed is told by the shard; what else is awaited comes without a notice.
+            if change is None and not self._is_member_pending(desired):
+                pause_ms = IDLE_POLL_MS
+        if change is None or await self._change(change):
+            # The shard reports membership changes, but everything else must be polled.
             self.alarm.set_due(self._cluster.now_ms() + pause_ms)
         else:
             self.alarm.set_due(self._cluster.now_ms() + RETRY_MS)
 
-    def _awaited(self, complete: Wished, wished: Wished, registered: Sequence[NodeInfo]) -> set[str]:
-        """Return for whom others wait before they give a copy up.
+    def _awaited(self, complete: Wished, desired: Wished, registered: Sequence[NodeInfo]) -> set[str]:
+        """Return the nodes that must get their replica before another node gives one up.
 
-        For those that may come soon, and for whom an operation wants until that is cancelled. And for those that lost
-        their disks, and have still to join: they can only once no shard names their former selves, to be kept or not.
+        These are the nodes that may return soon and the node that a running operation wants. They also include nodes
+        that lost their disk, whether or not they keep this shard: they can rejoin only when no shard lists their old
+        replica.
         """
         running = lookup.running_operation(self._cluster.metadata.view)
         wanted = running.wants if running else ""
         lost = {node.name for node in registered if node.stage is NodeStage.WAITING}
-        soon = {node for node in wished.voters if node == wanted or self._absences.may_return(node)}
+        soon = {node for node in desired.voters if node == wanted or self._absences.may_return(node)}
         return soon | lost & (complete.voters | {place.node for place in self._shard.configuration.places})
 
-    def _is_coming(self, wished: Wished) -> bool:
-        """Return whether a node that can be reached has still to get its copy, or its vote."""
+    def _is_member_pending(self, desired: Wished) -> bool:
+        """Return whether a connected node still lacks its replica or its vote."""
         voters, learners = {*self._shard.voters}, {*self._shard.learners}
-        missing = (wished.voters - voters) | (wished.learners - voters - learners)
+        missing = (desired.voters - voters) | (desired.learners - voters - learners)
         return not missing.isdisjoint(self._cluster.host.connected_peers() | {self._cluster.node})
 
-    def _are_founders_known(self) -> bool:
-        """Return whether to go by the registry before the first operation, when it may lack founders.
+    def _are_bootstrap_members_registered(self) -> bool:
+        """Return whether the registry can be used before the first operation, when it may lack bootstrap members.
 
-        Their settings alone say who the members are then. But where shards live on some of the nodes, who founded them
-        was chosen without a word of zones, which the registry has.
+        Until then the settings alone define the members. But if shards are on a subset of the nodes, their bootstrap
+        members were chosen without regard to zones, which only the registry has.
         """
         if self._cluster.is_everywhere:
             return False
         known = {node.name for node in lookup.nodes(self._cluster.metadata.view) if node.stage is NodeStage.JOINED}
         return known >= {*self._cluster.metadata.voters, *self._cluster.metadata.learners}
 
-    def _is_left_out(self) -> bool:
-        """Return whether this node held the metadata and was told that it does no more: its copy is old for ever."""
+    def _is_removed(self) -> bool:
+        """Return whether this node was removed from the metadata shard, so that its replica stays stale."""
         has_held = bool(self._cluster.metadata.configuration.voters)
         return has_held and self._cluster.host.membership(METADATA_SHARD) == "none"
 
-    async def _ask(self, change: Change | None) -> bool:
-        """Return whether the change is made, None: to hand over.
+    async def _change(self, change: Change | None) -> bool:
+        """Make a membership change, or transfer leadership if `change` is None; return whether it succeeded.
 
-        The leader does not take its own vote: it hands over, and the next one does.
+        A leader never removes or demotes itself. It transfers leadership, and the next leader does it.
         """
         shard = self._shard
         own = shard.configuration.member_on(self._cluster.node)
@@ -183,46 +185,48 @@ class ShardPlacing:
             else:
                 refusal = await shard.change_members(change)
         except RaftLogError as error:
-            # Whatever became of it, the configuration says it.
+            # The next step reads the outcome from the configuration.
             log.info("members may have changed", shard=shard.number, error=str(error))
             return False
         if refusal is not None:
-            log.info("members did not change", shard=shard.number, change=repr(change), refusal=_sentence(refusal))
+            log.info("members did not change", shard=shard.number, change=repr(change), refusal=_describe(refusal))
             return False
         log.info("members changed", shard=shard.number, change=repr(change))
         return True
 
 
 class Placing:
-    """The members of every shard that this node leads, and the end of operations where it leads the metadata."""
+    """Changes the members of all led shards and, on the metadata leader, ends operations."""
 
     def __init__(self, cluster: Cluster, absences: Absences) -> None:
         self._cluster = cluster
         self.absences = absences
-        self._shards = {number: ShardPlacing(cluster, shard, self.absences) for number, shard in cluster.shards.items()}
+        self._shards = {
+            number: ShardPlacement(cluster, shard, self.absences) for number, shard in cluster.shards.items()
+        }
         self._ending = Alarm(lambda: cluster.metadata.clock_ms)
         self._watching = Alarm(cluster.now_ms)
-        # The operation that is being cancelled, and since when the node that it wants has no room.
-        self._short = (0, 0)
+        # The operation being cancelled, and since when the node that it restores has lacked disk space.
+        self._disk_full = (0, 0)
         self._registry: tuple[Sequence[NodeInfo], OperationInfo | None] = ((), None)
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Begin to look."""
+        """Start the loops."""
         loop = asyncio.get_running_loop()
         self._tasks = [loop.create_task(each.run()) for each in self._shards.values()]
         self._tasks.append(loop.create_task(self._ending.serve(self._end, log.bind(work="ending operations"))))
         self._watching.start(self._watch, log.bind(work="watching leaders"))
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop the loops."""
         for task in self._tasks:
             task.cancel()
         for alarm in (self._ending, self._watching, *(each.alarm for each in self._shards.values())):
             alarm.close()
 
     def metadata_changed(self) -> None:
-        """Look at every shard soon if it is the registry that changed: topics and groups come by the thousand."""
+        """Wake all shards if the registry changed. Topic and group changes are far more frequent and are ignored."""
         view = self._cluster.metadata.view
         registry = (lookup.nodes(view), lookup.running_operation(view))
         if registry != self._registry:
@@ -230,38 +234,38 @@ class Placing:
             self.wake()
 
     def wake(self) -> None:
-        """Look at every shard soon."""
+        """Wake all shards."""
         for each in self._shards.values():
             each.alarm.ring()
         self._ending.ring()
 
     def wake_shard(self, shard: int) -> None:
-        """This node leads a shard from now on, or its members changed."""
+        """Wake a shard that this node has started to lead, or whose members changed."""
         self._shards[shard].alarm.ring()
         self._ending.ring()
 
     def peer_connected(self) -> None:
-        """A node can be reached from now on: look at every shard soon, one after the other."""
+        """Wake all shards, staggered over one poll interval."""
         now_ms = self._cluster.now_ms()
         for place, each in enumerate(self._shards.values()):
-            each.alarm.set_due(now_ms + LOOK_MS * place // len(self._shards))
+            each.alarm.set_due(now_ms + POLL_MS * place // len(self._shards))
         self._ending.ring()
 
     def peer_disconnected(self, node: str) -> None:
-        """A node cannot be reached from now on."""
+        """Record when a node disconnected."""
         self.absences.left(node)
 
     async def _watch(self) -> None:
         self._cluster.leaderless.look()
-        self._watching.set_due(self._cluster.now_ms() + WATCH_MS)
+        self._watching.set_due(self._cluster.now_ms() + LEADERLESS_POLL_MS)
 
     async def _end(self) -> None:
-        """End the operation that is complete, or whose token was not used in time."""
+        """End the running operation if it is complete or its token has expired."""
         metadata = self._cluster.metadata
         running = lookup.running_operation(metadata.view)
         if running is None or not metadata.is_leader:
             return
-        is_lost = self._is_lost(running)
+        cannot_restore = self._cannot_restore(running)
         if running.waits_for:
             node = lookup.node(metadata.view, running.waits_for)
             expires_ms = node.expires_ms if node is not None else 0
@@ -269,25 +273,27 @@ class Placing:
                 self._ending.set_due(expires_ms)
                 return
             command = EndOperation(running.operation, OperationStage.FAILED, "its token was not used in time")
-        elif unsettled := await self._unsettled(running, are_all_wanted=is_lost):
-            if not is_lost:
-                # Copies that others lead change without a notice of what we wait for.
-                self._ending.set_due(metadata.clock_ms + LOOK_MS)
+        elif unsettled := await self._unsettled(running, list_all=cannot_restore):
+            if not cannot_restore:
+                # Shards that other nodes lead must be polled.
+                self._ending.set_due(metadata.clock_ms + POLL_MS)
                 return
-            command = EndOperation(running.operation, OperationStage.CANCELLED, self._loss(running.wants, unsettled))
+            command = EndOperation(
+                running.operation, OperationStage.CANCELLED, self._not_restored_text(running.wants, unsettled)
+            )
         else:
             is_undone = running.stage is OperationStage.CANCELLING
             outcome = OperationStage.CANCELLED if is_undone else OperationStage.DONE
             command = EndOperation(running.operation, outcome, leaderless_text(self.absences, running.unwanted))
         await self._cluster.require(metadata, command)
 
-    async def _unsettled(self, running: OperationInfo, *, are_all_wanted: bool) -> list[int]:
-        """Return shards that do not have the members yet that an operation wants: all of them, or some."""
+    async def _unsettled(self, running: OperationInfo, *, list_all: bool) -> list[int]:
+        """Return shards that lack the members that an operation wants: all if `list_all`, otherwise at least one."""
         found: list[int] = []
-        given_up = self.absences.given_up(running.unwanted)
-        shards = [shard for number, shard in self._cluster.shards.items() if number not in given_up]
-        for first in range(0, len(shards), ASKED_AT_ONCE):
-            part = shards[first : first + ASKED_AT_ONCE]
+        skipped = self.absences.given_up(running.unwanted)
+        shards = [shard for number, shard in self._cluster.shards.items() if number not in skipped]
+        for first in range(0, len(shards), QUERIED_AT_ONCE):
+            part = shards[first : first + QUERIED_AT_ONCE]
             answers, refused = await self._cluster.query_each(members, part)
             found += refused
             found += [
@@ -295,52 +301,52 @@ class Placing:
                 for shard in part
                 if shard.number in answers and not self._is_settled(shard, answers[shard.number], running)
             ]
-            if found and not are_all_wanted:
+            if found and not list_all:
                 break
         return found
 
     def _is_settled(self, shard: Shard, now: Members, running: OperationInfo) -> bool:
-        """Return whether a shard has the members that an operation wants, as this node's copy or its leader says.
+        """Return whether a shard has the members that an operation wants.
 
-        Other nodes, which may be dead, are not waited for: a shard's leader brings their copies back once they are
-        there. Nor are shards that nobody leads for long: whoever leads them again goes by the registry.
+        Other nodes, which may be dead, are not waited for: the shard's leader restores their replicas when they return.
+        Neither are shards that have long been leaderless: their next leader follows the registry.
         """
         if self._cluster.holds(shard) and shard.health != HEALTHY:
             return False
-        wished = wished_of(self._cluster, shard.number)
+        desired = desired_members(self._cluster, shard.number)
         is_voter = running.wants in now.voters
         return (
             now.applied
-            and (is_voter or running.wants not in wished.voters)
-            and (is_voter or running.wants not in wished.learners or self._listens(shard, running.wants))
+            and (is_voter or running.wants not in desired.voters)
+            and (is_voter or running.wants not in desired.learners or self._is_caught_up_learner(shard, running.wants))
             and (not running.unwanted or running.unwanted not in (*now.voters, *now.learners))
         )
 
-    def _listens(self, shard: Shard, node: str) -> bool:
-        """Return whether a node has all of the metadata shard, which is led here, without a vote in it."""
+    def _is_caught_up_learner(self, shard: Shard, node: str) -> bool:
+        """Return whether a node is a caught-up learner of the metadata shard, which this node leads."""
         return node in shard.learners and shard.has_caught_up(node)
 
-    def _is_lost(self, running: OperationInfo) -> bool:
-        """Return whether a node that is to stay after all may be dead, or has no room for what it gave up."""
+    def _cannot_restore(self, running: OperationInfo) -> bool:
+        """Return whether the node that a cancellation restores may be dead, or lacks the space for its replicas."""
         if running.stage is not OperationStage.CANCELLING or not running.wants:
             return False
         if running.wants not in self._cluster.short_of_room():
-            self._short = (0, 0)
-        elif self._short[0] != running.operation:
-            self._short = (running.operation, self._cluster.now_ms())
-        is_short = self._short[0] == running.operation and self._cluster.now_ms() - self._short[1] >= SHORT_MS
-        return is_short or not self.absences.may_return(running.wants)
+            self._disk_full = (0, 0)
+        elif self._disk_full[0] != running.operation:
+            self._disk_full = (running.operation, self._cluster.now_ms())
+        is_full = (
+            self._disk_full[0] == running.operation and self._cluster.now_ms() - self._disk_full[1] >= DISK_FULL_MS_MAX
+        )
+        return is_full or not self.absences.may_return(running.wants)
 
-    def _loss(self, node: str, shards: Collection[int]) -> str:
+    def _not_restored_text(self, node: str, shards: Collection[int]) -> str:
         if self.absences.may_return(node):
-            return (
-                f"{node} has no room for its copies of shard {shards_text(shards)}: it gets them once its disk has some"
-            )
+            return f"{node} lacks disk space for its replicas of shard {shards_text(shards)}: free some to restore them"
         return (
-            f"{node} cannot be reached and has no copy of shard {shards_text(shards)}: it gets them once it is back; "
-            f"if it does not come back, `tallymq node replace {node} {node}`"
+            f"{node} cannot be reached and has no replica of shard {shards_text(shards)}: it gets them on its return; "
+            f"if it does not return, run `tallymq node replace {node} {node}`"
         )
 
 
-def _sentence(refusal: Refusal) -> str:
+def _describe(refusal: Refusal) -> str:
     return f"{refusal.name}: {refusal.value}"

@@ -1,10 +1,10 @@
-"""What the metadata shard says ought to be, made so on every shard: each led shard watches its own node's copy.
+"""Copies topics and groups from the local metadata replica to the shards that this node leads.
 
-The leader of a shard proposes EnsureQueue and PutGroup for what the shard owns. The leader of the metadata shard adopts
-groups that were first seen elsewhere. What was deleted is removed beside it (`removing.py`).
+Each shard's leader proposes EnsureQueue and PutGroup for what the shard lacks. The metadata leader adopts groups that
+were first created on another shard. `removal.py` handles deletions.
 
-What was found as it ought to be is looked at again now and then only, or who makes the ten-thousandth topic would wait
-until all the others were compared.
+Entries that were found in sync are rechecked only by a periodic sweep. Otherwise creating the ten-thousandth topic
+would wait for all the others to be compared.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import structlog
 from msgspec import structs
 
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.controllers.removal import Removing
+from tallymq.service.controllers.removal import Removal
 from tallymq.service.core import leaderless
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
@@ -32,109 +32,109 @@ from tallymq.txn.model.commands import Command, EnsureQueue, PutGroup
 from tallymq.txn.queries import lookup
 
 BEHIND_MS = 50
-"""How soon to begin anew where a shard was told of newer metadata meanwhile."""
+"""Retry delay after a shard reported that it has seen newer metadata."""
 SWEEP_MS = 30_000
-"""How often everything is compared, and the metadata shard's leader looks for groups first seen on another node."""
+"""Interval of the full sweep, in which the metadata leader also adopts groups."""
 PROPOSED_AT_ONCE = 64
 
 log = structlog.get_logger("tallymq.service.controllers.reconcile")
 
 
 @dataclass(frozen=True)
-class _Settled:
-    """Topics and groups as they were last found to be on every shard led here, by name: settings may be set back."""
+class _Synced:
+    """Topics and groups as last found in sync on all led shards. Keyed by name, because settings can be reverted."""
 
     topics: dict[str, TopicInfo] = field(default_factory=dict)
     groups: dict[str, GroupCopy] = field(default_factory=dict)
 
 
 class Reconcile:
-    """Compares all led shards with the metadata shard: with what is new there at once, and with all of it now and then.
+    """Reconciles the led shards with the metadata shard: changes at once, and everything in a periodic sweep.
 
-    `removing` works beside it; each wakes the other by what it does.
+    `removal` runs alongside, and each wakes the other after making changes.
     """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._news = Alarm(cluster.now_ms)
+        self._changes = Alarm(cluster.now_ms)
         self._alarm = Alarm(cluster.now_ms)
-        self._settled = _Settled()
-        self.removing = Removing(cluster, on_removed=self._alarm.ring)
+        self._synced = _Synced()
+        self.removal = Removal(cluster, on_removed=self._alarm.ring)
 
     def start(self) -> None:
-        """Begin to compare."""
-        self.removing.start()
-        self._news.start(self._compare_news, log.bind(work="comparing shards with news"))
-        self._alarm.start(self._compare_all, log.bind(work="comparing shards"))
+        """Start reconciling."""
+        self.removal.start()
+        self._changes.start(self._compare_changes, log.bind(work="reconciling changes"))
+        self._alarm.start(self._compare_all, log.bind(work="reconciling shards"))
 
     def stop(self) -> None:
-        """Compare no more."""
-        self.removing.stop()
-        self._news.close()
+        """Stop reconciling."""
+        self.removal.stop()
+        self._changes.close()
         self._alarm.close()
 
     def wake(self) -> None:
-        """Compare all and remove soon: this node leads another shard."""
+        """Run a full sweep and a removal pass soon, because this node has started to lead another shard."""
         self._alarm.ring()
-        self.removing.wake()
+        self.removal.wake()
 
     def metadata_changed(self) -> None:
-        """Compare what is new there, and remove, soon."""
-        self._news.ring()
-        self.removing.wake()
+        """Apply the metadata changes and run a removal pass soon."""
+        self._changes.ring()
+        self.removal.wake()
 
-    async def _compare_news(self) -> None:
-        await self._compare(self._settled, self._news)
+    async def _compare_changes(self) -> None:
+        await self._compare(self._synced, self._changes)
 
     async def _compare_all(self) -> None:
-        settled = _Settled()
-        await self._compare(settled, self._alarm)
-        # Where news of this run's time found a group otherwise, nobody knows which settings reached a shard last.
-        before = self._settled.groups
-        groups = {name: copy for name, copy in settled.groups.items() if before.get(name) == copy}
-        self._settled = replace(settled, groups=groups)
-        # News of this run's time was held against what was settled before it: a deletion taken back is no news there.
-        self._news.ring()
+        synced = _Synced()
+        await self._compare(synced, self._alarm)
+        # If a concurrent pass saw other settings for a group, it is unknown which of them reached a shard last.
+        before = self._synced.groups
+        groups = {name: copy for name, copy in synced.groups.items() if before.get(name) == copy}
+        self._synced = replace(synced, groups=groups)
+        # Concurrent passes compared against the old synced state, where an aborted deletion looks like no change.
+        self._changes.ring()
         if self._cluster.metadata.is_leader:
             await asyncio.gather(*map(self._try_to_adopt, self._cluster.shards.values()))
         self._alarm.set_due(self._cluster.now_ms() + SWEEP_MS)
 
-    async def _compare(self, settled: _Settled, alarm: Alarm) -> None:
-        """Propose what is missing, but for what is settled, and add what is settled now."""
+    async def _compare(self, synced: _Synced, alarm: Alarm) -> None:
+        """Propose what the shards lack, skipping the entries in `synced` and adding those that are now in sync."""
         try:
-            await self._compare_topics(settled)
-            await self._compare_groups(settled)
+            await self._compare_topics(synced)
+            await self._compare_groups(synced)
         except Refused as refused:
             if refused.name != "METADATA_BEHIND":
                 raise
             alarm.set_due(self._cluster.now_ms() + BEHIND_MS)
 
-    async def _compare_topics(self, settled: _Settled) -> None:
+    async def _compare_topics(self, synced: _Synced) -> None:
         turns = Turns(TURN_S)
         for metadata_index, page in topic_pages(self._cluster.metadata):
-            topics = [topic for topic in page if not topic.deleting and settled.topics.get(topic.name) != topic]
+            topics = [topic for topic in page if not topic.deleting and synced.topics.get(topic.name) != topic]
             wanted: list[tuple[Shard, Command]] = []
             for topic in topics:
                 wanted += self._missing_queues(topic, metadata_index)
                 await turns.pause()
             await self._propose_all(wanted)
-            settled.topics.update({topic.name: topic for topic in topics})
+            synced.topics.update({topic.name: topic for topic in topics})
             await asyncio.sleep(0)
 
     def _missing_queues(self, topic: TopicInfo, metadata_index: int) -> Iterator[tuple[Shard, Command]]:
         for queue, number in enumerate(topic.queue_shards):
             shard = self._cluster.shards[number]
-            if shard.is_leader and not _is_as_wanted(shard, topic, queue):
+            if shard.is_leader and not _is_in_sync(shard, topic, queue):
                 yield shard, _ensure(topic, queue, metadata_index)
 
-    async def _compare_groups(self, settled: _Settled) -> None:
+    async def _compare_groups(self, synced: _Synced) -> None:
         for page in group_pages(self._cluster.metadata):
             groups = {
-                copy: copy.info for copy in page if copy.info is not None and settled.groups.get(copy.name) != copy
+                copy: copy.info for copy in page if copy.info is not None and synced.groups.get(copy.name) != copy
             }
             for copy in groups:
-                # Some shards may get these settings and others not, before the old ones are set again.
-                settled.groups.pop(copy.name, None)
+                # These settings may reach only some shards before they are reverted to the old ones.
+                synced.groups.pop(copy.name, None)
             for shard in self._cluster.led() if groups else ():
                 if shard.number != METADATA_SHARD:
                     differing = [_copy(shard, copy, info) for copy, info in groups.items() if _differs(shard, copy)]
@@ -143,49 +143,49 @@ class Reconcile:
                         await enable_refunds(self._cluster, shard)
                     await self._propose_all([(shard, command) for command in differing])
                     await asyncio.sleep(0)
-            settled.groups.update({copy.name: copy for copy in groups})
+            synced.groups.update({copy.name: copy for copy in groups})
             await asyncio.sleep(0)
 
     async def _try_to_adopt(self, shard: Shard) -> None:
-        """Adopt groups of a shard; one that cannot be asked is asked again in a second, and holds up no other.
+        """Adopt a shard's groups. If it cannot be queried, retry in a second without blocking the other shards.
 
-        One that nobody leads is asked again when all are: comparing everything each second would bring it no leader.
+        A leaderless shard waits for the next regular sweep, because a sweep every second would not give it a leader.
         """
         try:
             await self._adopt_groups(shard)
         except Refused as refused:
-            log.debug("groups are not looked at yet", shard=shard.number, refusal=refused.name)
+            log.debug("cannot adopt groups yet", shard=shard.number, refusal=refused.name)
             if shard.number not in self._cluster.leaderless.for_ms(leaderless.CHOSEN_MS):
                 self._alarm.set_due(self._cluster.now_ms() + RETRY_MS)
 
     async def _adopt_groups(self, shard: Shard) -> None:
         metadata = self._cluster.metadata
         async for page in group_pages_of(self._cluster, shard):
-            news = [
+            adoptions = [
                 put_group(copy.info, copy.deletion, new_only=True)
                 for copy in page
                 if copy.info is not None and is_news(metadata, copy)
             ]
-            await self._propose_all([(metadata, command) for command in news])
+            await self._propose_all([(metadata, command) for command in adoptions])
 
     async def _propose_all(self, wanted: list[tuple[Shard, Command]]) -> None:
-        """Propose a few at a time, so that one round of the log carries many."""
+        """Propose in chunks, so that one group commit carries many commands."""
         for start in range(0, len(wanted), PROPOSED_AT_ONCE):
             part = wanted[start : start + PROPOSED_AT_ONCE]
             results = await asyncio.gather(
                 *(self._cluster.require(shard, command) for shard, command in part), return_exceptions=True
             )
-            # What was made may have been deleted meanwhile, while there was nothing to remove yet.
-            self.removing.wake()
+            # What was just created may have been deleted meanwhile, when there was nothing to remove yet.
+            self.removal.wake()
             for result in results:
                 if isinstance(result, BaseException):
                     raise result
 
 
 def _differs(shard: Shard, copy: GroupCopy) -> bool:
-    """Return whether a shard is to be told of a group.
+    """Return whether a shard needs a group's settings.
 
-    Not while it has something of one that was deleted; nor where it has heard of a deletion that the copy has not.
+    It does not while it has state of a deleted group of that name, or if it knows of a later deletion than this entry.
     """
     own = lookup.group_copy(shard.view, copy.name)
     return own is None or (
@@ -199,7 +199,7 @@ def _copy(shard: Shard, copy: GroupCopy, info: GroupInfo) -> PutGroup:
     return structs.replace(command, sets_policies=True) if own is not None and own.policies else command
 
 
-def _is_as_wanted(shard: Shard, topic: TopicInfo, queue: int) -> bool:
+def _is_in_sync(shard: Shard, topic: TopicInfo, queue: int) -> bool:
     info = lookup.queue(shard.view, topic.name, queue)
     return info is not None and (
         info.topic_id,

@@ -1,11 +1,11 @@
-"""Removes what was deleted: queues of topics, and what groups left. Each led shard watches its own node's copy.
+"""Removes the queues of deleted topics and the state of deleted groups from the shards that this node leads.
 
-The leader of the metadata shard carries a topic's deletion on by what the copies of the other shards show: it takes
-the deletion back where a queue holds a transaction in doubt, confirms it once every queue is marked, and removes the
-topic once all of them are gone. Only for a confirmed deletion do leaders remove what lies on a queue.
+The metadata leader drives a topic's deletion from what the topic's shards report. It aborts the deletion if a queue has
+a transaction in doubt, confirms it once every queue is marked, and removes the topic once every queue is gone. Leaders
+remove a queue's data only after the confirmation.
 
-It has a task of its own: much may have to go, and nothing that is made waits for it; nor does it wait for anything that
-is made, which a full disk refuses.
+This runs in its own task, so that creation does not wait for a large removal, and removal does not wait for creation,
+which fails on a full disk.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tallymq.service.peers.replica_queries import (
     deletion_progress,
     group_pages,
     has_group_remnants,
-    holds,
+    has_queue,
     is_settled,
     shards_of,
     topic_pages,
@@ -34,40 +34,40 @@ from tallymq.txn.model.outcomes import GroupDropped, QueueDropped, Refusal
 
 REMOVED_AT_ONCE = 1_000
 SWEEP_MS = 30_000
-"""How often to look for groups that were made where nobody had heard yet that they are deleted."""
-LOOK_MS = 50
-"""How soon to look again while a topic is being deleted: other nodes' progress shows in our copies without a notice.
+"""Interval of the sweep for groups that were created on a shard before it learned of their deletion."""
+POLL_MS = 50
+"""Initial poll interval while a topic is being deleted; progress on other nodes causes no notification.
 
-Each time twice as long, up to `RETRY_MS`, until the metadata changes: a shard without a leader may hold it up for days.
+It doubles up to `RETRY_MS` until the metadata changes, because a leaderless shard may block a deletion for days.
 """
 
 log = structlog.get_logger("tallymq.service.controllers.removal")
 
 
-class Removing:
-    """Looks whenever the metadata shard changes or a shard is led anew. `on_removed`: something was, or was closed."""
+class Removal:
+    """Runs after each metadata or leadership change. Calls `on_removed` after removing a group or marking a queue."""
 
     def __init__(self, cluster: Cluster, on_removed: Callable[[], None]) -> None:
         self._cluster = cluster
         self._on_removed = on_removed
         self._alarm = Alarm(cluster.now_ms)
-        self._pause_ms = LOOK_MS
+        self._pause_ms = POLL_MS
 
     def start(self) -> None:
-        """Begin to look."""
-        self._alarm.start(self._remove, log.bind(work="removing what was deleted"))
+        """Start removing."""
+        self._alarm.start(self._remove, log.bind(work="removal"))
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop removing."""
         self._alarm.close()
 
     def wake(self) -> None:
-        """Look soon: the metadata changed, or this node leads another shard."""
-        self._pause_ms = LOOK_MS
+        """Run soon, because the metadata changed or this node has started to lead another shard."""
+        self._pause_ms = POLL_MS
         self._alarm.ring()
 
     async def _remove(self) -> None:
-        """Remove all there is to remove here, and look again soon while a topic's other queues are awaited."""
+        """Remove what can be removed here, and poll again while a topic's other queues are pending."""
         pause_ms, self._pause_ms = self._pause_ms, min(self._pause_ms * 2, RETRY_MS)
         for metadata_index, page in topic_pages(self._cluster.metadata):
             for topic in page:
@@ -75,23 +75,23 @@ class Removing:
                     await self._try(self._remove_topic(topic, metadata_index))
                     self._alarm.set_due(self._cluster.now_ms() + pause_ms)
             await asyncio.sleep(0)
-        for copies in group_pages(self._cluster.metadata):
-            deleted = [copy for copy in copies if copy.deletion]
+        for entries in group_pages(self._cluster.metadata):
+            deleted = [entry for entry in entries if entry.deletion]
             for shard in self._cluster.led() if deleted else ():
-                for copy in deleted:
-                    if has_group_remnants(shard, copy):
-                        await self._try(self._let_go(shard, copy))
+                for entry in deleted:
+                    if has_group_remnants(shard, entry):
+                        await self._try(self._remove_group(shard, entry))
                 await asyncio.sleep(0)
             await asyncio.sleep(0)
         self._alarm.set_due(self._cluster.now_ms() + SWEEP_MS)
 
     async def _try(self, work: Awaitable[None]) -> None:
-        """Do a part of what is to be done; what is refused is tried again in a second, and holds nothing else up."""
+        """Run one removal. If it fails, retry in a second without blocking the others."""
         try:
             await work
         except Refused as refused:
-            # Each second, maybe for days: a shard without a leader holds it up for as long.
-            log.debug("is not removed yet", refusal=refused.name)
+            # Debug level: a leaderless shard can make this repeat every second for days.
+            log.debug("removal failed and will be retried", refusal=refused.name)
             self._alarm.set_due(self._cluster.now_ms() + RETRY_MS)
 
     async def _remove_topic(self, topic: TopicInfo, metadata_index: int) -> None:
@@ -102,39 +102,39 @@ class Removing:
             elif shard.is_leader:
                 await self._mark(shard, topic, queue, metadata_index)
         if self._cluster.metadata.is_leader:
-            await self._carry_on(topic)
+            await self._advance_deletion(topic)
 
     async def _mark(self, shard: Shard, topic: TopicInfo, queue: int, metadata_index: int) -> None:
-        """Let a queue take nothing new; none of it is removed."""
+        """Make a queue reject new messages, without removing any data."""
         if is_settled(shard, topic, queue):
             return
         result = await self._cluster.ask(shard, DropQueue(topic.name, topic.topic_id, queue, 0, metadata_index))
         if isinstance(result, Refusal):
-            log.debug("queue is not marked", topic=topic.name, queue=queue, refusal=result.value)
+            log.debug("could not mark a queue for deletion", topic=topic.name, queue=queue, refusal=result.value)
             return
-        # The deletion may have been taken back while this was under way: whoever compares opens the queue again.
+        # The deletion may have been aborted meanwhile. Reconciliation then reopens the queue.
         self._on_removed()
 
     async def _drop(self, shard: Shard, topic: TopicInfo, queue: int, metadata_index: int) -> None:
-        """Remove a queue piece by piece."""
-        while holds(shard, topic, queue):
+        """Remove a queue in chunks."""
+        while has_queue(shard, topic, queue):
             command = DropQueue(topic.name, topic.topic_id, queue, REMOVED_AT_ONCE, metadata_index)
             result = await self._cluster.ask(shard, command)
             if isinstance(result, Refusal):
-                log.debug("queue is not dropped", topic=topic.name, queue=queue, refusal=result.value)
+                log.debug("could not remove a queue", topic=topic.name, queue=queue, refusal=result.value)
                 return
             if isinstance(result, QueueDropped) and result.complete:
                 return
 
-    async def _carry_on(self, topic: TopicInfo) -> None:
-        """Take a deletion back, confirm it or end it, as the topic's shards show; or wait."""
+    async def _advance_deletion(self, topic: TopicInfo) -> None:
+        """Abort, confirm or finish a topic's deletion, depending on what its shards report."""
         answers, refused = await self._cluster.query_each(deletion_progress, shards_of(self._cluster, topic), topic)
         if refused:
             raise refused[min(refused)]
         shards = answers.values()
         command: Command | None = None
         if topic.confirmed:
-            # A copy that has not heard of the deletion yet may not have heard of the queue either.
+            # A replica that has not seen the deletion yet may not have seen the queue's creation either.
             if all(shard.settled and not shard.held for shard in shards):
                 command = RemoveTopic(topic.name, topic.topic_id)
         elif any(shard.in_doubt for shard in shards):
@@ -144,9 +144,9 @@ class Removing:
         if command is not None:
             await self._cluster.require(self._cluster.metadata, command)
 
-    async def _let_go(self, shard: Shard, copy: GroupCopy) -> None:
-        """Remove what a deleted group left on a shard, piece by piece."""
-        command = DropGroup(copy.name, copy.deletion, REMOVED_AT_ONCE)
+    async def _remove_group(self, shard: Shard, entry: GroupCopy) -> None:
+        """Remove a deleted group's state from a shard in chunks."""
+        command = DropGroup(entry.name, entry.deletion, REMOVED_AT_ONCE)
         is_gone = False
         while not is_gone:
             result = await self._cluster.require(shard, command)

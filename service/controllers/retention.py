@@ -1,7 +1,7 @@
-"""Lets the oldest messages go: the leader of each shard looks at its queues and proposes TrimQueue for what is past.
+"""Enforces retention: each shard's leader scans its queues and proposes TrimQueue for expired messages.
 
-What goes is decided by the rules (`txn.trimming`), at one place of the log. Here is only when to look, and how much at
-once. What a group has not done with stays, however old: it is counted as held.
+The state machine decides what a command removes. This module only decides when to propose one, and its size. Messages
+that a group has not finished are kept regardless of their age, and are counted as held.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import EFFORT_MAX
 
 PAGE = 100
-"""Queues read at once; after each that was looked at others get their turn of the loop."""
-PAUSE_PER_LOOK, PAUSE_MS_MAX = 20, 60_000
-"""The pause is so many times as long as the look, up to the longest: with ten thousand topics a look takes a second.
-What it waits for does not count: the busier a node is, the more there is to trim."""
+"""Queues read per lookup. The scan yields to the event loop after each queue."""
+PAUSE_FACTOR, PAUSE_MS_MAX = 20, 60_000
+"""The pause is this multiple of a scan's duration, up to the maximum; ten thousand topics take a second to scan. Time
+spent waiting is not counted, because a busier node has more to trim."""
 
 _FIRST = ("", 0)
 
@@ -37,7 +37,7 @@ log = structlog.get_logger("tallymq.service.controllers.retention")
 
 
 class ShardRetention:
-    """Retention of one shard; works while this node leads it."""
+    """Enforces retention on one shard while this node leads it."""
 
     def __init__(self, cluster: Cluster, shard: Shard, interval_ms: int, batches_max: int) -> None:
         self.number = shard.number
@@ -47,50 +47,49 @@ class ShardRetention:
         self._batches_max = min(batches_max, EFFORT_MAX)
         self.alarm = Alarm(lambda: shard.clock_ms)
         self.trimmed_batches = 0
-        # As far as the present look has come, how long it took and what it found held until there, and what the last
-        # one found.
+        # The current scan's position, duration and held messages so far, and the last scan's held messages.
         self._after = _FIRST
         self._took_s = 0.0
-        self._held_until_there = 0
+        self._held_so_far = 0
         self._held: int | None = None
 
     @property
     def held(self) -> int | None:
-        """Messages past their retention that a group has not done with, as of the last look; None: not looked here."""
+        """Expired messages that a group has not finished, as of the last scan; None if this node has not scanned."""
         return self._held if self._shard.is_leader else None
 
     async def run(self) -> None:
-        """Trim what is past, every interval, for ever."""
-        await self.alarm.serve(self._look, log.bind(work="retention", shard=self._shard.number))
+        """Trim expired messages at every interval, until cancelled."""
+        await self.alarm.serve(self._scan, log.bind(work="retention", shard=self._shard.number))
 
-    async def _look(self) -> None:
-        """Look at each queue; where one is refused, the next look goes on behind it, or the last would never go."""
-        while self._shard.is_leader and (page := self._ask(lambda view: lookup.queues(view, *self._after, PAGE))):
+    async def _scan(self) -> None:
+        """Scan all queues. After an error the next scan resumes after the failed queue, so that none is starved."""
+        while self._shard.is_leader and (page := self._timed(lambda view: lookup.queues(view, *self._after, PAGE))):
             for info in page:
                 self._after = info.topic, info.queue
                 if not info.dropping:
-                    self._held_until_there += await self._trim(info)
+                    self._held_so_far += await self._trim(info)
                 await asyncio.sleep(0)
-        self._held = self._held_until_there if self._shard.is_leader else None
-        pause_ms = min(int(PAUSE_PER_LOOK * self._took_s * 1_000), PAUSE_MS_MAX)
-        self._held_until_there, self._took_s, self._after = 0, 0.0, _FIRST
+        self._held = self._held_so_far if self._shard.is_leader else None
+        pause_ms = min(int(PAUSE_FACTOR * self._took_s * 1_000), PAUSE_MS_MAX)
+        self._held_so_far, self._took_s, self._after = 0, 0.0, _FIRST
         self.alarm.set_due(self._shard.clock_ms + max(self._interval_ms, pause_ms))
 
-    def _ask(self, question: Callable[[View], Answer]) -> Answer:
-        """Ask the state of the shard, and count how long that took."""
+    def _timed(self, read: Callable[[View], Answer]) -> Answer:
+        """Read the shard's state and add the time taken to the scan's duration."""
         began_s = time.monotonic()
-        answer = question(self._shard.view)
+        answer = read(self._shard.view)
         self._took_s += time.monotonic() - began_s
         return answer
 
     async def _trim(self, info: QueueInfo) -> int:
-        """Trim one queue as far as it may be now; return how many messages a group holds."""
+        """Trim one queue as far as allowed, and return how many expired messages a group holds."""
         topic, queue, first_offset = info.topic, info.queue, info.first_offset
         while True:
-            until = self._ask(
+            until = self._timed(
                 lambda view: lookup.trim_until(view, topic, queue, self._shard.clock_ms, self._batches_max)
             )
-            if until <= first_offset or self._ask(lambda view: lookup.is_held(view, topic, queue)):
+            if until <= first_offset or self._timed(lambda view: lookup.is_held(view, topic, queue)):
                 return max(until - first_offset, 0)
             command = TrimQueue(topic, info.topic_id, queue, until, self._batches_max)
             result = await self._cluster.require(self._shard, command)
@@ -103,7 +102,7 @@ class ShardRetention:
 
 
 class Retention:
-    """Retention by time and by bytes, for every shard that this node leads."""
+    """Enforces retention by time and by size on all led shards."""
 
     def __init__(self, cluster: Cluster, interval_ms: int, batches_max: int) -> None:
         self._shards = [ShardRetention(cluster, shard, interval_ms, batches_max) for shard in cluster.shards.values()]
@@ -116,16 +115,16 @@ class Retention:
 
     @property
     def held(self) -> dict[int, int]:
-        """By shard that this node leads, messages past their retention that a group has not done with."""
+        """For each led shard, the expired messages that a group has not finished."""
         return {each.number: each.held for each in self._shards if each.held is not None}
 
     def start(self) -> None:
-        """Begin to look."""
+        """Start scanning."""
         loop = asyncio.get_running_loop()
         self._tasks = [loop.create_task(each.run()) for each in self._shards]
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop scanning."""
         for task in self._tasks:
             task.cancel()
         for each in self._shards:

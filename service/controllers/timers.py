@@ -1,6 +1,6 @@
-"""Proposes Expire when the earliest timer of a led shard is due. Sleeps until then; a notice may bring it forward.
+"""Proposes Expire when the earliest timer of a led shard is due. A notification of an earlier timer ends the sleep.
 
-What is due is told by the time the shard would stamp now, not by this machine's clock, which may have jumped.
+Due times are compared with the shard's clock, not the system clock, which may have jumped.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from tallymq.txn.queries.apply_cost import expiry_limit
 
 TIMERS_AT_ONCE = 1_000
 RETRY_MS = 50
-"""Pause before asking again when nothing was handled: the log's stamped time may lag behind this node's clock."""
+"""Retry delay when no timer fired: the log's timestamps may lag behind this node's clock."""
 
 log = structlog.get_logger("tallymq.service.controllers.timers")
 
 
 class ShardTimers:
-    """The timers of one shard; works while this node leads it."""
+    """Fires the timers of one shard while this node leads it."""
 
     def __init__(self, cluster: Cluster, shard: Shard) -> None:
         self.alarm = Alarm(lambda: shard.clock_ms)
@@ -33,7 +33,7 @@ class ShardTimers:
         self._shard = shard
 
     async def run(self) -> None:
-        """Expire what is due, for ever."""
+        """Fire due timers until cancelled."""
         await self.alarm.serve(self._expire_due, log.bind(work="timers", shard=self._shard.number))
 
     async def _expire_due(self) -> None:
@@ -59,12 +59,12 @@ class Timers:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Begin to expire."""
+        """Start firing timers."""
         loop = asyncio.get_running_loop()
         self._tasks = [loop.create_task(shard.run()) for shard in self._shards.values()]
 
     def stop(self) -> None:
-        """Expire nothing more."""
+        """Stop firing timers."""
         for task in self._tasks:
             task.cancel()
         for shard in self._shards.values():
@@ -75,5 +75,5 @@ class Timers:
         self._shards[shard].alarm.set_due(due_ms)
 
     def began_to_lead(self, shard: int) -> None:
-        """Look after a shard that this node leads from now on."""
+        """Check the timers of a shard that this node has started to lead."""
         self._shards[shard].alarm.ring()

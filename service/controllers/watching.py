@@ -1,4 +1,4 @@
-"""Waiting until the shards show something: what is led elsewhere comes without a notice."""
+"""Polls for conditions on shards. Changes on a shard that another node leads cause no local notification."""
 
 from __future__ import annotations
 
@@ -11,25 +11,26 @@ from tallymq.service.core.host import Shard
 from tallymq.service.peers.replica_queries import applied_index
 
 WAIT_S_MAX = 30.0
-WATCH_S = 0.02
-HEAR_S_MAX = 0.25
-"""Several times as long as a follower that was sent an entry is left without a word on it."""
-ASK_S_MAX = 1.0
-"""For a leader's answer: after so long a silence others stand for election."""
+POLL_S = 0.02
+APPLY_S_MAX = 0.25
+"""How long to wait for a follower to apply: several times the delay with which it learns a new commit index."""
+LEADER_REPLY_S_MAX = 1.0
+"""How long to wait for the leader's reply. After such a silence the followers start an election."""
 
 
 async def catch_up_with_leader(cluster: Cluster, shard: Shard) -> bool:
-    """Wait until a follower's copy has applied what its leader had; return whether it is known to have.
+    """Wait until the local follower has reached its leader's applied index; return whether it is known to have.
 
-    A follower hears later how far it may apply, and gets the entries later if it is spared: the question ends that.
-    Where the leader does not answer, the copy is to apply what it holds. `ASK_S_MAX` and `HEAR_S_MAX` bound the wait.
+    A follower learns the commit index late, and a deferred follower also gets entries late; the query ends both delays.
+    If the leader does not reply, wait for the entries that the follower already has. `LEADER_REPLY_S_MAX` and
+    `APPLY_S_MAX` bound the wait.
     """
     try:
-        async with asyncio.timeout(ASK_S_MAX):
+        async with asyncio.timeout(LEADER_REPLY_S_MAX):
             leader_index = await cluster.ask_leader(applied_index, shard)
     except (Refused, TimeoutError):
         held_index = shard.last_index
-        # What is withdrawn meanwhile will never be applied.
+        # Entries that are truncated meanwhile will never be applied.
         await _wait_until_applied(shard, lambda: min(held_index, shard.last_index))
         return False
     return await _wait_until_applied(shard, lambda: leader_index)
@@ -39,33 +40,33 @@ async def _wait_until_applied(shard: Shard, index: Callable[[], int]) -> bool:
     async def has_applied() -> bool:
         return shard.applied_index >= index()
 
-    return await comes_true(has_applied, HEAR_S_MAX)
+    return await comes_true(has_applied, APPLY_S_MAX)
 
 
-async def wait_until(is_so: Callable[[], Awaitable[bool]]) -> None:
-    """Return once it is so; raises Refused TIMED_OUT after `WAIT_S_MAX`."""
+async def wait_until(condition: Callable[[], Awaitable[bool]]) -> None:
+    """Poll until a condition holds. Raises Refused TIMED_OUT after `WAIT_S_MAX`."""
 
-    async def is_seen() -> bool:
+    async def holds() -> bool:
         try:
-            return await is_so()
+            return await condition()
         except Refused as refused:
             if not refused.row.retryable:
                 raise
-            # What is waited for was begun: that a shard is handed over, or has too much to do, takes nothing back.
+            # The awaited change has started, and a leader change or an overload does not undo it.
             return False
 
-    if not await comes_true(is_seen, WAIT_S_MAX):
+    if not await comes_true(holds, WAIT_S_MAX):
         raise Refused("TIMED_OUT")
 
 
-async def comes_true(is_so: Callable[[], Awaitable[bool]], seconds_max: float = HEAR_S_MAX) -> bool:
-    """Return whether it is so, or becomes so in time: a copy may be about to show it. Raises what `is_so` does."""
+async def comes_true(condition: Callable[[], Awaitable[bool]], seconds_max: float = APPLY_S_MAX) -> bool:
+    """Poll a condition and return whether it holds within `seconds_max`. Its exceptions propagate."""
     loop = asyncio.get_running_loop()
     began_s = loop.time()
-    while not await is_so():
+    while not await condition():
         waited_s = loop.time() - began_s
         if waited_s >= seconds_max:
             return False
-        # What takes long is looked at less often: other nodes may have to be asked.
-        await asyncio.sleep(max(WATCH_S, waited_s / 10))
+        # Poll less often as time passes, because each poll may query other nodes.
+        await asyncio.sleep(max(POLL_S, waited_s / 10))
     return True

@@ -1,6 +1,6 @@
-"""What the services of two nodes ask each other: an answer is awaited, but not for long, nor from a node that is gone.
+"""Request and reply between the services of two nodes, with a timeout and bounded concurrency on both sides.
 
-What gets lost is asked again by whoever needs it. Nobody hears more at once than it can do, and nobody asks for more.
+Nothing is retransmitted here: a caller that gets no reply retries.
 """
 
 from __future__ import annotations
@@ -15,67 +15,67 @@ from tallymq.raftlog.membership import NODES_MAX
 from tallymq.service.core.tasks import Tasks
 
 ANSWER_WAIT_S = 5.0
-"""A round of heartbeats or one entry, and the way there and back: what takes longer than an election got lost."""
+"""Enough for a round trip plus one heartbeat round or log entry. A reply that takes longer than an election is lost."""
 
 Reply = TypeVar("Reply")
 
 
 class Asking(Generic[Reply]):
-    """All of one kind, of one node."""
+    """The outgoing and incoming requests of one kind on one node."""
 
-    def __init__(self, random: Random, on_error: Callable[[BaseException], None], asked_max: int) -> None:
-        """`on_error` is told what went wrong with something that another node asked for.
+    def __init__(self, random: Random, on_error: Callable[[BaseException], None], in_flight_max: int) -> None:
+        """`on_error` receives the exceptions of incoming requests.
 
-        `asked_max`: of this node under way to one other; more wait. Of all nodes as many are heard as they ask at once;
-        more are not heard, and come again.
+        At most `in_flight_max` requests are in flight to each peer, and further ones wait. Incoming requests are
+        limited to what all peers together may have in flight; further ones are dropped.
         """
         self._random = random
         self._open: dict[int, tuple[str, int, asyncio.Future[Reply | None]]] = {}
-        self._asked_max = asked_max
-        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(self._asked_max))
-        self._heard = 0
+        self._in_flight_max = in_flight_max
+        self._slots: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(self._in_flight_max))
+        self._incoming = 0
         self._tasks = Tasks(on_error)
 
     def close(self) -> None:
-        """Do nothing more for others."""
+        """Cancel the incoming requests."""
         self._tasks.cancel()
 
-    async def ask(self, node: str, say: Callable[[int], bool], shard: int = 0) -> Reply | None:
-        """Return what a node answers, None where no answer comes.
+    async def ask(self, node: str, send: Callable[[int], bool], shard: int = 0) -> Reply | None:
+        """Send a request and return the reply, or None if none arrives.
 
-        `say` tells it the question under this number, and returns whether it could. `shard`: which one an answer must
-        name, if answers do.
+        `send` sends the request with the given ID and returns whether it could. `shard` is the shard that the reply
+        must name, if replies name one.
         """
-        # Random, so that an answer to the process before this one, however late, is not taken for one to this.
-        number = self._random.getrandbits(64)
+        # Random, so that a late reply to an earlier process is not mistaken for a reply to this one.
+        request_id = self._random.getrandbits(64)
         reply: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
         try:
-            # In this order: who waits for its turn has asked nothing yet, and that is no silence of the other node.
-            async with self._turns[node], asyncio.timeout(ANSWER_WAIT_S):
-                self._open[number] = (node, shard, reply)
-                return await reply if say(number) else None
+            # The timeout starts after the semaphore, because time spent queueing is not the peer's delay.
+            async with self._slots[node], asyncio.timeout(ANSWER_WAIT_S):
+                self._open[request_id] = (node, shard, reply)
+                return await reply if send(request_id) else None
         except TimeoutError:
             return None
         finally:
-            self._open.pop(number, None)
+            self._open.pop(request_id, None)
 
-    def answered(self, node: str, number: int, reply: Reply, shard: int = 0) -> None:
-        """Take an answer, from the node that was asked; of anything else nothing is made."""
-        *asked, waiting = self._open.get(number, ("", 0, None))
-        if waiting is not None and asked == [node, shard] and not waiting.done():
+    def answered(self, node: str, request_id: int, reply: Reply, shard: int = 0) -> None:
+        """Deliver a reply. Ignore it unless it matches an open request to that node."""
+        *target, waiting = self._open.get(request_id, ("", 0, None))
+        if waiting is not None and target == [node, shard] and not waiting.done():
             waiting.set_result(reply)
 
     def gone(self, node: str) -> None:
-        """Wait no more for a node that cannot be reached."""
-        for asked, _, waiting in self._open.values():
-            if asked == node and not waiting.done():
+        """End all open requests to a disconnected node without a reply."""
+        for target, _, waiting in self._open.values():
+            if target == node and not waiting.done():
                 waiting.set_result(None)
 
     def hear(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Do what another node asks for, unless too much is under way."""
-        if self._heard < self._asked_max * NODES_MAX:
-            self._tasks.start(work()).add_done_callback(self._is_done)
-            self._heard += 1
+        """Start handling an incoming request, or drop it if too many are in progress."""
+        if self._incoming < self._in_flight_max * NODES_MAX:
+            self._tasks.start(work()).add_done_callback(self._on_done)
+            self._incoming += 1
 
-    def _is_done(self, _task: asyncio.Task[None]) -> None:
-        self._heard -= 1
+    def _on_done(self, _task: asyncio.Task[None]) -> None:
+        self._incoming -= 1

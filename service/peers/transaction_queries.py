@@ -1,6 +1,6 @@
-"""What copies of the shards show of transactions: questions as those of `copies`.
+"""Queries about the transactions of a shard. They are run like those of `replica_queries`.
 
-Which records of a half batch are meant is told as bytes: a number of 16,384 bits has more digits than Python reads.
+Bit sets of records are sent as bytes, because a 16,384-bit number has more digits than Python will parse.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from tallymq.txn.queries import lookup, transactions
 from tallymq.txn.queries.transactions import Listed
 
 HALVES_AT_ONCE = 500
-"""The largest, with the longest names, fit a message between two nodes."""
+"""Small enough that a page of the largest half batches, with the longest names, fits one peer message."""
 DECISIONS_AT_ONCE = 1_000
-"""Read in one turn of the loop: a half batch that was decided record by record has 16,384 of them."""
+"""Decisions read per event-loop iteration. A half batch that was decided record by record has up to 16,384."""
 
 
 async def halves_of(cluster: Cluster, shard: Shard, listed: Listed, index: int, batch: int) -> list[HalfInfo]:
-    """Return half batches of any shard from one on, without their decisions; some at a time."""
+    """Return a page of any shard's half batches from `index` and `batch` on, without their decisions."""
     return [
         replace(half, in_doubt=unpack(in_doubt), committed=unpack(committed), rolled_back=unpack(rolled_back))
         for half, in_doubt, committed, rolled_back in await cluster.query(halves, shard, listed.name, index, batch)
@@ -33,24 +33,24 @@ async def halves_of(cluster: Cluster, shard: Shard, listed: Listed, index: int, 
 
 
 async def decisions_of(cluster: Cluster, shard: Shard, index: int, batch: int, first: int) -> list[DecisionInfo]:
-    """Return decisions of a half batch from number `first` on, in their order; some at a time."""
-    told = await cluster.query(decisions, shard, index, batch, first)
-    return [replace(made, bits=unpack(bits)) for made, bits in told]
+    """Return a page of a half batch's decisions in order, from number `first` on."""
+    page = await cluster.query(decisions, shard, index, batch, first)
+    return [replace(decision, bits=unpack(bits)) for decision, bits in page]
 
 
-# Questions. Name, order of arguments and answer are what nodes of two versions say to each other:
-# `tests/proto/questions.py` guards them.
+# Queries. Their wire names, argument order and results must stay compatible between versions, which
+# `tests/proto/questions.py` checks.
 
 
 def totals(shard: Shard) -> tuple[int, int]:
-    """Return how many transactions are in doubt, and of how many nobody answers."""
+    """Return how many transactions are in doubt, and how many of them have unanswered checks."""
     return lookup.in_doubt_total(shard.view), lookup.unanswered_total(shard.view)
 
 
 def halves(shard: Shard, listed: str, index: int, batch: int) -> list[tuple[HalfInfo, bytes, bytes, bytes]]:
     """Return half batches, each with its records in doubt, committed and rolled back; `listed` names a `Listed`."""
     if listed not in Listed.__members__:
-        raise Refused("MALFORMED_REQUEST", "no such listing of half batches")
+        raise Refused("MALFORMED_REQUEST", "unknown half batch filter")
     return [
         (
             replace(half, in_doubt=0, committed=0, rolled_back=0),
@@ -63,13 +63,13 @@ def halves(shard: Shard, listed: str, index: int, batch: int) -> list[tuple[Half
 
 
 def decisions(shard: Shard, index: int, batch: int, first: int) -> list[tuple[DecisionInfo, bytes]]:
-    """Return decisions of a half batch, each with the records that it is about."""
+    """Return a page of a half batch's decisions, each with the bit set of its records."""
     found = transactions.decisions(shard.view, index, batch, first, DECISIONS_AT_ONCE)
-    return [(replace(made, bits=0), pack(made.bits)) for made in found]
+    return [(replace(decision, bits=0), pack(decision.bits)) for decision in found]
 
 
 def has_message(shard: Shard, message_id: bytes) -> bool:
-    """Return whether a message, or a transaction, of this id is there."""
+    """Return whether the shard has a message or transaction with this ID."""
     return lookup.message(shard.view, message_id, with_decisions=False) is not None
 
 

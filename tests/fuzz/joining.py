@@ -75,7 +75,7 @@ def read_answer(data: bytes) -> None:
         admin_pb2.JoinReply(certificate=given, authority=given),
     ):
         try:
-            joining._check(reply, token, KEY)
+            joining._check_reply(reply, token, KEY)
         except JoinFailed:
             continue
 

@@ -21,7 +21,7 @@ from tallymq.service.core.transactions.resolution_rpc import Errands
 from tallymq.service.core.transactions.sessions import Session, Sessions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers import replica_queries
-from tallymq.service.peers.remote_shards import Askable, Elsewhere
+from tallymq.service.peers.remote_shards import Elsewhere, QueryCodec
 from tallymq.service.server import wiring
 from tallymq.service.server.peer_dispatch import hear
 from tallymq.txn.model.commands import (
@@ -49,7 +49,7 @@ PARTICIPANT = Participant(HERE, 2, 0)
 ASKED = Asked(HERE, 3, 0, INSTANCE, 3, 0b11)
 RESOLVE = Resolve((Resolution(PARTICIPANT.index, 0, COORDINATOR, GROUP, "", commit=True),))
 INQUIRE = Inquire((Question(PARTICIPANT, COORDINATOR, GROUP, ""),))
-QUESTIONS = [Askable(each) for _, each in wiring.QUESTIONS]
+QUESTIONS = [QueryCodec(each) for _, each in wiring.QUESTIONS]
 WIRE_NAMES = {each: name for name, each in wiring.QUESTIONS}
 """What nodes ask each other; to find out anew each time of what kinds the arguments are took half of the time."""
 
@@ -83,7 +83,7 @@ class _Node:
         random, metrics = Random(1), _metrics()
         self.errands = Errands(cluster, random, metrics)
         self.elsewhere = Elsewhere(cluster, (), random)
-        self.elsewhere._questions = {WIRE_NAMES[each.function]: each for each in QUESTIONS}
+        self.elsewhere._queries = {WIRE_NAMES[each.function]: each for each in QUESTIONS}
         self.elsewhere._wire_names = WIRE_NAMES
         producers = Producers(lambda: 0.0)
         self.checks = Checks(

@@ -16,7 +16,7 @@ def test_additions_are_recorded() -> None:
 @pytest.mark.parametrize(
     ("place", "instead"),
     [
-        ("tuple Standing 0", "bool settled"),
+        ("tuple DeletionProgress 0", "bool settled"),
         ("struct QueueInfo 1", None),
         ("question members", "[str]"),
         ("arguments group_copy 0", "int name"),

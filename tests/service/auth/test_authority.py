@@ -110,10 +110,13 @@ def tampered() -> bytes:
 @pytest.mark.parametrize(
     ("pem", "why"),
     [
-        (b"", "no certificate signing request"),
-        (b"-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----\n", "no certificate signing"),
+        (b"", "not a PEM certificate signing request"),
+        (
+            b"-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----\n",
+            "not a PEM certificate signing",
+        ),
         (b"x" * 20_000, "more than"),
-        (tampered(), "not of its key"),
+        (tampered(), "does not match its key"),
         (request(rsa.generate_private_key(65_537, 2048)), "P-256"),
         (request(ec.generate_private_key(ec.SECP384R1())), "P-256"),
     ],
@@ -128,7 +131,7 @@ def test_a_node_named_twice_is_refused() -> None:
     subject = x509.Name([*named("node-4"), *named("node-1")])
     builder = x509.CertificateSigningRequestBuilder().subject_name(subject)
     pem = builder.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(Encoding.PEM)
-    with pytest.raises(RequestUnusable, match="no single node"):
+    with pytest.raises(RequestUnusable, match="exactly one common name"):
         SigningRequest.parse(pem)
 
 

@@ -79,7 +79,7 @@ def test_another_cluster_is_never_told_the_secret(
         assert served.asked == []
         # It may well show everybody the certificate of the true one, which is no secret.
         served.authority = Authority.open(made.path, made.key_path)
-        with pytest.raises(JoinFailed, match="no node let this machine in"):
+        with pytest.raises(JoinFailed, match="no node admitted this one"):
             run_briefly(tmp_path / "data", served.address, token_of(made), ports)
         assert served.asked == []
 
@@ -109,7 +109,7 @@ def test_a_cluster_is_known_by_a_given_authority_too(
 ) -> None:
     other = certificates.Authority(tmp_path / "other")
     with door(made) as served:
-        with pytest.raises(JoinFailed, match="no node let this machine in"):
+        with pytest.raises(JoinFailed, match="no node admitted this one"):
             run_briefly(tmp_path / "data", served.address, token_of(made), ports, ClientFiles(ca=other.path))
         assert served.asked == []
         run(tmp_path / "data", served.address, token_of(made), ports, ClientFiles(ca=made.path))
@@ -136,15 +136,15 @@ def changed(pem: str, found: bytes, other: bytes) -> str:
 @pytest.mark.parametrize(
     ("spoil", "why"),
     [
-        ("another authority", "its authority is another one"),
-        ("an unreadable authority", "its authority is another one"),
-        ("nothing", "no certificate for this machine"),
-        ("another version", "no certificate for this machine"),
-        ("another curve", "no certificate for this machine"),
-        ("a name of bits", "no certificate for this machine"),
-        ("another key", "not for this machine"),
-        ("another name", "not for this machine"),
-        ("another signer", "did not sign"),
+        ("another authority", "it has another authority"),
+        ("an unreadable authority", "it has another authority"),
+        ("nothing", "no valid certificate"),
+        ("another version", "no valid certificate"),
+        ("another curve", "no valid certificate"),
+        ("a name of bits", "no valid certificate"),
+        ("another key", "not for this node"),
+        ("another name", "not for this node"),
+        ("another signer", "was not signed by"),
     ],
 )
 def test_an_answer_that_is_not_for_this_machine_is_refused(
@@ -252,15 +252,15 @@ def test_what_is_wrong_here_is_said_before_the_token_is_used(
     (strange / "photo.jpeg").write_bytes(b"")
     with door(made) as served:
         cases = [
-            (strange, {}, token_of(made), r"holds other things \(photo.jpeg\)"),
+            (strange, {}, token_of(made), r"holds other files \(photo.jpeg\)"),
             (tmp_path / "data", {"listen": served.address}, token_of(made), "the port is in use"),
-            (tmp_path / "data", {"listen": "0.0.0.0:7070"}, token_of(made), "say with --listen where others reach"),
-            (tmp_path / "data", {"listen_peers": "127.0.0.1:0"}, token_of(made), "say with --listen-peers"),
+            (tmp_path / "data", {"listen": "0.0.0.0:7070"}, token_of(made), "use --listen to set the address"),
+            (tmp_path / "data", {"listen_peers": "127.0.0.1:0"}, token_of(made), "use --listen-peers"),
             (tmp_path / "data", {"node": "node-5"}, token_of(made), "the token is for node-4"),
-            (tmp_path / "data", {"processes": "3"}, token_of(made), "a token lets one node in"),
-            (tmp_path / "data", {"cluster": "tellers"}, token_of(made), "the cluster says it"),
+            (tmp_path / "data", {"processes": "3"}, token_of(made), "a token admits one node"),
+            (tmp_path / "data", {"cluster": "tellers"}, token_of(made), "the cluster sets it"),
             (tmp_path / "data", {"heartbeat_ms": "no"}, token_of(made), "option heartbeat_ms"),
-            (tmp_path / "data", {"listen_peers": "10.0.0.4:7071"}, token_of(None), "say --insecure"),
+            (tmp_path / "data", {"listen_peers": "10.0.0.4:7071"}, token_of(None), "pass --insecure"),
         ]
         for data, options, token, why in cases:
             with pytest.raises(SettingsError, match=why):
@@ -292,7 +292,7 @@ def test_two_processes_do_not_join_in_one_directory(
 )
 def test_what_the_cluster_says_is_not_said_by_a_variable_either(tmp_path: Path, variable: str, value: str) -> None:
     told = {variable: value, "TALLYMQ_DATA": str(tmp_path / "data")}
-    with pytest.raises(SettingsError, match=f"{variable}: the cluster says it"):
+    with pytest.raises(SettingsError, match=f"{variable}: the cluster sets it"):
         join(read_wish("127.0.0.1:1", token_of(None).text, ClientFiles(), told, {}))
 
 
@@ -312,7 +312,7 @@ def test_a_key_that_joining_did_not_make_is_not_used(tmp_path: Path) -> None:
         assert isinstance(key, ec.EllipticCurvePrivateKey)
         assert files.load_or_make_key().private_numbers() == key.private_numbers()
         files.key.write_bytes(rsa.generate_private_key(65_537, 2048).private_bytes(*FORMAT))
-        with pytest.raises(DirectoryUnusable, match="no key that joining made"):
+        with pytest.raises(DirectoryUnusable, match="not a key generated by --join"):
             files.load_or_make_key()
 
 

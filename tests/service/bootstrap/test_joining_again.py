@@ -39,7 +39,7 @@ def test_a_machine_that_is_a_node_no_more_is_told_so_and_does_not_start(
         anew = Token("node-4", bytes(32), token_of(made).authority, is_tls=True)
         for token in (token_of(made), anew):
             served.refusals = [Refuse("MEMBERSHIP_ENDED")]
-            with pytest.raises(JoinFailed, match=r"of no use any more: .* permanently removed.* an empty --data"):
+            with pytest.raises(JoinFailed, match=r"can no longer be used: .* permanently removed.* an empty --data"):
                 run(data, served.address, token, ports)
         for passing in (Refuse("SHUTTING_DOWN"), Refuse("TOKEN_UNKNOWN"), Bare(grpc.StatusCode.UNIMPLEMENTED)):
             served.refusals = [passing]
@@ -61,7 +61,7 @@ def test_a_machine_that_joined_starts_also_where_nobody_answers(
             run(tmp_path / "data", served.address, other, ports)
         strangers = Token("node-4", SECRET, b"\7" * 32, is_tls=True)
         for foreign in (strangers, token_of(None)):
-            with pytest.raises(SettingsError, match="in the cluster bank, the token is of another cluster"):
+            with pytest.raises(SettingsError, match="in the cluster bank, the token is for another cluster"):
                 run(tmp_path / "data", served.address, foreign, ports)
         assert (len(served.asked), content(tmp_path / "data")) == (1, before)
 
@@ -91,7 +91,7 @@ def test_where_joining_was_not_ended_no_cluster_of_its_own_is_made(
     config = tmp_path / "own.toml"
     config.write_text(f'data = "{data}"\n')
     for arguments in (["--data", str(data)], ["--config", str(config)]):
-        with pytest.raises(SettingsError, match="began to join a cluster and did not end"):
+        with pytest.raises(SettingsError, match="holds an unfinished join"):
             read_settings(arguments)
     assert content(data) == before
     with door(made) as served:

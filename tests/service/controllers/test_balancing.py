@@ -12,7 +12,7 @@ import pytest
 from tallymq.raftlog.membership import Refusal
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.service.controllers import balancing
-from tallymq.service.controllers.balancing import heir
+from tallymq.service.controllers.balancing import transfer_target
 from tallymq.txn.model import commands
 from tests.service.founded import HOUR_MS, begin
 from tests.service.running import Running
@@ -33,12 +33,12 @@ from tests.support.nodes import Cluster
 def test_a_shard_goes_where_fewest_are_led_unless_nothing_would_be_evener(
     able: list[str], leading: dict[str, int], expected: str
 ) -> None:
-    assert heir(able, leading, "a") == expected
+    assert transfer_target(able, leading, "a") == expected
 
 
 async def look(node: Running) -> dict[str, int]:
     """Let the node look once; return how many shards each leads then."""
-    await node.node.parts.balancing._look()
+    await node.node.parts.balancing._balance()
     return Counter(shard.leader for shard in node.host.shards.values())
 
 
@@ -97,7 +97,7 @@ async def test_who_has_no_room_gets_nothing_for_a_while(leading: Running, monkey
         monkeypatch.setattr(shard, "peer_copies", lambda: [PeerCopy("node-2", 0, 0, False, lacks_space=True)])
     assert await look(leading) == {"node-1": 2, "node-3": 2}
     monkeypatch.undo()
-    for _ in range(balancing.PASSED_LOOKS):
+    for _ in range(balancing.COOLDOWN_ROUNDS):
         assert (await look(leading))["node-2"] == 0
     leading.host.lead(0, "node-1")
     leading.host.lead(1, "node-1")
@@ -130,7 +130,7 @@ async def test_a_shard_that_comes_back_at_once_is_kept_for_a_while(leading: Runn
     for shard in leading.host.shards.values():
         leading.host.lead(shard.number, "node-1")
     moved: set[int] = set()
-    for _ in range(balancing.PASSED_LOOKS):
+    for _ in range(balancing.COOLDOWN_ROUNDS):
         await look(leading)
         moved |= {shard.number for shard in leading.host.shards.values() if shard.leader != "node-1"}
         for number in moved:
@@ -143,7 +143,7 @@ async def test_who_does_not_come_to_lead_is_not_asked_again_at_once(
     leading: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While it is tried nobody leads: the others may not reach it."""
-    monkeypatch.setattr(balancing, "LEADS_S_MAX", 0.01)
+    monkeypatch.setattr(balancing, "TRANSFER_S_MAX", 0.01)
     handed: list[str] = []
 
     def nobody(to_node: str) -> asyncio.Future[None]:

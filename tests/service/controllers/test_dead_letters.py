@@ -67,11 +67,11 @@ def later(node: Running, by_ms: int) -> None:
 async def look(node: Running) -> None:
     """What every led shard does each few minutes."""
     for shard in node.node.parts.dead_letters._shards:
-        await shard._look()
+        await shard._scan()
 
 
 async def test_dead_letters_go_by_themselves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dead_letters, "LOOK_MS", 50)
+    monkeypatch.setattr(dead_letters, "INTERVAL_MS", 50)
     async with running(tmp_path, instant=False, dead_letters_kept_ms="1") as node:
         await node.create_topic(TOPIC, QUEUES)
         await give_up(node, 1, 3)
@@ -110,7 +110,7 @@ async def test_while_very_many_go_others_have_as_much_time(instant: Running, mon
 
     (shard,) = (each for each in instant.node.parts.dead_letters._shards if each._shard.number == topic.queue_shards[0])
     monkeypatch.setattr(asyncio, "sleep", noted)
-    await shard._look()
+    await shard._scan()
     monkeypatch.undo()
     assert await counted(instant) == {}
     assert sum(pause_s > 0 for pause_s in pauses) == 4
@@ -120,7 +120,7 @@ async def test_where_one_place_is_refused_the_next_look_goes_on_from_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a million places each look would begin anew, a second after the other, and never come to the last ones."""
-    monkeypatch.setattr(dead_letters, "PLACES", 1)
+    monkeypatch.setattr(dead_letters, "POSITIONS_AT_ONCE", 1)
     async with running(tmp_path, instant=True, shards="2") as node:
         topic = await node.create_topic(TOPIC, QUEUES)
         first, second = (queue for queue, number in enumerate(topic.queue_shards) if number == 1)
@@ -138,12 +138,12 @@ async def test_where_one_place_is_refused_the_next_look_goes_on_from_there(
 
         monkeypatch.setattr(shard, "_drop", refused_once)
         with pytest.raises(Refused):
-            await shard._look()
+            await shard._scan()
         await give_up(node, first)
         later(node, 15 * DAY_MS)
-        await shard._look()
+        await shard._scan()
         assert await counted(node) == {first: 1}
-        await shard._look()
+        await shard._scan()
         assert tried == [first, second, second, first]
         assert await counted(node) == {}
 
@@ -166,7 +166,7 @@ async def test_of_all_shards_one_is_looked_at_in_a_turn_of_the_loop(
     now = [0]
     monkeypatch.setattr(dead_letters.lookup, "dead_letters_past", look)
     ticking = asyncio.create_task(tick())
-    await asyncio.gather(*(shard._look() for shard in instant.node.parts.dead_letters._shards))
+    await asyncio.gather(*(shard._scan() for shard in instant.node.parts.dead_letters._shards))
     ticking.cancel()
     assert len(looked) == len({*looked}) >= len(instant.host.shards)
 

@@ -36,13 +36,13 @@ async def test_the_founders_are_entered_once_every_node_knows_such_entries(
         registry = node.node.parts.registry
 
         async def looks() -> None:
-            await asyncio.wait_for(registry._enter(), SECONDS)
+            await asyncio.wait_for(registry._register(), SECONDS)
             assert lookup.nodes(view(node)) == []
 
         await looks()
         host.rules = {"node-3": 2}
         await looks()
-        assert registry._held_by(3) == ["node-3"]
+        assert registry._blockers(3) == ["node-3"]
         host.connected -= {"node-3"}
         # It is away, to be upgraded or for good.
         await looks()
@@ -51,7 +51,7 @@ async def test_the_founders_are_entered_once_every_node_knows_such_entries(
         await until(lambda: len(lookup.nodes(view(node))) == 3)
     async with running(tmp_path / "dead", instant=True, members=MEMBERS) as node:
         node.host.connected |= {"node-2"}
-        assert node.node.parts.registry._held_by(3) == ["node-3"]
+        assert node.node.parts.registry._blockers(3) == ["node-3"]
         monkeypatch.setattr(registry_module, "ABSENT_S_MAX", 0.0)
         await until(lambda: len(lookup.nodes(view(node))) == 3)
 
@@ -75,16 +75,16 @@ async def test_where_a_node_is_reached_is_entered_by_its_own_word(first: Running
         ("0.0.0.0:7370", "10.0.0.3:7371"), ("b nk:7370", "10.0.0.3:7371"), ("", "10.0.0.3:7371"),
     ):  # fmt: skip
         told["node-3"] = wrong
-        await registry._enter()
+        await registry._register()
         assert first.host.digest() == before, wrong
     told["node-1"] = ("10.0.0.1:7170", "10.0.0.1:7171")
-    await registry._enter()
+    await registry._register()
     before = first.host.digest()
     told["node-3"] = ("127.0.0.1:7379", "127.0.0.1:7379")
-    await registry._enter()
+    await registry._register()
     assert first.host.digest() == before, "the loopback of another machine is no place"
     told["node-9"] = ("10.0.0.9:1", "10.0.0.9:2")
-    await registry._enter()
+    await registry._register()
     assert first.host.digest() == before, "who is no member is not made one"
 
 

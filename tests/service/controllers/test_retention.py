@@ -94,7 +94,7 @@ async def test_nothing_is_proposed_where_a_group_stands_in_the_midst_of_the_olde
     await shard.propose(Acknowledge("bank", (LeasedRange(TOPIC, 0, piece.lease, 0, 1),)))
     proposed = len(shard.commands)
     retention = ShardRetention(instant.node.parts.cluster, shard, 1_000, 100)
-    await retention._look()
+    await retention._scan()
     assert retention.held == 2
     assert len(shard.commands) == proposed
 
@@ -105,7 +105,7 @@ async def test_no_trimming_removes_more_than_an_entry_may_whatever_the_settings_
     await publish(instant, "a")
     (shard,) = (shard for shard in instant.host.shards.values() if lookup.queue(shard.view, TOPIC, 0) is not None)
     most = load(None, {}, {"trim_batches_max": "100000"}).trim_batches_max
-    await ShardRetention(instant.node.parts.cluster, shard, 1_000, most)._look()
+    await ShardRetention(instant.node.parts.cluster, shard, 1_000, most)._scan()
     assert [command.limit for command in shard.commands if isinstance(command, TrimQueue)] == [EFFORT_MAX]
 
 
@@ -129,10 +129,10 @@ async def test_a_queue_that_is_refused_holds_up_no_other(tmp_path: Path) -> None
         assert kept() == [True, True]
         shard.fail_next = [Overloaded()]
         with pytest.raises(Refused):
-            await retention._look()
-        await retention._look()
+            await retention._scan()
+        await retention._scan()
         assert kept() == [True, False]
-        await retention._look()
+        await retention._scan()
         assert kept() == [False, False]
 
 
@@ -157,6 +157,6 @@ async def test_where_a_look_takes_long_itself_the_next_one_is_not_soon(
     monkeypatch.setattr(lookup, "trim_until", takes(look_s, lookup.trim_until))
     monkeypatch.setattr(shard, "propose", takes(wait_s, shard.propose))
     retention = ShardRetention(instant.node.parts.cluster, shard, 1_000, 100)
-    await retention._look()
+    await retention._scan()
     assert first_offset(instant) == 1
     assert retention.alarm._due_ms == shard.clock_ms + pause_ms

@@ -31,13 +31,13 @@ async def commit_comes_late(node: Running, other: OtherNode, half: messaging_pb2
     answers(other, await asked(other, "applied_index"), shard.applied_index + 1)
     commit = Decide("bank-a", "", "call", (Decision(half.index, half.batch, 7, 1, commit=1, roll_back=0),))
     # Later than a first look at the copy, and a second.
-    asyncio.get_running_loop().call_later(3 * watching.WATCH_S, shard._apply, commit, ())
+    asyncio.get_running_loop().call_later(3 * watching.POLL_S, shard._apply, commit, ())
 
 
 @pytest.fixture
 def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watching, "ASK_S_MAX", SECONDS)
-    monkeypatch.setattr(watching, "HEAR_S_MAX", SECONDS)
+    monkeypatch.setattr(watching, "LEADER_REPLY_S_MAX", SECONDS)
+    monkeypatch.setattr(watching, "APPLY_S_MAX", SECONDS)
 
 
 async def test_a_leader_says_how_far_it_has_applied(instant: Running) -> None:
@@ -73,7 +73,7 @@ async def test_a_follower_does_not_refuse_to_delete_a_topic_for_what_is_decided_
 async def test_without_its_leaders_word_a_follower_shows_what_it_has_and_calls_nothing_unknown(
     instant: Running, monkeypatch: pytest.MonkeyPatch, is_connected: bool
 ) -> None:
-    monkeypatch.setattr(watching, "ASK_S_MAX", 0.01)
+    monkeypatch.setattr(watching, "LEADER_REPLY_S_MAX", 0.01)
     if is_connected:
         OtherNode(instant)
     await followed(instant)

@@ -11,7 +11,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.controllers.removal import LOOK_MS
+from tallymq.service.controllers.removal import POLL_MS
 from tallymq.service.core import leaderless
 from tallymq.service.core.alarm import RETRY_MS
 from tallymq.service.observability import logs
@@ -99,21 +99,21 @@ async def test_a_node_is_ready_without_a_leader_of_a_shard_that_it_has_no_copy_o
 async def test_a_deletion_that_it_holds_up_is_looked_at_less_and_less_often_and_fills_no_log(
     lacking: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    removing = lacking.node.parts.reconcile.removing
+    removal = lacking.node.parts.reconcile.removal
     await lacking.host.shards[0].propose(DeleteTopic(TOPIC))
-    removing.stop()
-    removing.wake()
+    removal.stop()
+    removal.wake()
     cluster = copy(lacking.node.parts.cluster)
     cluster.now_ms = lambda: 0
     pauses_ms: list[int] = []
-    monkeypatch.setattr(removing, "_cluster", cluster)
-    monkeypatch.setattr(removing, "wake", lambda: None)
-    monkeypatch.setattr(removing._alarm, "set_due", pauses_ms.append)
+    monkeypatch.setattr(removal, "_cluster", cluster)
+    monkeypatch.setattr(removal, "wake", lambda: None)
+    monkeypatch.setattr(removal._alarm, "set_due", pauses_ms.append)
     with capture_logs() as said:
         for _ in range(6):
-            await removing._remove()
+            await removal._remove()
     assert not [line for line in said if line["log_level"] != "debug"]
-    assert [pause_ms for pause_ms in pauses_ms if pause_ms < RETRY_MS] == [LOOK_MS * 2**n for n in range(5)]
+    assert [pause_ms for pause_ms in pauses_ms if pause_ms < RETRY_MS] == [POLL_MS * 2**n for n in range(5)]
 
 
 async def test_groups_are_not_compared_each_second_for_a_shard_that_has_none(lacking: Running) -> None:

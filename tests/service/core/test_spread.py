@@ -65,7 +65,7 @@ async def test_copies_that_are_kept_for_a_node_that_is_away_are_looked_at_seldom
     spread: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With thousands of shards it would take a good part of the loop, for days."""
-    monkeypatch.setattr(placement, "KEPT_MS", HOUR_MS)
+    monkeypatch.setattr(placement, "IDLE_POLL_MS", HOUR_MS)
     shard, alarm = spread.host.shards[SHARD], spread.node.parts.placing._shards[SHARD].alarm
     shard.voters = before = ("node-1", "node-2", "node-3")
     spread.host.connected -= {"node-4"}

@@ -59,7 +59,7 @@ async def test_where_a_group_stands_is_looked_up_a_few_queues_at_a_time(
 ) -> None:
     await instant.create_topic(queue_count=40)
     await instant.host.shards[0].propose(GROUP)
-    monkeypatch.setattr(replica_queries, "PLACES", 4)
+    monkeypatch.setattr(replica_queries, "POSITIONS_AT_ONCE", 4)
     places = looked(lookup, "group_queue")
     asking = instant.admin.GetGroup(admin_pb2.GetGroupRequest(name="bank-b"), timeout=SECONDS)
     assert await most_in_one_turn(places, asking) == 4
@@ -87,9 +87,9 @@ async def test_groups_are_compared_on_one_shard_at_a_time(instant: Running, look
     assert len(compared) >= 3 * GROUPS
     for group in groups:
         await instant.host.shards[0].propose(DeleteGroup(group.name))
-    await comparing.removing._remove()
+    await comparing.removal._remove()
     compared.clear()
-    assert await most_in_one_turn(compared, comparing.removing._remove()) == GROUPS
+    assert await most_in_one_turn(compared, comparing.removal._remove()) == GROUPS
     assert len(compared) >= 3 * GROUPS
 
 
@@ -97,7 +97,7 @@ async def test_topics_are_compared_one_at_a_time_and_what_is_as_it_ought_to_be_s
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
     monkeypatch.setattr(reconcile, "TURN_S", 0)
-    comparing, compared = instant.node.parts.reconcile, looked(reconcile, "_is_as_wanted")
+    comparing, compared = instant.node.parts.reconcile, looked(reconcile, "_is_in_sync")
     for number in range(9):
         await instant.create_topic(f"topic-{number}", queue_count=2)
     # Twice at most, for each queue that is made changes nothing of the topics.
@@ -127,7 +127,7 @@ async def test_how_far_many_groups_are_behind_on_a_queue_is_looked_up_some_at_a_
 async def test_where_all_groups_of_a_queue_stand_is_looked_up_some_at_a_time(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
-    monkeypatch.setattr(replica_queries, "PLACES", 2)
+    monkeypatch.setattr(replica_queries, "POSITIONS_AT_ONCE", 2)
     topic = await instant.create_topic(queue_count=1)
     await publish(instant, "a")
     for number in range(GROUPS):
@@ -136,10 +136,10 @@ async def test_where_all_groups_of_a_queue_stand_is_looked_up_some_at_a_time(
     instant.node.parts.retention.stop()
     shard, places = instant.host.shards[topic.queue_shards[0]], looked(trimming, "watermark_of")
     cluster, floors = instant.node.parts.cluster, {f"group-{number}": 0 for number in range(GROUPS)}
-    asking = asyncio.ensure_future(cluster.query(replica_queries.group_floors, shard, topic.topic, 0))
+    asking = asyncio.ensure_future(cluster.query(replica_queries.group_watermarks, shard, topic.topic, 0))
     assert await most_in_one_turn(places, asking) == 2
     assert await asking == floors
-    assert await cluster.query_each(replica_queries.group_floors, [shard], topic.topic, 0) == (
+    assert await cluster.query_each(replica_queries.group_watermarks, [shard], topic.topic, 0) == (
         {shard.number: floors},
         {},
     )
@@ -255,7 +255,7 @@ async def test_retention_looks_at_one_queue_at_a_time(instant: Running, looked: 
     trimmed = looked(lookup, "trim_until")
     for shard in instant.host.shards.values():
         retention = ShardRetention(instant.node.parts.cluster, shard, 1_000, 100)
-        assert await most_in_one_turn(trimmed, retention._look()) <= 1
+        assert await most_in_one_turn(trimmed, retention._scan()) <= 1
     assert len(trimmed) == 40
 
 

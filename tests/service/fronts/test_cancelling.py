@@ -75,7 +75,7 @@ async def test_a_node_that_is_to_stay_and_is_gone_is_not_said_to_have_stayed(
     await shards[0].propose(commands.CancelOperation(operation, "ops"))
     await until(lambda: stage_of(first, operation) is OperationStage.CANCELLED)
     found = lookup.operation(view(first), operation)
-    assert "node-3 cannot be reached and has no copy of shard 0, 1, 3" in found.text
+    assert "node-3 cannot be reached and has no replica of shard 0, 1, 3" in found.text
     assert "tallymq node replace node-3 node-3" in found.text
     await begin(first, commands.BeginRemove("node-3", "ops"))
 
@@ -94,9 +94,9 @@ async def test_a_node_that_is_to_stay_and_has_no_room_gets_its_copies_later(
     for _ in range(3):
         await first.node.parts.placing._end()
     assert stage_of(first, operation) is OperationStage.CANCELLING, "a disk may hang for a moment"
-    monkeypatch.setattr(placement, "SHORT_MS", 0)
+    monkeypatch.setattr(placement, "DISK_FULL_MS_MAX", 0)
     await until(lambda: stage_of(first, operation) is OperationStage.CANCELLED)
-    assert "node-3 has no room for its copies of shard 0, 1, 3" in lookup.operation(view(first), operation).text
+    assert "node-3 lacks disk space for its replicas of shard 0, 1, 3" in lookup.operation(view(first), operation).text
 
 
 async def test_a_dead_nodes_replacement_that_is_cancelled_ends_without_the_dead_one(

@@ -210,7 +210,7 @@ async def test_no_node_is_told_more_at_once_than_fits_however_much_it_asks_for(s
         await spread.host.shards[1].propose(replace(GROUP, name=f"group-{number}"))
     spread.host.service_bytes_max = 200
     refused = await answer(other, 1, "group_page", ("",))
-    assert (refused.refusal, "no room for an answer of" in refused.detail) == ("NOT_LEADER", True)
+    assert (refused.refusal, "does not fit the send buffer" in refused.detail) == ("NOT_LEADER", True)
 
 
 async def test_a_node_that_was_removed_is_not_well_and_tells_nobody_where_things_are(spread: Running) -> None:
@@ -244,7 +244,7 @@ async def test_a_shard_elsewhere_is_no_copy_of_this_node_and_no_fault_of_its_hea
 
 def test_every_question_and_its_answer_can_be_written() -> None:
     """A kind that cannot is found when a node starts, not when it is first asked."""
-    assert all(remote_shards.Askable(question).function is question for _, question in wiring.QUESTIONS)
+    assert all(remote_shards.QueryCodec(question).function is question for _, question in wiring.QUESTIONS)
 
 
 async def test_nobody_waits_for_a_node_that_is_gone(spread: Running) -> None:
@@ -256,7 +256,7 @@ async def test_nobody_waits_for_a_node_that_is_gone(spread: Running) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await waiting
     assert error_info(caught.value).reason == "NOT_LEADER"
-    await until(lambda: not spread.node.parts.elsewhere._asking._open, "nothing to be left of it")
+    await until(lambda: not spread.node.parts.elsewhere._rpc._open, "nothing to be left of it")
 
 
 async def test_the_largest_half_batches_can_be_told(spread: Running) -> None:
@@ -284,7 +284,7 @@ async def test_the_largest_half_batches_can_be_told(spread: Running) -> None:
 async def test_all_shards_are_asked_at_the_same_time_but_no_node_more_than_it_hears(
     spread: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(spread.node.parts.elsewhere._asking, "_asked_max", 2)
+    monkeypatch.setattr(spread.node.parts.elsewhere._rpc, "_in_flight_max", 2)
     for shard in (1, 2, AWAY):
         spread.host.shards[shard].voters = NAMES[1:]
         spread.host.lead(shard, "node-2")
@@ -311,7 +311,7 @@ async def test_all_shards_are_asked_at_the_same_time_but_no_node_more_than_it_he
 async def test_a_question_is_not_put_to_who_led_the_shard_when_it_began_to_wait_for_its_turn(
     spread: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(spread.node.parts.elsewhere._asking, "_asked_max", 1)
+    monkeypatch.setattr(spread.node.parts.elsewhere._rpc, "_in_flight_max", 1)
     other, cluster = OtherNode(spread), spread.node.parts.cluster
     other.says(leads((AWAY, 7)))
     asking = [asyncio.ensure_future(cluster.query(transaction_queries.totals, cluster.shards[AWAY])) for _ in range(2)]

@@ -122,15 +122,15 @@ async def test_a_queue_in_doubt_that_cannot_be_closed_has_not_everything_compare
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is tried each second while a deletion waits for a shard without a leader, maybe for days."""
-    node, removing = instant, instant.node.parts.reconcile.removing
+    node, removal = instant, instant.node.parts.reconcile.removal
     await node.create_topic(TOPIC, QUEUES)
     await prepare_on(node, 1)
     compared: list[str] = []
-    monkeypatch.setattr(removing, "_on_removed", lambda: compared.append("all"))
+    monkeypatch.setattr(removal, "_on_removed", lambda: compared.append("all"))
     deleting = replace(topic(node), deleting=True, deletion=1)
     for shard, expected in ((1, []), (2, ["all"])):
         (info,) = lookup.queues(node.host.shards[shard].view, "", 0, 100)
-        await removing._mark(node.host.shards[shard], deleting, info.queue, 1 << 40)
+        await removal._mark(node.host.shards[shard], deleting, info.queue, 1 << 40)
         assert compared == expected
 
 
@@ -248,7 +248,7 @@ async def test_a_copy_that_lags_behind_does_not_free_a_name_too_early(instant: R
     await metadata.propose(ConfirmDelete(TOPIC, found.topic_id, found.deletion))
     await until(lambda: queue_infos(node) == [])
     # Compared once more from beginning to end.
-    await node.node.parts.reconcile.removing._remove()
+    await node.node.parts.reconcile.removal._remove()
     assert topic(node).confirmed
     behind.view = copy
     node.host.lead(3, "node-1")
