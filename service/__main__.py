@@ -21,10 +21,10 @@ from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
 from tallymq.service.bootstrap.joining import Wish, check_join, join, read_wish
 from tallymq.service.config.addresses import wildcard_warnings
-from tallymq.service.config.loading import SettingsError, load
+from tallymq.service.config.loading import SettingsError, canonical_key, load
 from tallymq.service.config.preflight import certificate_warnings, check_host_names, check_settings, check_writable
 from tallymq.service.config.settings import SETTINGS, ServerSettings
-from tallymq.service.config.text import plain_key, trimmed
+from tallymq.service.config.text import trimmed
 from tallymq.service.config.values import BadValue, read_path
 from tallymq.service.fronts.listening import StartFailedError, refuse_unusable_address
 from tallymq.service.observability import logs
@@ -41,16 +41,16 @@ log = structlog.get_logger("tallymq.service")
 
 
 class Companions(Protocol):
-    """The other nodes of this machine, as one that a supervisor looks after knows them."""
+    """The other nodes of the same supervisor."""
 
     async def wait_for_others(self) -> None:
         """Return once all of them have drained."""
 
 
 def main(arguments: Sequence[str] | None = None, leash: Companions | None = None) -> int:
-    """Run until told to stop; return the exit code: 0 stopped, 1 failed, 2 wrong settings.
+    """Run a node, or with `processes` a supervisor of several, until stopped.
 
-    That is one node, or with `processes` a supervisor of several. `leash`: of a node that a supervisor looks after.
+    Return the exit code: 0 stopped, 1 failed, 2 wrong settings. `leash` is set for a supervised node.
     """
     given = _parser().parse_args(arguments)
     try:
@@ -71,7 +71,7 @@ def main(arguments: Sequence[str] | None = None, leash: Companions | None = None
         log.warning(warning)
     if settings.processes > 1:
         return supervise(settings)
-    # Before there is a loop to hold up: `run` leaves out of further collections what is there then.
+    # Collect before the event loop exists; `run` then freezes what survives.
     gc.collect()
     try:
         import uvloop
@@ -99,7 +99,7 @@ def _check(settings: ServerSettings, *, is_joining: bool) -> int:
 
 
 def read_settings(arguments: Sequence[str] | None) -> ServerSettings:
-    """Return the settings of file, environment and command line; joins a cluster first where that is asked for.
+    """Return the settings from file, environment and command line, after joining a cluster if asked to.
 
     Raises SettingsError, JoinFailed.
     """
@@ -112,7 +112,7 @@ def _settings(given: argparse.Namespace) -> ServerSettings:
         key, equals, value = text.partition("=")
         if not equals:
             raise SettingsError(f"option --set {text}: use --set KEY=VALUE")
-        options[plain_key(key)] = value
+        options[canonical_key(key)] = value
     try:
         settings = _read(given, options)
         if settings.processes == 1:
@@ -142,7 +142,7 @@ def _read(given: argparse.Namespace, options: dict[str, str]) -> ServerSettings:
 
 
 def _wish(given: argparse.Namespace, options: dict[str, str]) -> Wish:
-    """Return what `--join` and its options ask for; raises SettingsError."""
+    """Return the join request of `--join` and its options. Raises SettingsError."""
     if given.token is None:
         raise SettingsError("--join needs the --token that `tallymq node add` printed")
     token = sys.stdin.readline() if given.token == "-" else given.token  # noqa: S105 - says where to read it
@@ -168,21 +168,23 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--config", metavar="FILE", help="TOML file with settings; see docs/configuration.md")
     parser.add_argument("--check", action="store_true", help="validate the settings and exit; changes nothing")
     parser.add_argument("--node", metavar="NAME", help="name of this node")
-    parser.add_argument("--data", metavar="DIRECTORY", help="where this node keeps everything")
+    parser.add_argument("--data", metavar="DIRECTORY", help="data directory")
     parser.add_argument("--listen", metavar="HOST:PORT", help="where clients connect (127.0.0.1:7070)")
     parser.add_argument("--listen-peers", metavar="HOST:PORT", help="where other nodes connect (127.0.0.1:7071)")
     parser.add_argument("--listen-metrics", metavar="HOST:PORT", help="metrics and health (127.0.0.1:7072)")
     parser.add_argument("--processes", metavar="N", help="a cluster of N nodes on this machine, each a process (1)")
-    parser.add_argument("--insecure", action="store_const", const="true", help="allow no TLS beyond loopback")
+    parser.add_argument(
+        "--insecure", action="store_const", const="true", help="allow listening beyond loopback without TLS"
+    )
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="any other setting")
     parser.add_argument("--version", action="version", version=f"tallymqd {version('tallymq')}")
     joining = parser.add_argument_group(
-        "joining a cluster", "`tallymq node add NAME` prints the command; started again, with it or without, it runs."
+        "joining a cluster", "`tallymq node add NAME` prints the command. Later starts work with or without it."
     )
-    joining.add_argument("--join", metavar="HOST:PORT,...", help="become a node of the cluster that is served there")
-    joining.add_argument("--token", metavar="TOKEN", help="what lets this machine in, once; - reads it from input")
-    joining.add_argument("--tls-ca", metavar="FILE", help="know the cluster by this authority instead")
-    joining.add_argument("--tls-cert", metavar="FILE", help="certificate to show, where clients need one")
+    joining.add_argument("--join", metavar="HOST:PORT,...", help="join the cluster at these client addresses")
+    joining.add_argument("--token", metavar="TOKEN", help="single-use join token; - reads it from standard input")
+    joining.add_argument("--tls-ca", metavar="FILE", help="verify the cluster with this certificate authority")
+    joining.add_argument("--tls-cert", metavar="FILE", help="client certificate, if the cluster requires one")
     joining.add_argument("--tls-key", metavar="FILE", help="its key")
     return parser
 
@@ -204,7 +206,7 @@ async def run(settings: ServerSettings, leash: Companions | None = None) -> int:
     except (StartFailedError, RaftLogError, OSError) as error:
         complain(str(error))
         return FAILURE
-    # What the start made stays to the end. Looking through it each time held the loop for 50 to 90 ms of CPU.
+    # Startup objects live as long as the process. Scanning them stalled the loop for 50 to 90 ms per collection.
     gc.freeze()
     greeting = asyncio.ensure_future(greet(node, say))
     greeting.add_done_callback(note_unsaid)

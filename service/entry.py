@@ -1,4 +1,4 @@
-"""Where `tallymqd` begins: an installation that cannot run a server says so in a sentence, not with a traceback."""
+"""Entry point of `tallymqd`. Explains a missing server dependency in one sentence instead of a traceback."""
 
 from __future__ import annotations
 

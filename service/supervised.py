@@ -1,9 +1,8 @@
-"""A node that a supervisor looks after: `python -m tallymq.service.supervised`, with the arguments of `tallymqd`.
+"""A supervised node: `python -m tallymq.service.supervised`, with the arguments of `tallymqd`.
 
-The supervisor holds the other end of its standard input. It ends when that does, whatever became of the supervisor, so
-that no node is left behind. One byte comes there, in the end: all nodes have drained. A node that is told to end waits
-for it, and says on its standard output that it does: were it gone before, the others could not finish what is under way
-with them, for want of a majority.
+The node's standard input is a pipe from the supervisor. The node exits when the pipe closes, so it never outlives the
+supervisor. At shutdown it drains, reports that on standard output, and waits for one byte on the pipe, which means that
+all nodes have drained. Exiting earlier could leave the others without a quorum for their requests in flight.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ STANDARD_INPUT = 0
 
 
 class Leash:
-    """This end of what ties a node to its supervisor."""
+    """The node's end of the pipe from its supervisor."""
 
     def __init__(self) -> None:
         self._released = threading.Event()
-        # In a thread, for the node must end also while its loop is held up, or not there yet.
+        # In a thread, so that the node also exits while its event loop is blocked or not yet running.
         threading.Thread(target=self._watch, name="leash", daemon=True).start()
 
     async def wait_for_others(self) -> None:
@@ -35,7 +34,7 @@ class Leash:
     def _watch(self) -> None:
         while os.read(STANDARD_INPUT, 1):
             self._released.set()
-        # What is acknowledged is on the disk, as after a power cut.
+        # As safe as a power cut: everything acknowledged is on disk.
         os._exit(FAILURE)
 
 

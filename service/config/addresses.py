@@ -1,4 +1,4 @@
-"""Where others reach this node, by its own settings; and whether to believe what a node says of that."""
+"""The addresses that a node advertises, and the checks on those that other nodes advertise."""
 
 from __future__ import annotations
 
@@ -52,17 +52,17 @@ def wildcard_warnings(settings: ServerSettings) -> list[str]:
 
 
 class Reached(NamedTuple):
-    """Where clients and peers reach a node, host:port; "" where it does not say."""
+    """A node's client and peer address as host:port; empty if it advertises none."""
 
     client: str = ""
     peer: str = ""
 
 
 def reached_at(settings: ServerSettings) -> Reached:
-    """Return what this node tells the others.
+    """Return the addresses that this node advertises.
 
-    Of a founder that is its own entry in `members`; where it listens at that very host it is the port where it listens.
-    A node that was added says where it listens. Port 0 and every address of a machine are no place to be reached at.
+    A bootstrap member uses its entry in `members`, with the port that it listens on if the host is the same. A node
+    that joined uses its listen addresses. Port 0 and wildcard hosts are never advertised.
     """
     own = next((each for each in settings.members if each.node == settings.node and not settings.joins), None)
     client = settings.advertise or _place(own.client if own else None, settings.listen)
@@ -79,10 +79,10 @@ def _text(address: Address) -> str:
 
 
 def believed(told: Reached, others: Collection[str], *, loopback: bool) -> tuple[Address, Address] | None:
-    """Return where clients and peers reach a node by its own word, None where it cannot be so.
+    """Return the client and peer address that a node advertised, or None if they are not plausible.
 
-    `others` are names and hosts of other nodes, small letters: a node may share an address with another one, but not
-    take its name. `loopback`: whether this machine's own loopback is a place where nodes are reached.
+    `others` are the lowercase names and hosts of the other nodes: a node may share an IP address with one, but not take
+    its name. `loopback` says whether loopback addresses are acceptable.
     """
     client, peer = parse_address(told.client), parse_address(told.peer)
     if client is None or peer is None:

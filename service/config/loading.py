@@ -1,7 +1,6 @@
-"""Reading the settings: a TOML file, then the environment, then the command line; all or nothing.
+"""Loads the settings from a TOML file, then the environment, then the command line.
 
-Every error is one sentence that names where the value came from (file and line, variable or option) and what is
-allowed.
+Every error is one sentence that names the source of the value (file and line, variable or option) and what is allowed.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class SettingsError(ValueError):
 
 
 class _Contradiction(Exception):
-    """Settings that are right each, and wrong together."""
+    """Settings that are each valid but conflict."""
 
     def __init__(self, keys: Sequence[str], text: str) -> None:
         super().__init__(text)
@@ -41,11 +40,17 @@ class _Contradiction(Exception):
 
 @dataclass(frozen=True)
 class Given:
-    """A value that somebody set, and where."""
+    """A value that was set, and its source."""
 
     value: Any
     where: str
     warning: str = ""
+
+
+def canonical_key(written: str) -> str:
+    """Return the key that a setting is stored under, however it is spelt and whichever of its names is used."""
+    key = plain_key(written)
+    return next((each.key for each in SETTINGS if each.name == key), key)
 
 
 def load(file: Path | None, environment: Mapping[str, str], options: Mapping[str, str]) -> ServerSettings:
@@ -62,7 +67,7 @@ def load(file: Path | None, environment: Mapping[str, str], options: Mapping[str
     warnings = tuple(each.warning for each in given.values() if each.warning)
     settings = ServerSettings(**values, said=frozenset(given), warnings=warnings)
     if "heartbeat_ms" not in given:
-        # Who wants quick elections need not know of heartbeats.
+        # Shortening the election timeout should not require changing the heartbeat too.
         settings = replace(settings, heartbeat_ms=min(settings.heartbeat_ms, settings.election_ms_min // 2))
     try:
         _check_together(settings)
@@ -104,10 +109,10 @@ def _from_file(file: Path) -> dict[str, Given]:
     document, text = read_document(file)
     given: dict[str, Given] = {}
     for written, value in document.items():
-        key, where = plain_key(written), f"{file}, line {line_of(text, written)}"
+        key, where = canonical_key(written), f"{file}, line {line_of(text, written)}"
         setting = _known(key, where)
         if key in given:
-            raise SettingsError(f"{where}: {key} is set twice")
+            raise SettingsError(f"{where}: {setting.name} is set twice")
         if setting.kind == "members" and isinstance(value, list) and any(isinstance(each, dict) for each in value):
             given[key] = Given(_members(value, file, text), where)
         else:
@@ -116,7 +121,7 @@ def _from_file(file: Path) -> dict[str, Given]:
 
 
 def _syntax(said: str, text: str) -> str:
-    """Return what tomllib says of a file, the line first, as for everything else that is wrong with one."""
+    """Return tomllib's error with the line number first, as in the other errors about a file."""
     placed = re.fullmatch(r"(.*) \(at line (\d+), column (\d+)\)", said, re.DOTALL)
     if placed:
         what, line, column = placed.groups()
@@ -127,7 +132,7 @@ def _syntax(said: str, text: str) -> str:
 
 
 def _from_environment(environment: Mapping[str, str]) -> dict[str, Given]:
-    variables = {setting.variable: setting for setting in SETTINGS}
+    variables = {PREFIX + name.upper(): setting for setting in SETTINGS for name in (setting.key, setting.name)}
     given = {}
     for name, text in environment.items():
         if not name.startswith(PREFIX) or name in OTHER_VARIABLES or _is_from_kubernetes(name, text):
@@ -137,6 +142,8 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, Given]:
             near = get_close_matches(name.removeprefix(PREFIX).lower(), _BY_KEY, n=1)
             advice = f"; perhaps {_BY_KEY[near[0]].variable} is meant" if near else ""
             raise SettingsError(f"environment variable {name} names no setting of tallymqd{advice}")
+        if setting.key in given:
+            raise SettingsError(f"environment variable {name} sets the same as {given[setting.key].where}")
         given[setting.key] = _given(setting, text, f"environment variable {name}")
     return given
 
@@ -171,16 +178,17 @@ OTHER_VARIABLES = frozenset(
 def _known(key: str, where: str) -> Setting:
     setting = _BY_KEY.get(key)
     if setting is None:
-        near = get_close_matches(key, _BY_KEY, n=1)
-        advice = f"perhaps {near[0]!r} is meant" if near else f"allowed are {', '.join(_BY_KEY)}"
+        names = [each.name for each in SETTINGS]
+        near = get_close_matches(key, names, n=1)
+        advice = f"perhaps {near[0]!r} is meant" if near else f"allowed are {', '.join(names)}"
         raise SettingsError(f"{where}: unknown key {key!r}; {advice}")
     return setting
 
 
 def line_of(text: str, key: str, occurrence: int = 1, after: int = 0) -> int:
-    """Return the line behind `after` on which `key` is set, or its table begins, for the n-th time.
+    """Return the line after `after` on which `key` is set, or its table begins, for the n-th time.
 
-    Where it cannot be found, `after`, but at least 1.
+    If there is none, return `after`, but at least 1.
     """
     pattern = re.compile(rf"""^\s*(?:["']?{re.escape(key)}["']?\s*[.=]|\[\[?\s*["']?{re.escape(key)}["']?\s*[\].])""")
     for number, line in enumerate(text.splitlines(), start=1):
@@ -266,7 +274,7 @@ def is_loopback(host: str) -> bool:
 
 
 def _check_together(settings: ServerSettings) -> None:
-    """Refuse settings that are impossible, or unsafe, together."""
+    """Reject combinations of settings that are impossible or unsafe."""
     _check_files(settings)
     if settings.election_ms_max <= settings.election_ms_min:
         raise _Contradiction(
@@ -287,7 +295,7 @@ def _check_together(settings: ServerSettings) -> None:
 
 
 def _check_ports(settings: ServerSettings) -> None:
-    """Refuse one address for two of the node's own ports; port 0, any free one, may stand again."""
+    """Reject one address for two listeners. Port 0 (any free port) may repeat."""
     taken: dict[object, str] = {}
     for key in listening_keys(settings):
         address = getattr(settings, key)
@@ -318,7 +326,7 @@ def _check_files(settings: ServerSettings) -> None:
 
 
 def _check_secure(settings: ServerSettings) -> None:
-    """Refuse to be reached from other machines without TLS."""
+    """Reject listening beyond loopback without TLS."""
     advice = "give certificates (`tallymq certs` makes some) or say --insecure"
     for key, address in (("listen", settings.listen), ("listen_metrics", settings.listen_metrics)):
         if not is_loopback(address.host) and settings.server_certificate is None:

@@ -1,4 +1,4 @@
-"""Logs: for people on a terminal, JSON lines otherwise. Never a body, a key or a secret."""
+"""Logging: readable on a terminal, JSON lines otherwise. Never log a body, a key or a secret."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import TextIO
 import structlog
 
 LINE_BYTES_MAX = 1 << 20
-"""Of another process: more without an end of line is passed on in pieces."""
+"""A longer line from a child process is relayed in parts."""
 THROTTLE_MS = 10_000
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
@@ -45,14 +45,14 @@ def set_up(level: str, stream: TextIO | None = None) -> None:
 
 
 class LogThrottle:
-    """Of what may happen to thousands at once, and for days: a line in `THROTTLE_MS` at most, with how often it did."""
+    """Limits a frequent event to one log line per `THROTTLE_MS`, with a count."""
 
     def __init__(self) -> None:
         self._said_ms = 0
         self._count = 0
 
     def count(self, more: int, now_ms: int) -> int:
-        """Return how often it happened since the last line if there is to be one now, else 0."""
+        """Count occurrences. Return the count since the last line if a line is due, else 0."""
         self._count += more
         if now_ms - self._said_ms < THROTTLE_MS:
             return 0
@@ -61,10 +61,7 @@ class LogThrottle:
 
 
 class _Lines(structlog.WriteLogger):
-    """Writes lines, or loses them: a full disk, or a reader that has gone, must not end the work that they tell of.
-
-    Nor a supervisor, and with it all of its nodes.
-    """
+    """A logger that drops lines on I/O errors: a full disk or a closed pipe must not stop a node or its supervisor."""
 
     def msg(self, message: str) -> None:
         """Write a line."""
@@ -83,7 +80,7 @@ def _renderer(out: TextIO) -> structlog.typing.Processor:
 
 
 class Relay:
-    """Passes on what the processes of other nodes log, to standard error; each line says whose it is."""
+    """Relays the logs of child processes to standard error, each line labelled with its process."""
 
     def __init__(self, stream: TextIO | None = None) -> None:
         out = stream or sys.stderr
@@ -91,7 +88,7 @@ class Relay:
         self._render = _renderer(out)
 
     async def pass_on(self, process: str, said: asyncio.StreamReader) -> None:
-        """Pass on all that a process says, until it has ended."""
+        """Relay a process's log until it ends."""
         rest = b""
         while piece := await said.read(1 << 16):
             *lines, rest = (rest + piece).split(b"\n")
@@ -106,7 +103,7 @@ class Relay:
                 self._out.msg(self._named(process, line.decode(errors="replace")))
 
     def _named(self, process: str, line: str) -> str:
-        """Return a line with the name of the process, an event as events look here."""
+        """Return a line labelled with its process, rendered in this process's log format."""
         try:
             event = json.loads(line)
         except ValueError:

@@ -1,7 +1,6 @@
-"""How late the loop comes to what is due: all that a node does waits in one line, and this is how long the line is.
+"""Measures event loop lag: how late a periodic timer fires, which is how long any request would wait.
 
-A timer that is always set notes how late it fires: anybody who comes at a moment of chance waits as long. How much of
-that the loop's own thread computed tells work of ours from a machine that gives us no core.
+The thread's CPU time over the same period tells our own work from a machine that gives the node no core.
 """
 
 from __future__ import annotations
@@ -11,14 +10,11 @@ import time
 from collections.abc import Callable
 
 PAUSE_S = 0.25
-"""A look costs 0.2 ms where the loop sleeps otherwise: ten a second were a quarter of what an idle node computed."""
+"""A sample costs 0.2 ms on an otherwise idle loop, so ten per second would be a quarter of an idle node's CPU."""
 
 
 class LoopLag:
-    """Looks at the loop that it is started on, until it is stopped.
-
-    `note` is told, in seconds: how late a look was, and how much of that the loop's thread was computing at most.
-    """
+    """Samples the running loop. `note` gets the lag and an upper bound of the CPU time within it, in seconds."""
 
     def __init__(self, note: Callable[[float, float], None], cpu_s: Callable[[], float] = time.thread_time) -> None:
         self._note = note
@@ -27,11 +23,11 @@ class LoopLag:
         self._due_s = self._cpu_before_s = 0.0
 
     def start(self) -> None:
-        """Begin, on the running loop."""
+        """Start sampling the running loop."""
         self._again(asyncio.get_running_loop())
 
     def stop(self) -> None:
-        """Look no more. Idempotent."""
+        """Stop sampling. Idempotent."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

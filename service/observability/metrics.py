@@ -1,4 +1,4 @@
-"""Numbers for operators, in Prometheus' format. Counted where things happen; gauges are read when they are scraped."""
+"""Prometheus metrics. Counters are updated where events happen; gauges are read at each scrape."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 Samples = Iterable[tuple[dict[str, str], float]]
 
 LAG_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
-"""From what nobody notices to what costs a leader its followers."""
+"""Buckets from imperceptible lag up to lag that costs a leader its leadership."""
 
 
 class Metrics(Collector):
@@ -25,7 +25,7 @@ class Metrics(Collector):
         self.calls = self._counter("tallymq_calls", "Calls and stream frames by outcome", ("rpc", "outcome"))
         self.checks_sent = self._counter("tallymq_checks_sent", "Checks sent to producers")
         self.checks_unanswered = self._counter(
-            "tallymq_checks_unanswered", "Checks that nobody was there to answer, or that were answered by silence"
+            "tallymq_checks_unanswered", "Checks that had no producer to go to, or got no answer"
         )
         self.checks_answered = self._counter("tallymq_checks_answered", "Transactions decided by answers", ("answer",))
         self.resolutions_refused = self._counter(
@@ -33,18 +33,18 @@ class Metrics(Collector):
         )
         self.records_delivered = self._counter("tallymq_records_delivered", "Records handed to consumers")
         self.record_bytes_delivered = self._counter("tallymq_record_bytes_delivered", "Bytes handed to consumers")
-        self._lag = self._histogram("tallymq_loop_lag_seconds", "How late the loop came to what was due")
+        self._lag = self._histogram("tallymq_loop_lag_seconds", "Event loop lag")
         self._lag_cpu = self._histogram(
-            "tallymq_loop_lag_cpu_seconds", "How much of that, at most, the loop's own thread was computing"
+            "tallymq_loop_lag_cpu_seconds", "Upper bound of the loop thread's CPU time within its lag"
         )
         self._registry.register(self)
 
     def count_call(self, rpc: str, outcome: str) -> None:
-        """Count one call, or one frame of a stream, by its outcome: OK or the name of the refusal."""
+        """Count a call, or a frame of a stream, by its outcome: OK or the error's name."""
         self.calls.labels(rpc, outcome).inc()
 
     def note_lag(self, late_s: float, cpu_s: float) -> None:
-        """Count one look at the loop: how late it was, and how much of that the loop's thread computed."""
+        """Record one sample of event loop lag, and the CPU time within it."""
         self._lag.observe(late_s)
         self._lag_cpu.observe(cpu_s)
 

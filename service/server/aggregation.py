@@ -1,4 +1,4 @@
-"""The pages of several nodes in one: their metrics with a label `node`, and the health of all of them."""
+"""Combines the metrics (with a `node` label) and the health of several nodes."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from prometheus_client.registry import Collector
 from tallymq.service.config.settings import Address
 
 ASK_S_MAX = 3.0
-"""How long a node has for an answer: less than whoever asks for the whole page is given."""
+"""Timeout for one node; shorter than the timeout of the request for the combined page."""
 
 
 class Gathering:
-    """Asks each node for its pages whenever the whole is asked for; one that does not answer is left out."""
+    """Fetches each node's page on every request, and leaves out nodes that do not answer."""
 
     def __init__(self, places: Mapping[str, Address], own: Collector) -> None:
-        """`places`: where each node serves its pages, by its name. `own`: metrics about the nodes, beside theirs."""
+        """`places` maps each node to its metrics address. `own` adds the supervisor's metrics."""
         self._places = places
         self._own = own
 
@@ -36,7 +36,7 @@ class Gathering:
         return generate_latest(registry)
 
     async def health(self) -> tuple[bool, dict[str, Any]]:
-        """Return whether all nodes are well, and what each says."""
+        """Return whether all nodes are healthy, and each node's report."""
         pages = await self._ask("/health")
         nodes = {node: _report(page) for node, page in pages.items()}
         return all(report["status"] == "ok" for report in nodes.values()), {"nodes": nodes}
@@ -47,7 +47,7 @@ class Gathering:
 
 
 class _Joined(Collector):
-    """What pages of metrics say, each sample with the name of its node."""
+    """The samples of several metrics pages, labelled with their node."""
 
     def __init__(self, pages: Mapping[str, str]) -> None:
         self._pages = pages

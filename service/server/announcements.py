@@ -1,4 +1,4 @@
-"""What a node that has started says to people: that it is ready, or for whom it waits until it is."""
+"""The lines that a starting node prints: that it is ready, or what it is waiting for."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from tallymq.service.config.values import parse_address
 from tallymq.service.server.node import READY_S_MAX, Node
 
 DEFAULT_SERVER = "127.0.0.1:7070"
-"""Where `tallymq` looks for a node unless it is told."""
+"""The CLI's default server."""
 LOOK_S = 0.1
-"""How often a node that is not ready looks again; a follower is told of no election, only a leader of its own."""
+"""Polling interval until the node is ready; a follower is not notified of elections."""
 
 log = structlog.get_logger("tallymq.service")
 
 
 async def greet(node: Node, say: Callable[[str], None]) -> None:
-    """Say in one line that the node is ready; before it, when that takes long, one line that says what is missing."""
+    """Print that the node is ready. If that takes long, first print what is missing."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(READY_S_MAX):
             await _led(node)
     if _leaderless(node):
-        log.info("waiting", node=node.settings.node, cluster=node.settings.cluster, unheard=_unheard(node))
+        log.info("waiting", node=node.settings.node, cluster=node.settings.cluster, unheard=_disconnected(node))
         say(waiting_line(node))
         await _led(node)
     log.info("ready", node=node.settings.node, cluster=node.settings.cluster, listen=str(node.address))
@@ -35,25 +35,25 @@ async def greet(node: Node, say: Callable[[str], None]) -> None:
 
 
 def ready_line(node: Node) -> str:
-    """Return the one line for people: that it is ready, and what to type next."""
+    """Return the line that says the node is ready and what to type next."""
     next_command = _command(node, "topic create hello")
     return f"TallyMQ {node.settings.node} is ready on {node.address}. Type next: {next_command}"
 
 
 def waiting_line(node: Node) -> str:
-    """Return the one line for people that says why nothing can be stored yet, and what to do about it."""
+    """Return the line that says why the node cannot serve yet and what to do."""
     if node.parts is not None and node.parts.cluster.host.is_removed:
         return f"TallyMQ {node.settings.node} was removed from its cluster, and nobody talks to it any more: stop it"
     leaderless = ", ".join(str(number) for number in _leaderless(node))
     begun = f"TallyMQ {node.settings.node} runs on {node.address} and waits: no leader yet for shards {leaderless}"
-    unheard = _unheard(node)
-    if not unheard:
+    missing = _disconnected(node)
+    if not missing:
         return f"{begun}. It hears every other node; should it last, see: {_command(node, 'cluster health')}"
-    return f"{begun}. It does not hear {', '.join(unheard)}: start what is not running, and it goes on by itself."
+    return f"{begun}. It does not hear {', '.join(missing)}: start what is not running, and it goes on by itself."
 
 
 def _command(node: Node, words: str) -> str:
-    """Return a command line that reaches this node from its own machine as it stands, but for the names of files."""
+    """Return a CLI command that reaches this node from its own machine; only file names need filling in."""
     settings, place = node.settings, _reached_here(node)
     options = [] if str(place) == DEFAULT_SERVER else [f"--server {place}"]
     if settings.server_certificate is not None:
@@ -64,14 +64,14 @@ def _command(node: Node, words: str) -> str:
 
 
 def _reached_here(node: Node) -> Address:
-    """Return where it is reached: to every address of a machine one may listen, but not connect."""
+    """Return an address to connect to. A wildcard address can only be listened on."""
     if not is_wildcard(node.address.host):
         return node.address
     return parse_address(reached_at(node.settings).client) or Address("localhost", node.address.port)
 
 
-def _unheard(node: Node) -> list[str]:
-    """Return who else is a member and not connected, each with the address where it is looked for."""
+def _disconnected(node: Node) -> list[str]:
+    """Return the members that are not connected, each with its peer address."""
     cluster = node.parts.cluster if node.parts is not None else None
     if cluster is None:
         return []
@@ -84,7 +84,7 @@ def _unheard(node: Node) -> list[str]:
 
 
 def _leaderless(node: Node) -> list[int]:
-    """Return the shards whose leader this node does not know, of those that it has a copy of or is to have."""
+    """Return the shards that this node holds, or is to hold, and whose leader it does not know."""
     if node.parts is None:
         return []
     cluster = node.parts.cluster

@@ -1,7 +1,7 @@
-"""The nodes that `--processes N` runs on one machine: a cluster of their own, made of one set of settings.
+"""The cluster that `--processes N` runs on one machine, derived from one set of settings.
 
-DATA/node-1 ...     the data directory of each node, with the node.toml that it is started by, written at each start
-DATA/certificates   an authority, and a certificate of each node for its peers, as `tallymq certs` makes them
+DATA/node-1 ...     the data directory of each node, with its node.toml, which is rewritten at each start
+DATA/certificates   a certificate authority and each node's peer certificate
 """
 
 from __future__ import annotations
@@ -25,29 +25,28 @@ from tallymq.service.config.loading import PREFIX, SettingsError, load, read_doc
 from tallymq.service.config.settings import SETTINGS, Address, MemberSetting, ServerSettings
 
 PORTS_APART = 100
-"""From each port of a node to the same of the next one."""
+"""Distance between the ports of consecutive nodes."""
 CERTIFICATE_DAYS = 825
 RENEWED_MS = CERTIFICATE_DAYS // 2 * 86_400_000
-"""A certificate that ends sooner is made anew at the start."""
+"""A certificate that expires sooner than this is renewed at startup."""
 COPIES, SHARDS_EACH = 3, 3
-"""Of a new cluster with more processes than copies, where nothing is said: each node leads some shards and follows in
-others, and none has more than its share."""
+"""Default replication factor and shards per node of a new cluster with more processes than replicas."""
 QUEUE_BYTES_MIN = 16 << 20
-"""Of a shard, where the memory for what waits is shared by many; and never less than one produce stream may send."""
+"""Lower limit of a shard's proposal queue when many shards share the memory; never below `produce_bytes_max`."""
 FIXED = ("listen", "listen_peers", "cluster", "shards", "copies")
-"""Settings of the first node that stay as they were when the cluster was made; the others' follow from them."""
+"""Settings of the first node that cannot change after the cluster is created. The other nodes' follow from them."""
 HEAD = "Written at each start of `tallymqd --processes`: give settings to that, not here."
 
 
 def prepare(settings: ServerSettings) -> tuple[ServerSettings, ...]:
-    """Return the settings of each node, with all that they are started by in place. Raises SettingsError, OSError."""
+    """Write each node's certificates and settings file, and return its settings. Raises SettingsError, OSError."""
     nodes = nodes_of(settings)
     check_made_so(settings, nodes)
     _make_certificates(settings.data / FOLDER, nodes)
     if not (settings.data / FOLDER / "ca-key.pem").is_file():
-        # Taken away to where it is safe: certificates are there, and nobody can be let in.
+        # The operator moved the key to a safe place: the certificates work, but no node can join.
         nodes = tuple(replace(node, peer_ca_key=None) for node in nodes)
-    # The first one's last: once it is there, the cluster is made.
+    # The first node's file is written last, because it marks the cluster as created.
     for node in reversed(nodes):
         node.data.mkdir(mode=0o700, parents=True, exist_ok=True)
         write(node.data / SETTINGS_FILE, settings_text(_values(node), node.members, HEAD).encode(), mode=0o600)
@@ -55,7 +54,7 @@ def prepare(settings: ServerSettings) -> tuple[ServerSettings, ...]:
 
 
 def nodes_of(settings: ServerSettings) -> tuple[ServerSettings, ...]:
-    """Return the settings of each node of this machine; raises SettingsError where these make no cluster."""
+    """Return the settings of each node. Raises SettingsError if they do not form a cluster."""
     _check_alone(settings)
     settings = _sized(settings)
     if settings.processes > (most := nodes_max(settings.copies)):
@@ -77,7 +76,7 @@ def nodes_of(settings: ServerSettings) -> tuple[ServerSettings, ...]:
             data=data / member.node,
             listen=member.client,
             listen_peers=member.peer,
-            # Read by the supervisor alone, which serves all of them where the settings say.
+            # Only the supervisor reads these; it serves the combined page at `listen_metrics`.
             listen_metrics=_apart(Address("127.0.0.1", settings.listen_metrics.port + 1), place),
             members=members,
             peer_certificate=certificates / f"{member.node}.pem",
@@ -92,7 +91,7 @@ def nodes_of(settings: ServerSettings) -> tuple[ServerSettings, ...]:
 
 
 def check_of_one_node(data: Path) -> None:
-    """Refuse to make a single node where several are at home; raises SettingsError."""
+    """Raise SettingsError if the directory belongs to a `--processes` cluster."""
     made = _made(data)
     if made is not None:
         raise SettingsError(
@@ -101,12 +100,12 @@ def check_of_one_node(data: Path) -> None:
 
 
 def environment() -> dict[str, str]:
-    """Return what a process of ours is to find in its environment: no settings, for it is told all of them."""
+    """Return the environment for a child process, without settings: it gets all of them from its file."""
     return {name: value for name, value in os.environ.items() if not name.startswith(PREFIX)}
 
 
 def _check_alone(settings: ServerSettings) -> None:
-    """Refuse what speaks of one node, or of others than those of this machine."""
+    """Reject settings that apply to a single node or name nodes on other machines."""
     asked = f"--processes {settings.processes}"
     if settings.members or settings.joins:
         raise SettingsError(
@@ -130,9 +129,9 @@ def _check_alone(settings: ServerSettings) -> None:
 
 
 def _sized(settings: ServerSettings) -> ServerSettings:
-    """Return the settings with how many shards and copies there are, or are to be, and how much may wait in each.
+    """Fill in the shard count, replication factor and queue size that the operator did not set.
 
-    What is said stays so. Raises SettingsError where they were made for another number of nodes.
+    Raises SettingsError if the directory was created for another number of nodes.
     """
     made = _made(settings.data)
     if made is not None:
@@ -149,7 +148,7 @@ def _sized(settings: ServerSettings) -> ServerSettings:
     settings = replace(settings, **{key: value for key, value in fitting.items() if key not in settings.said})
     if "queue_bytes_max" in settings.said:
         return settings
-    # All wait for one disk, in one memory.
+    # All shards share one disk and one memory.
     share = settings.queue_bytes_max * _defaults().shards // settings.shards
     least = max(QUEUE_BYTES_MIN, settings.produce_bytes_max)
     return replace(settings, queue_bytes_max=min(settings.queue_bytes_max, max(share, least)))
@@ -170,7 +169,7 @@ def _check_ports(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> N
 
 
 def check_made_so(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> None:
-    """Refuse a directory that was made otherwise: who founded a cluster, and how many shards it has, stays so."""
+    """Reject a directory that was created with other values of the settings that cannot change."""
     data, made = settings.data, _made(settings.data)
     if made is None:
         if (data / "node.json").exists() or (data / SETTINGS_FILE).exists():
@@ -179,7 +178,7 @@ def check_made_so(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> 
             )
         return
     for key in FIXED:
-        # A file that an earlier version made says nothing of what that one did not know.
+        # A file from an older version lacks the settings that were added since.
         before, after = made.get(key, getattr(_defaults(), key)), getattr(nodes[0], key)
         if before != (after if isinstance(after, int) else str(after)):
             raise SettingsError(
@@ -188,13 +187,13 @@ def check_made_so(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> 
 
 
 def _made(data: Path) -> dict[str, Any] | None:
-    """Return what the file of the first node says that `--processes` made here, None where it made none."""
+    """Return the first node's settings file, or None if `--processes` has created no cluster here."""
     file = data / "node-1" / SETTINGS_FILE
     return read_document(file)[0] if file.is_file() else None
 
 
 def _make_certificates(folder: Path, nodes: Sequence[ServerSettings]) -> None:
-    """Make those that are missing or end soon, by the program that makes all others."""
+    """Create the certificates that are missing or expire soon, with `tallymq certs`."""
     until_ms = time.time() * 1_000 + RENEWED_MS
     names = [node.node for node in nodes if not _is_good(node, until_ms)]
     if not names:
@@ -212,7 +211,7 @@ def _is_good(node: ServerSettings, until_ms: float) -> bool:
 
 
 def _values(settings: ServerSettings) -> dict[str, object]:
-    """Return what a file of settings has to say of these, beside the members."""
+    """Return the values to write to a settings file, except the members."""
     defaults = _defaults()
     values: dict[str, object] = {}
     for setting in SETTINGS:
@@ -234,5 +233,5 @@ def _apart(address: Address, place: int) -> Address:
 
 
 def _machine() -> str:
-    """Return what this machine is called, as a zone is."""
+    """Return the host name as a valid zone name."""
     return re.sub(r"[^A-Za-z0-9.-]", "-", socket.gethostname()).strip(".-")[:63] or "machine"

@@ -1,4 +1,4 @@
-"""How many files this process may have open: each client's connection is one, and the store must never lack its own."""
+"""The limit on open files. Each client connection takes one, and the store must never run out."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import resource
 from contextlib import suppress
 
 OWN_FILES_MAX = 768
-"""Of the store, the log, the peers' connections and the pages of metrics."""
+"""Reserved for the store, the log, peer connections and the metrics port."""
 MACOS_OPEN_MAX = 10_240
 """macOS reports an unlimited hard limit, but may reject a soft limit above this."""
 
 
 def make_room_for(connections_max: int) -> int:
-    """Raise the limit of open files as far as needed and allowed; return how many of these connections have room."""
+    """Raise the open-file limit as far as needed and allowed. Return how many client connections fit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = connections_max + OWN_FILES_MAX
     if hard != resource.RLIM_INFINITY:

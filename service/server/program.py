@@ -1,4 +1,4 @@
-"""What the programs of this room do alike: exit codes, sentences for people, and signals."""
+"""What the node and the supervisor share: exit codes, console output and signal handling."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ import structlog
 
 OK, FAILURE, USAGE = 0, 1, 2
 DRAINED = "drained"
-"""What a node tells its supervisor once it has nothing under way."""
+"""The line that a node sends its supervisor once it has no requests in flight."""
 
 log = structlog.get_logger("tallymq.service")
 
 
 def end_by_signals(stop: asyncio.Event, *, at_once_by_second: bool = True) -> None:
-    """Set `stop` when the program is told to end. The second time it ends at once, unless others see to that."""
+    """Set `stop` on SIGTERM or SIGINT. With `at_once_by_second`, a second signal exits at once."""
 
     def told(number: signal.Signals) -> None:
         if stop.is_set() and at_once_by_second:
-            # The second time somebody means it: at once, what is acknowledged is on the disk anyway.
+            # Safe, because everything acknowledged is on disk.
             os._exit(128 + number)
         stop.set()
 
@@ -30,18 +30,18 @@ def end_by_signals(stop: asyncio.Event, *, at_once_by_second: bool = True) -> No
 
 
 def say(sentence: str) -> None:
-    """Tell whoever started the program."""
+    """Print a line on standard output."""
     sys.stdout.write(f"{sentence}\n")
     sys.stdout.flush()
 
 
 def complain(sentence: str) -> None:
-    """Tell whoever started the program what is wrong."""
+    """Print an error on standard error."""
     sys.stderr.write(f"tallymqd: {sentence}\n")
     sys.stderr.flush()
 
 
 def note_unsaid(greeting: asyncio.Future[None]) -> None:
-    """Whoever reads standard output may have gone; the node serves all the same."""
+    """Log that the ready line could not be printed. The node serves even if its standard output is closed."""
     if not greeting.cancelled() and greeting.exception() is not None:
         log.error("could not say that it is ready", reason=str(greeting.exception()))

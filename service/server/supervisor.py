@@ -1,7 +1,7 @@
-"""Looks after the nodes of `--processes N`: starts each in a process of its own, and again when it ends.
+"""The supervisor of `--processes N`: runs each node in its own process and restarts it when it exits.
 
-All are told to end together, and each goes only once all have drained: what is under way with one needs a majority. A
-node ends with its supervisor whatever became of that, see `supervised.py`.
+At shutdown all nodes drain before any exits, because requests in flight need a quorum. A node never outlives its
+supervisor; see `supervised.py`.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from tallymq.service.server.local_cluster import environment, nodes_of, prepare
 from tallymq.service.server.program import DRAINED, FAILURE, OK, USAGE, complain, end_by_signals, note_unsaid, say
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.5, 30.0
-"""Before a node is started again: twice as long each time."""
+"""Back-off before a restart; it doubles each time."""
 WELL_S = 60.0
-"""Whoever ran so long has the shortest pause again."""
+"""A node that ran this long resets its back-off."""
 READY_S_MIN, READY_S_EACH = 7.0, 1.0
-"""After the first, and the second once for each node, people are told for whom the supervisor waits."""
+"""After the first time plus the second per node, the supervisor prints which nodes are not ready."""
 LAST_S_MAX = 30.0
-"""For what a node does once it has drained, a last flush of its store among it; then it is killed."""
+"""Time for a drained node to flush its store and exit before it is killed."""
 
 READY, NEXT = " is ready on ", "Type next: "
-"""Of the line that a node says to people."""
+"""Parts of a node's ready line."""
 
 log = structlog.get_logger("tallymq.service.server.supervisor")
 
@@ -48,14 +48,14 @@ class Pauses:
         self._next_s = PAUSE_S_MIN
 
     def after(self, lived_s: float) -> float:
-        """Return the pause after a life that was so long."""
+        """Return the pause after a process that ran for `lived_s`."""
         pause_s = PAUSE_S_MIN if lived_s >= WELL_S else self._next_s
         self._next_s = min(2 * pause_s, PAUSE_S_MAX)
         return pause_s
 
 
 class NodeProcess:
-    """One node, in as many processes one after the other as it needs."""
+    """One node, across its restarts."""
 
     def __init__(self, settings: ServerSettings, relay: Relay) -> None:
         self.settings = settings
@@ -71,11 +71,11 @@ class NodeProcess:
 
     @property
     def is_running(self) -> bool:
-        """Whether there is a process of it now."""
+        """Whether the node has a process now."""
         return self._process is not None
 
     async def keep(self) -> None:
-        """Run it, again whenever it ends; return once it was told to end, or where its settings are wrong."""
+        """Run the node and restart it until it is told to stop or exits for wrong settings."""
         loop = asyncio.get_running_loop()
         while not self._told_to_end.is_set():
             begun_s = loop.time()
@@ -92,17 +92,17 @@ class NodeProcess:
                     await self._told_to_end.wait()
 
     async def drain(self) -> None:
-        """Tell it to end; return once it has nothing under way."""
+        """Tell the node to stop, and return once it has drained."""
         self._told_to_end.set()
         self._signal(asyncio.subprocess.Process.terminate)
         await self._idle.wait()
 
     def release(self) -> None:
-        """Let it go: all others have drained, too."""
+        """Let the node exit: all others have drained too."""
         self._signal(lambda process: process.stdin.write(b"\n") if process.stdin is not None else None)
 
     def kill(self) -> None:
-        """End it at once."""
+        """Kill the node's process."""
         self._signal(asyncio.subprocess.Process.kill)
 
     def _signal(self, tell: Callable[[asyncio.subprocess.Process], None]) -> None:
@@ -112,12 +112,12 @@ class NodeProcess:
 
     async def _live(self) -> int:
         """Run one process to its end; return its exit code."""
-        # Not what lies where the program was started, should it be called as our modules are.
+        # -P keeps the working directory from shadowing our modules.
         command = [sys.executable, "-P", "-m", "tallymq.service.supervised", "--data", str(self.settings.data)]
         pipe = asyncio.subprocess.PIPE
         self.starts += 1
         try:
-            # In a session of its own: what is typed on a terminal comes to the supervisor alone.
+            # A separate session, so that Ctrl-C reaches only the supervisor.
             process = await asyncio.create_subprocess_exec(
                 *command, stdin=pipe, stdout=pipe, stderr=pipe, env=environment(), start_new_session=True
             )
@@ -137,13 +137,13 @@ class NodeProcess:
         return code
 
     async def _hear(self, said: asyncio.StreamReader) -> None:
-        """Take note of what it says to people, and to us."""
+        """Read the node's standard output."""
         async for line in said:
             sentence = line.decode().strip()
             if sentence == DRAINED:
                 self._idle.set()
                 if not self._told_to_end.is_set():
-                    # Somebody told it alone: the others stay, and it is started again.
+                    # Only this node was signalled: let it exit and restart it.
                     self.release()
             elif READY in sentence:
                 self.greeting = sentence
@@ -159,11 +159,11 @@ class Processes(Collector):
         self._keeping: list[asyncio.Future[None]] = []
 
     def start(self) -> None:
-        """Begin to look after them."""
+        """Start the nodes."""
         self._keeping = [asyncio.ensure_future(each.keep()) for each in self.each]
 
     def collect(self) -> Iterable[Metric]:
-        """Return what only their supervisor knows."""
+        """Return the supervisor's own metrics."""
         running = GaugeMetricFamily("tallymq_process_running", "1 where the node has a process now", labels=["node"])
         starts = CounterMetricFamily("tallymq_process_starts", "Processes started for the node", labels=["node"])
         for each in self.each:
@@ -172,11 +172,11 @@ class Processes(Collector):
         return running, starts
 
     async def wait(self) -> None:
-        """Return once none of them runs, nor is started again."""
+        """Return once no node is running or will be restarted."""
         await asyncio.gather(*self._keeping)
 
     async def stop(self, drain_s_max: float) -> None:
-        """Drain all of them, then let them go."""
+        """Drain all nodes, then let them exit."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(drain_s_max + LAST_S_MAX):
                 await asyncio.gather(*(each.drain() for each in self.each))
@@ -193,7 +193,7 @@ def supervise(settings: ServerSettings) -> int:
     try:
         nodes = nodes_of(settings)
         with held(settings.data):
-            # Before the directory is made for these ports: it stays with them.
+            # Check before the directory is created, because its ports cannot change afterwards.
             asyncio.run(_refuse_taken_ports(settings, nodes))
             return asyncio.run(_run(settings, prepare(settings)))
     except (SettingsError, DirectoryUnusable) as error:
@@ -236,7 +236,7 @@ async def _run(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> int
 
 
 async def _greet(processes: Sequence[NodeProcess]) -> None:
-    """Say in one line that all are ready, and what to type next; before it, when that takes long, who is not."""
+    """Print that all nodes are ready. If that takes long, first print which are not."""
     ready = asyncio.gather(*(each.ready.wait() for each in processes))
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(READY_S_MIN + READY_S_EACH * len(processes)):

@@ -1,7 +1,7 @@
-"""The small HTTP server for operators: /metrics and /health. GET and HEAD only, one request per connection.
+"""A small HTTP server for /metrics and /health: GET and HEAD only, one request per connection.
 
-Connections are bounded in number and in time, and where there are too many the oldest of the host that has most has to
-go: whoever asks at once is answered, however many others hold a connection and say nothing.
+Connections are limited in number and time. At the limit, the oldest connection of the busiest host is dropped, so idle
+connections cannot lock out a prompt client.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ _REASONS = {
 
 
 Health = tuple[bool, dict[str, Any]]
-"""Whether all is well, and details."""
+"""Whether the node is healthy, and details."""
 
 
 class Pages:
-    """Serves what `metrics` and `health` return, at once or once it is there."""
+    """Serves the results of `metrics` and `health`, which may be awaitables."""
 
     def __init__(
         self, metrics: Callable[[], bytes | Awaitable[bytes]], health: Callable[[], Health | Awaitable[Health]]
@@ -55,7 +55,7 @@ class Pages:
         await self._acceptor.start(host, port)
 
     async def stop(self) -> None:
-        """Listen no more, and close what is open."""
+        """Stop listening and close the open connections."""
         if self._acceptor is not None:
             self._acceptor.close()
             await self._acceptor.wait_closed()
@@ -77,7 +77,7 @@ class Pages:
                 writer.write(await self._answer(head))
                 await writer.drain()
         except (TimeoutError, OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-            # Whoever asks so slowly or strangely gets no answer.
+            # A slow or malformed request gets no answer.
             pass
         finally:
             self._open.pop(writer, None)
@@ -111,7 +111,7 @@ def _health_page(health: Health, wants_json: bool) -> bytes:
 
 
 def _not_greeted(address: str, error: Exception) -> None:
-    # Scanners and browsers that do not trust the certificate: nothing an operator could mend here.
+    # Usually a scanner, or a browser that does not trust the certificate: nothing for the operator to fix.
     log.debug("no TLS with a reader of metrics", address=address, reason=why(error))
 
 

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from tallymq.service.__main__ import read_settings
 from tallymq.service.config.loading import SettingsError, load
-from tallymq.service.config.settings import SETTINGS, Address, configuration_page
+from tallymq.service.config.settings import SETTINGS, Address
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -169,5 +170,27 @@ def test_variables_of_the_client_are_none_of_ours() -> None:
     assert load(None, {"TALLYMQ_SERVER": "b:7070", "TALLYMQ_TLS_KEY": "mine.pem"}, {}).server_key is None
 
 
-def test_the_page_about_the_settings_is_fresh() -> None:
-    assert (ROOT / "docs/configuration.md").read_text(encoding="utf-8") == configuration_page()
+def settings_table() -> str:
+    rows = ["| key | default | unit | allowed | environment | meaning |", "| --- | --- | --- | --- | --- | --- |"]
+    for each in SETTINGS:
+        default = str(each.default).lower() if each.kind == "flag" else each.default
+        shown, variable = f"`{default}`" if default != "" else "none", f"`TALLYMQ_{each.name.upper()}`"
+        rows.append(f"| `{each.name}` | {shown} | {each.unit} | {each.allowed} | {variable} | {each.meaning} |")
+    return "\n".join(rows)
+
+
+def test_the_manual_lists_every_setting() -> None:
+    assert f"\n\n{settings_table()}\n\n" in (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
+
+
+def test_a_setting_has_its_standard_name_and_its_released_one(tmp_path: Path) -> None:
+    file = tmp_path / "node.toml"
+    for name in ("replication_factor", "copies"):
+        file.write_text(f"{name} = 3")
+        assert load(file, {}, {}).copies == load(None, {f"TALLYMQ_{name.upper()}": "3"}, {}).copies == 3
+        assert read_settings(["--data", str(tmp_path / "data"), "--set", f"{name}=3"]).copies == 3
+    file.write_text("copies = 3\nreplication_factor = 4")
+    with pytest.raises(SettingsError, match="replication_factor is set twice"):
+        load(file, {}, {})
+    with pytest.raises(SettingsError, match="sets the same as"):
+        load(None, {"TALLYMQ_COPIES": "3", "TALLYMQ_REPLICATION_FACTOR": "4"}, {})
