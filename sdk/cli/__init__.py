@@ -1,9 +1,8 @@
 """The command line for operators and developers: `tallymq`.
 
-A noun is a file (`topic.py`, `transaction.py`); each asks the service through `connection.py` and prints through
-`printer.py`. Whatever goes wrong becomes a `Failure`, whose exit code comes from the one table in `exits.py`.
-
-This file is light: what is heavy is imported when `main` has taken Ctrl-C.
+Each noun is a module (`topic.py`, `transaction.py`) that calls the service through `connection.py` and prints through
+`printer.py`. Every error becomes a `Failure`, with an exit code from `exits.py`. Heavy imports happen only after `main`
+has installed its Ctrl-C handler.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ import os
 
 from tallymq.cli.interruption import given_back, taken
 
-# A server's words come through our messages alone: gRPC's core would print some of them as they came.
+# Otherwise gRPC's core would print some text from the server unescaped.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 TYPE_CHECKING = False
@@ -24,7 +23,7 @@ __all__ = ["main"]
 
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
-    """Run the program and leave with its exit code. `arguments`: those of the command line unless given."""
+    """Run the program and exit with its code. `arguments` default to the command line."""
     taken()
     try:
         from tallymq.cli.program import main as run

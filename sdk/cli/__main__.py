@@ -1,4 +1,4 @@
-"""`python -m tallymq.cli`, for where the program is not on the path."""
+"""`python -m tallymq.cli`, for when the program is not on the path."""
 
 from tallymq.cli import main
 

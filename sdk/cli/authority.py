@@ -32,7 +32,7 @@ class Authority:
 
     @classmethod
     def open(cls, directory: Path) -> Authority:
-        """Use the CA that is in the directory, or make one. Raises Failure where half of one is there, and OSError."""
+        """Load the directory's CA, or create one. Raises OSError, and Failure if only one of its files exists."""
         directory.mkdir(parents=True, exist_ok=True)
         certificate_path, key_path = directory / "ca.pem", directory / "ca-key.pem"
         if certificate_path.exists() != key_path.exists():
@@ -69,7 +69,7 @@ class Authority:
     @classmethod
     def _make(cls, directory: Path) -> Authority:
         key = ec.generate_private_key(ec.SECP256R1())
-        # Two CAs of one name would be confused by whoever trusts both.
+        # A client that trusts two CAs of the same name would confuse them.
         subject = certificates.named(f"TallyMQ development CA {secrets.token_hex(4)}")
         identity = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
         certificate = (
@@ -103,7 +103,7 @@ def _write_key(path: Path, key: ec.EllipticCurvePrivateKey) -> None:
 
 
 def _write(path: Path, content: bytes, mode: int) -> None:
-    """Put a file in place whole, with its mode from the first byte on: a key must not be readable for an instant."""
+    """Write a file atomically, created with its final mode so that a key is never readable by others."""
     draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     try:
         descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)

@@ -1,4 +1,4 @@
-"""`tallymq bench`: what a cluster bears, on a topic of its own."""
+"""`tallymq bench`: measures a cluster on a temporary topic."""
 
 from __future__ import annotations
 
@@ -80,20 +80,20 @@ def _body_size(text: str) -> int:
 )
 @click.argument("kind", type=click.Choice(KINDS), default="transactions")
 @click.option("--in-flight", type=click.IntRange(1, 10_000), default=64, show_default=True,
-              help="Callers, each with one operation at a time; with --rate the most that are under way.")  # fmt: skip
+              help="Callers, each with one operation at a time; with --rate the most in flight.")  # fmt: skip
 @click.option("--rate", type=click.FloatRange(0, 1_000_000, min_open=True),
-              help="Begin so many operations a second, whatever became of those before (open loop). Without it each "
+              help="Start so many operations a second, regardless of replies (open loop). Without it each "
               "caller begins when its last one ended (closed loop).")  # fmt: skip
 @click.option("--size", "body_bytes", type=_body_size, default="1KiB", show_default=True, metavar="SIZE",
-              help="Of each body, random bytes, 16 bytes to 1MiB.")  # fmt: skip
+              help="Size of each random body, 16 bytes to 1MiB.")  # fmt: skip
 @click.option("--duration", "duration_ms", type=_duration_within(DURATION_MS_MIN, DURATION_MS_MAX), default="10s",
               show_default=True, metavar="DURATION", help="Measured time of a run, at most 1h.")  # fmt: skip
 @click.option("--warm-up", "warm_up_ms", type=_duration_within(0, WARM_UP_MS_MAX), default="2s", show_default=True,
-              metavar="DURATION", help="Before each run, at most 10m.")  # fmt: skip
+              metavar="DURATION", help="Warm-up before each run, at most 10m.")  # fmt: skip
 @click.option("--repeats", type=click.IntRange(1, 20), default=1, show_default=True, help="Runs; medians count.")
 @click.option("--processes", type=click.IntRange(1, 64), default=1, show_default=True,
-              help="That offer the load together. One uses one core at most.")  # fmt: skip
-@click.option("--queues", type=click.IntRange(1, 1024), default=4, show_default=True, help="Of the topic it makes.")
+              help="Load processes; each uses at most one core.")  # fmt: skip
+@click.option("--queues", type=click.IntRange(1, 1024), default=4, show_default=True, help="Queues of the topic.")
 @click.option("--keep", is_flag=True, help="Leave the topic and its messages behind.")
 @pass_run
 def bench(
@@ -109,19 +109,19 @@ def bench(
     queues: int,
     keep: bool,
 ) -> None:
-    """Measure what the cluster bears, as a program with this client would find it.
+    """Measure the cluster's throughput and latency, as a program using this client would see them.
 
     KIND is publish (until stored on a majority), transactions (prepare and commit, the default), or end-to-end (publish
-    until the consumer has it). It makes a topic of its own and deletes it at the end. Each latency counts from when the
-    operation was due; in a closed loop, what pauses kept from being asked is put in.
+    until the consumer has it). It creates a topic and deletes it at the end. Latency counts from when an operation was
+    due; a closed loop is corrected for coordinated omission.
 
-    This is load like any other: it takes disk and time from whoever else uses the cluster.
+    This is real load: it competes with the cluster's other users for disk and CPU.
     """
     if kind == "end-to-end" and processes > 1:
         raise click.UsageError("end-to-end is measured by one process: its messages come back to it.")
     if in_flight < processes:
         raise click.UsageError("--in-flight is shared by --processes: it cannot be less.")
-    # No comparison with nan is true, so it passes the range; and a share of 0 would mean a closed loop, at full load.
+    # NaN passes the range check, and a share of 0 would mean a closed loop at full load.
     if rate is not None and (math.isnan(rate) or rate / processes == 0):
         raise click.UsageError(f"--rate is {rate}: it must be a number above 0, for each of --processes.")
     offers = _shared_out(
@@ -140,7 +140,7 @@ def bench(
         ),
         processes,
     )
-    # Its processes have sessions of their own: nobody else would end them, nor delete the topic.
+    # The load processes are in their own sessions, so only this process can stop them and delete the topic.
     undo = terminated_as_interrupted()
     try:
         results, is_left = _measured(run, offers, repeats, queues, keep)
@@ -164,7 +164,7 @@ def _shared_out(offer: Offer, processes: int) -> list[Offer]:
 
 
 def _measured(run: Run, offers: Sequence[Offer], repeats: int, queues: int, keep: bool) -> tuple[list[Result], bool]:
-    """Make the topic, measure, delete it; return what was found, and whether the topic could not be deleted."""
+    """Create the topic, measure, and delete it. Return the results, and whether the topic is left over."""
     try:
         load("hdrh.histogram", "HdrHistogram", purpose="Measuring", install="tallymq[bench]")
     except ConfigurationError as error:
@@ -186,7 +186,7 @@ def _measured(run: Run, offers: Sequence[Offer], repeats: int, queues: int, keep
 
 
 def _deleted(run: Run, topic: str) -> bool:
-    """Delete the topic; what the load left in doubt there is rolled back first. Says so where it cannot be."""
+    """Delete the topic, after rolling back what the load left in doubt. Report a failure and return False."""
     end = time.monotonic() + CLEAN_UP_S
     while True:
         try:
@@ -201,7 +201,7 @@ def _deleted(run: Run, topic: str) -> bool:
 
 
 def _rolled_back(run: Run, topic: str) -> bool:
-    """Decide what nobody will: commits that were given up, of this topic. False where that cannot be done."""
+    """Roll back this topic's abandoned transactions. Return False if that fails."""
     wanted = admin.ListTransactionsRequest(in_doubt=True, producer_group=GROUP, limit=1000)
     try:
         for found in run.read(lambda stubs: stubs.admin.ListTransactions, wanted).transactions:
@@ -211,7 +211,7 @@ def _rolled_back(run: Run, topic: str) -> bool:
                 )
                 run.write(lambda stubs: stubs.admin.DecideTransaction, request)
     except Failure as failure:
-        # Decided meanwhile, by a check: that is as good.
+        # A check decided it meanwhile, which is just as good.
         return failure.name in {"ALREADY_COMMITTED", "HANDLE_EXPIRED", "UNKNOWN_TRANSACTION"}
     return True
 
@@ -245,7 +245,7 @@ def _item(
     duration_ms: int,
     results: Sequence[Result],
 ) -> Item:
-    """Return it all as `-o json` prints it: what was asked for, the medians, and each run."""
+    """Return the JSON item: the parameters, the medians and each run."""
     runs = [_run_item(number, result) for number, result in enumerate(results, 1)]
     rates = [result.operations_per_s for result in results]
     median = statistics.median(rates)

@@ -17,12 +17,12 @@ from tallymq.load.result import Result, joined
 from tallymq.proto.refusals import BY_NAME
 
 START_S = 60.0
-"""For a process to be there, over what it measures."""
+"""Allowance for a process's startup, on top of its measuring time."""
 STOP_S = 10.0
 
 
 def measure(offers: Sequence[Offer]) -> Result:
-    """Let a process for each offer measure; all begin at once. Raises Failure where one cannot, or too much failed."""
+    """Run one load process per offer, all at once. Raises Failure if one fails or too many operations do."""
     first = offers[0]
     started: list[subprocess.Popen[str]] = []
     longest_s = START_S + first.warm_up_s + first.seconds + 2 * first.timeout_s
@@ -49,7 +49,7 @@ def measure(offers: Sequence[Offer]) -> Result:
 
 
 def _start() -> subprocess.Popen[str]:
-    """Start one, in a session of its own: Ctrl-C is for this program, which then tells it to stop, and cleans up."""
+    """Start a load process in its own session, so that Ctrl-C reaches only this program, which then stops it."""
     command = [sys.executable, "-P", "-m", "tallymq.load"]
     pipe = subprocess.PIPE
     return subprocess.Popen(  # noqa: S603 - this program itself, with words of ours
@@ -68,12 +68,12 @@ def _tell(process: subprocess.Popen[str], offer: Offer) -> None:
         with process.stdin:
             process.stdin.write(json.dumps(asdict(offer)) + "\n")
     except BrokenPipeError:
-        # It has ended; what it said instead is read below.
+        # It has exited; its error is read later.
         return
 
 
 def _said(process: subprocess.Popen[str]) -> Mapping[str, Any]:
-    """Return what a process found. Raises Failure with its reason where it found nothing."""
+    """Return a process's result. Raises Failure with its error if there is none."""
     assert process.stdout is not None
     last = ""
     for line in process.stdout:
@@ -98,7 +98,7 @@ def _said(process: subprocess.Popen[str]) -> Mapping[str, Any]:
 
 
 def _end(started: Sequence[subprocess.Popen[str]], timeout_s: float) -> None:
-    """Tell those that still run to stop; whoever does not in time is killed."""
+    """Stop the processes that still run, and kill those that do not exit in time."""
     for process in started:
         if process.poll() is None:
             process.terminate()

@@ -38,7 +38,7 @@ def status_item(reply: admin.GetClusterStatusReply) -> Item:
 
 
 def _shard_item(shard: admin.ShardStatus) -> Item:
-    """Return a shard; where the node that answers has no copy it knows who leads, and nothing else."""
+    """Return a shard's item. A node without a replica knows only the leader."""
     has_copy = shard.last_index > 0
     return {
         "shard": shard.shard,
@@ -63,7 +63,7 @@ SHARD_COLUMNS = (
     Column("SHARD", "shard", right=True),
     Column("LEADER", "leader"),
     Column("TERM", "term", right=True),
-    Column("MAJORITY", "majority_index", right=True),
+    Column("COMMIT", "majority_index", right=True),
     Column("APPLIED", "applied_index", right=True),
     Column("LAST", "last_index", right=True),
     Column("IN DOUBT", "in_doubt", right=True),
@@ -76,7 +76,7 @@ cluster = Group("cluster", help="The cluster: its nodes and shards.")
 @cluster.command(examples=("tallymq cluster status", "tallymq --server b:7070 cluster status -o json"))
 @pass_run
 def status(run: Run) -> None:
-    """Show nodes and shards, as the node that answers sees its own copy."""
+    """Show nodes and shards as the answering node sees them."""
     request = admin.GetClusterStatusRequest()
     reply = run.read(lambda stubs: stubs.admin.GetClusterStatus, request)
     item = status_item(reply)
@@ -92,7 +92,7 @@ def status(run: Run) -> None:
 
 
 def health_item(whole: Survey, health: Health, now_ms: int) -> Item:
-    """Return the answer to "may I sleep?" as `-o json` prints it."""
+    """Return the health report as `-o json` prints it."""
     return {
         "may_sleep": health.may_sleep,
         "cluster": whole.cluster,
@@ -134,17 +134,19 @@ def _worst(check: str, findings: list[Finding]) -> str:
 
 
 def count_dead_letters(run: Run, whole: Survey) -> dict[str, int] | None:
-    """Return how many messages each group gave up, by the nodes that lead; None where one of them does not say."""
+    """Return each group's dead letter count from the shard leaders; None if one of them does not report it."""
     if whole.shards_led < whole.shard_count:
-        # Another node may lead it, which does not answer here: what that one would count is missing.
+        # A leader that does not answer would be missing from the count.
         return None
 
     def ask(answer: Answer) -> admin.NodeReport:
-        way = run.connection_to((answer.address,), min(run.timeout_ms, ASK_MS_MAX))
+        connection = run.connection_to((answer.address,), min(run.timeout_ms, ASK_MS_MAX))
         try:
-            return way.read(lambda stubs: stubs.admin.GetNode, admin.GetNodeRequest(counts_dead_letters=True)).report
+            return connection.read(
+                lambda stubs: stubs.admin.GetNode, admin.GetNodeRequest(counts_dead_letters=True)
+            ).report
         finally:
-            way.close()
+            connection.close()
 
     with ThreadPoolExecutor(min(len(whole.speaking), ASKED_AT_ONCE_MAX)) as pool:
         try:
@@ -174,9 +176,9 @@ HEALTH_COLUMNS = (
 @click.pass_context
 @pass_run
 def health(run: Run, ctx: click.Context) -> None:
-    """May I sleep? Ask every node, and say what is wrong and what to do.
+    """Ask every node, and report what is wrong and what to do.
 
-    Exits with 0: yes; 1: no, there is a problem; 5: no node could be reached.
+    Exits with 0 if all is well, 1 if there is a problem, and 5 if no node could be reached.
     """
     whole = survey(run)
     now_ms = time.time_ns() // 1_000_000

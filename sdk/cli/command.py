@@ -1,4 +1,4 @@
-"""What every command has: global options that may stand anywhere, an example in its help, and the run it belongs to."""
+"""What all commands share: global options, examples in the help, paging and confirmation."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ from tallymq.cli.values import CLIENT_PORT, cluster, servers, timeout
 DEFAULT_TIMEOUT_MS = 10_000
 
 PAGE = 1000
-"""How much of a long list is asked for at once: the most that a node gives."""
+"""Page size for long lists: the most that a node returns."""
 
 
 class Run:
-    """One run of the program: what the global options say, the way to the service, and the printer."""
+    """One invocation of the program: its global options, connection and printer."""
 
     def __init__(self) -> None:
         self.settings: dict[str, Any] = {}
 
     @cached_property
     def printer(self) -> Printer:
-        """The printer; ask for it only once all options are read."""
+        """The printer. Use it only after all options are parsed."""
         return Printer(self.settings.get("output", "table"))
 
     @cached_property
     def connection(self) -> Connection:
-        """The way to the service. Raises a usage error where the TLS options do not fit together."""
+        """The connection to the service. Raises a usage error if the TLS options conflict."""
         return self.connection_to(self.servers, self.timeout_ms)
 
     @property
@@ -46,36 +46,36 @@ class Run:
 
     @property
     def cluster(self) -> str:
-        """Name of the cluster that is meant; empty for whichever answers."""
+        """The expected cluster name; empty to accept any."""
         cluster: str = self.settings.get("cluster", "")
         return cluster
 
     @property
     def timeout_ms(self) -> int:
-        """How long one question may take in all."""
+        """The total timeout of one request."""
         timeout_ms: int = self.settings.get("timeout", DEFAULT_TIMEOUT_MS)
         return timeout_ms
 
     def connection_to(self, servers: tuple[str, ...], timeout_ms: int) -> Connection:
-        """Return a way to these servers, which the caller closes. Raises a usage error as `connection` does."""
+        """Return a connection to these servers, which the caller closes. Raises a usage error like `connection`."""
         return Connection(servers, self._tls(), timeout_ms, self.cluster)
 
     def read(self, choose: Choose[Request, Reply], request: Request) -> Reply:
-        """Ask something that changes nothing. Raises Failure."""
+        """Make a read-only call. Raises Failure."""
         return self.connection.read(choose, request)
 
     def write(self, choose: Choose[Request, Reply], request: Request) -> Reply:
-        """Ask for a change, which must be safe to ask for twice. Raises Failure."""
+        """Make an idempotent call that changes something. Raises Failure."""
         return self.connection.write(choose, request)
 
     def say_missing(self, shards: Sequence[int]) -> None:
-        """Say which shards an answer leaves out, if there are any."""
+        """Name the shards that a reply leaves out, if any."""
         if shards:
-            self.printer.say(f"Without what shard {', '.join(map(str, shards))} has: nobody leads it.")
+            self.printer.say(f"Leaving out shard {', '.join(map(str, shards))}: it has no leader.")
 
     @property
     def changing(self) -> bool:
-        """Whether a change was asked for and its answer has not come."""
+        """Whether a change was requested and not yet answered."""
         return "connection" in self.__dict__ and self.connection.changing
 
     def close(self) -> None:
@@ -84,7 +84,7 @@ class Run:
             self.connection.close()
 
     def tls_files(self) -> dict[str, str]:
-        """Return the paths of the TLS options, as `tallymq.load` is told them. Raises a usage error as `connection`."""
+        """Return the TLS paths in the form that `tallymq.load` takes. Raises a usage error like `connection`."""
         tls = self._tls()
         files = (tls.ca, tls.certificate, tls.key) if tls else (None, None, None)
         names = ("tls_ca", "tls_certificate", "tls_key")
@@ -140,7 +140,7 @@ def global_options(*, hidden: bool) -> list[click.Option]:
             "--cluster",
             kind=cluster,
             variable="TALLYMQ_CLUSTER",
-            text="Name of the cluster that is meant: nodes of another refuse.  [default: whichever answers]",
+            text="Expected cluster name; nodes of other clusters reject the call.  [default: any]",
         ),
         option("--tls-ca", kind=str, variable="TALLYMQ_TLS_CA", text="CA of the cluster (PEM file); turns TLS on."),
         option("--tls-cert", kind=str, variable="TALLYMQ_TLS_CERT", text="Client certificate (PEM file)."),
@@ -149,7 +149,7 @@ def global_options(*, hidden: bool) -> list[click.Option]:
             "--timeout",
             kind=timeout,
             variable="TALLYMQ_TIMEOUT",
-            text="How long one question may take in all.  [default: 10s]",
+            text="Total timeout of one request.  [default: 10s]",
         ),
         option(
             "-o",
@@ -173,11 +173,11 @@ class Command(click.Command):
         """Write the examples, each on a line of its own."""
         _write_examples(self.examples, formatter)
         formatter.write_paragraph()
-        formatter.write_text("Global options (see `tallymq --help`) may stand here too.")
+        formatter.write_text("Global options (see `tallymq --help`) are accepted here too.")
 
 
 class Group(click.Group):
-    """A noun, or the program itself."""
+    """A group of commands, or the program itself."""
 
     command_class = Command
 
@@ -198,18 +198,18 @@ def _write_examples(examples: Sequence[str], formatter: click.HelpFormatter) -> 
 
 
 class Named(Protocol):
-    """Something in a list that is ordered by name."""
+    """An item of a list that is paged by name."""
 
     @property
     def name(self) -> str:
-        """Where the next page follows."""
+        """The cursor for the next page."""
 
 
 Thing = TypeVar("Thing", bound=Named)
 
 
 def every_page(read_page: Callable[[str], Sequence[Thing]]) -> Iterator[Thing]:
-    """Yield the things of all pages. `read_page` returns at most PAGE of them, those that follow a name, by name."""
+    """Yield the items of all pages. `read_page` returns up to PAGE items that follow a name, in order."""
     after = ""
     while True:
         page = read_page(after)
@@ -220,7 +220,7 @@ def every_page(read_page: Callable[[str], Sequence[Thing]]) -> Iterator[Thing]:
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Ask before what should not be done in haste. Raises Failure on no, a usage error where nobody can be."""
+    """Ask for confirmation. Raises Failure on no, and a usage error without a terminal."""
     if yes:
         return
     if not sys.stdin.isatty():
@@ -230,9 +230,9 @@ def confirm(question: str, *, yes: bool) -> None:
 
 
 def for_each(run: Run, targets: Sequence[str], act: Callable[[str], None]) -> None:
-    """Act on each target, telling each failure as it comes.
+    """Act on each target, printing each failure as it happens, and stop once the service is unavailable.
 
-    Raises the failure itself where nothing was done, PartlyDone where something was. Stops asking once nobody answers.
+    Raises the failure itself for a single target, and PartlyDone for several.
     """
     failures: list[Failure] = []
     done = 0
@@ -243,7 +243,7 @@ def for_each(run: Run, targets: Sequence[str], act: Callable[[str], None]) -> No
         except Failure as failure:
             if len(targets) == 1:
                 raise
-            # Of several one must know which it was; where the service says it too, once is enough.
+            # Name the target, but only once.
             failure.message = f"{target}: {failure.message.removesuffix(f' ({target})')}"
             run.printer.failure(failure)
             failures.append(failure)
@@ -259,7 +259,7 @@ def for_each(run: Run, targets: Sequence[str], act: Callable[[str], None]) -> No
 
 
 def delete_each(run: Run, names: Sequence[str], remove: Callable[[str], object]) -> None:
-    """Delete by name, and print what was deleted, whatever became of the others; raises as `for_each`."""
+    """Delete by name and print what was deleted, even if others failed. Raises like `for_each`."""
     deleted: list[Item] = []
 
     def act(name: str) -> None:

@@ -1,4 +1,4 @@
-"""`tallymq completion`: the script that makes a shell complete our commands."""
+"""`tallymq completion`: the shell completion script."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The way to the service: which server to ask, following the leader, and giving up in time."""
+"""The CLI's connection: picks a server, follows redirects to the leader, and enforces the timeout."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ Request = TypeVar("Request")
 Reply = TypeVar("Reply")
 
 HOPS_MAX = 8
-"""How many times one question follows a leader's address: two nodes that name each other must not hold us for ever."""
+"""Redirects per request, so that two nodes that name each other cannot cause an endless loop."""
 
 ANSWER_S = 0.25
-"""After a refusal nothing is asked for again with less time than this, or a quarter of all, left for the answer."""
+"""After a rejection, retry only if this much time, or a quarter of the timeout, is left."""
 ELECTION_PAUSE_S = 0.25
-"""How long to wait where nobody leads: an election takes about a second."""
+"""Pause while there is no leader; an election takes about a second."""
 
 CONNECT_TIMEOUT_S = 5.0
 """How long to wait for one server before the next is asked."""
@@ -41,9 +41,9 @@ PING_MS = 10_000
 """Ping after this long without an answer to a call, and wait as long for the ping's answer."""
 
 _CHANNEL_OPTIONS = (
-    # Proxies are for the web; a cluster is addressed directly.
+    # A cluster is addressed directly, never through an HTTP proxy.
     ("grpc.enable_http_proxy", 0),
-    # Room for a reply of the largest batch and what stands around it.
+    # Enough for a reply with the largest batch.
     ("grpc.max_receive_message_length", 16 * 1024 * 1024),
     ("grpc.keepalive_time_ms", PING_MS),
     ("grpc.keepalive_timeout_ms", PING_MS),
@@ -154,7 +154,7 @@ Choose: TypeAlias = "Callable[[Stubs], grpc.UnaryUnaryMultiCallable[Request, Rep
 
 
 class Connection:
-    """Asks one server after the other until one answers. Each question has `timeout_ms` in all."""
+    """Tries one server after another until one answers. Each request has `timeout_ms` in total."""
 
     def __init__(self, servers: tuple[str, ...], tls: TlsSettings | None, timeout_ms: int, cluster: str) -> None:
         self.servers = servers
@@ -172,27 +172,27 @@ class Connection:
         self._stubs.clear()
 
     def read(self, choose: Choose[Request, Reply], request: Request) -> Reply:
-        """Ask something that changes nothing; `choose` picks the call of the stubs. Raises Failure."""
+        """Make a read-only call; `choose` picks the method. Raises Failure."""
         return self._ask(choose, request, writes=False)
 
     def write(self, choose: Choose[Request, Reply], request: Request) -> Reply:
-        """Ask for a change, which must be safe to ask for twice. Raises Failure, which says whether it may be done."""
+        """Make an idempotent call that changes something. Raises Failure, which says whether it may have happened."""
         return self._ask(choose, request, writes=True)
 
     def _ask(self, choose: Choose[Request, Reply], request: Request, *, writes: bool) -> Reply:
-        course = _Course(self.servers, self._last_good, self.timeout_ms, writes=writes)
-        while (address := course.next_address()) is not None:
+        attempts = _Attempts(self.servers, self._last_good, self.timeout_ms, writes=writes)
+        while (address := attempts.next_address()) is not None:
             if address in self._stubs and time.monotonic() - self._stubs[address].used_s > IDLE_S:
                 self._stubs.pop(address).channel.close()
             is_reused = address in self._stubs
-            if not is_reused and (reason := self._connect(address, course)):
-                course.unreachable(address, reason)
+            if not is_reused and (reason := self._connect(address, attempts)):
+                attempts.unreachable(address, reason)
                 continue
             stubs = self._stubs[address]
-            # Stays set where Ctrl-C takes us away, so that what is said then can be true.
+            # Stays set if Ctrl-C interrupts the call, so that the message can say that the change may have happened.
             self.changing = writes
             try:
-                reply = choose(stubs)(request, timeout=max(0.001, course.left_s()), metadata=self._metadata)
+                reply = choose(stubs)(request, timeout=max(0.001, attempts.left_s()), metadata=self._metadata)
             except grpc.RpcError as error:
                 self.changing = False
                 failure = failure_of_call(error, address=address, writes=writes)
@@ -200,37 +200,37 @@ class Connection:
                     # The failure is gRPC's, not a node's: the connection may be dead, or the name may have moved.
                     self._stubs.pop(address).channel.close()
                     if is_reused:
-                        course.to_ask.append(address)
+                        attempts.to_ask.append(address)
                 failure.leader_address = without_wildcard(failure.leader_address, address)
-                course.failed(failure)
+                attempts.failed(failure)
                 continue
             finally:
                 stubs.used_s = time.monotonic()
             self.changing = False
             self._last_good = address
             return reply
-        raise course.failure()
+        raise attempts.failure()
 
-    def _connect(self, address: str, course: _Course) -> str:
+    def _connect(self, address: str, attempts: _Attempts) -> str:
         """Open a channel to the address; return why that failed, or ""."""
         try:
-            ips = resolve(address, course.patience_s())
-            check_accepts(ips, split_address(address)[1], min(CONNECT_TIMEOUT_S, course.patience_s()))
+            ips = resolve(address, attempts.patience_s())
+            check_accepts(ips, split_address(address)[1], min(CONNECT_TIMEOUT_S, attempts.patience_s()))
         except TimeoutError:
             return "no answer"
         except OSError as error:
             return (os.strerror(error.errno) if error.errno else str(error)).lower()
         stubs = Stubs(address, ips, self._credentials)
         # A server that accepts but stays silent must not use up the time of the others.
-        if course.to_ask and stubs.is_silent(course.patience_s()):
+        if attempts.to_ask and stubs.is_silent(attempts.patience_s()):
             stubs.channel.close()
             return "no answer"
         self._stubs[address] = stubs
         return ""
 
 
-class _Course:
-    """The course of one question: which servers are still to be asked, and what was learnt on the way."""
+class _Attempts:
+    """The state of one request: the servers still to try, and the failures so far."""
 
     def __init__(self, servers: tuple[str, ...], first: str, timeout_ms: int, *, writes: bool) -> None:
         self.servers = servers
@@ -253,10 +253,10 @@ class _Course:
 
     def next_address(self) -> str | None:
         if not self.to_ask and not self.ended and self.last is not None and self.last.name == "NOT_LEADER":
-            # An election is under way, or its end has not reached everyone: ask round again while there is time.
+            # An election is in progress, or not all nodes know its result: try them again while there is time.
             threading.Event().wait(min(ELECTION_PAUSE_S, self.left_s()))
             self.to_ask = [server for server in self.servers if server not in self.silent]
-        # A refusal is certain; an attempt without time for its answer would leave in doubt whether it was done.
+        # A rejection is definite; an attempt with no time for its answer would make the outcome unknown.
         least_s = 0.0 if self.last is None else min(ANSWER_S, self.timeout_ms / 4000)
         return self.to_ask.pop(0) if self.to_ask and not self.ended and self.left_s() > least_s else None
 
@@ -273,9 +273,9 @@ class _Course:
 
     def _worth_asking_another(self, failure: Failure) -> bool:
         if failure.name == "BODY_DAMAGED":
-            # Others have copies of their own.
+            # Other nodes have their own replicas.
             return True
-        # Too much at once is no better elsewhere, and a full disk is for a person to see.
+        # Overload is no better on another node, and an operator should see a full disk.
         is_elsewhere_too = failure.name in {"OVERLOADED", "DISK_FULL", "TOO_MANY_STREAMS"}
         return failure.exit is Exit.UNAVAILABLE and failure.retryable and not is_elsewhere_too
 
@@ -285,14 +285,14 @@ class _Course:
             self.to_ask = [leader_address, *(server for server in self.to_ask if server != leader_address)]
 
     def failure(self) -> Failure:
-        """What to say when nobody answered."""
+        """Return the failure to report when no attempt succeeded."""
         if self.last is None:
-            return self._nobody()
+            return self._unreachable_failure()
         if self.maybe_done and self.last.definite:
-            # An earlier attempt on the way may have worked, whatever the last one said.
+            # An earlier attempt may have worked, whatever the last one said.
             self.last.definite = False
         if self.last.name == "NOT_LEADER" and not self.last.leader_address:
-            # Nobody to send it to: what a refusal advises is for those who ask one server once.
+            # The error's own hint is for clients that ask a single server once.
             waited = f"for {self.timeout_ms / 1000:g} s none of the servers knew who does"
             self.last.message = f"No node leads: {waited}. The last one said: {self.last.message}"
             self.last.hint = "A majority of the nodes must run and reach each other: tallymq cluster health says."
@@ -301,7 +301,7 @@ class _Course:
             self.last.hint = ADVERTISE_HINT
         return self.last
 
-    def _nobody(self) -> Failure:
+    def _unreachable_failure(self) -> Failure:
         asked = ", ".join(f"{address} ({reason})" for address, reason in self.silent.items())
         return Failure(
             exit=Exit.UNAVAILABLE,

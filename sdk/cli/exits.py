@@ -1,4 +1,4 @@
-"""The one table of exit codes, and how a gRPC status becomes one of them."""
+"""The exit codes, and their mapping from gRPC statuses."""
 
 from __future__ import annotations
 
@@ -6,21 +6,21 @@ from enum import IntEnum
 
 
 class Exit(IntEnum):
-    """What the program's exit code says. Stable: scripts branch on it."""
+    """Exit codes. They are stable, because scripts branch on them."""
 
     OK = 0
     FAILURE = 1
-    """Something went wrong that none of the others says."""
+    """Any other failure."""
     USAGE = 2
-    """The command line itself is wrong; nobody was asked."""
+    """The command line is wrong; no server was asked."""
     NOT_FOUND = 3
     REFUSED = 4
-    """The service, or this program, understood and said no."""
+    """The service or this program rejected the request."""
     UNAVAILABLE = 5
-    """Nobody answered in time, or nobody can just now. Trying again may help."""
+    """No server answered in time, or none can serve the request now. A retry may help."""
     NOT_ALLOWED = 6
     PARTLY_DONE = 7
-    """Of several things asked for, some were done and some were not."""
+    """Some of several targets succeeded and some failed."""
     INTERRUPTED = 130
 
 
@@ -30,7 +30,7 @@ MEANINGS: dict[Exit, str] = {
     Exit.USAGE: "usage: the command line is wrong",
     Exit.NOT_FOUND: "not found",
     Exit.REFUSED: "refused",
-    Exit.UNAVAILABLE: "unavailable: nobody answered in time",
+    Exit.UNAVAILABLE: "unavailable: no server answered in time",
     Exit.NOT_ALLOWED: "not allowed",
     Exit.PARTLY_DONE: "partly done",
     Exit.INTERRUPTED: "interrupted",

@@ -14,8 +14,8 @@ _BY_CODE = BY_CODE | {refusal.code: refusal for refusal in CLIENT}
 _BY_NAME = CLIENT_BY_NAME | BY_NAME
 
 
-def refusal_item(refusal: Refusal) -> Item:
-    """Return a row of the table of refusals as `-o json` prints it."""
+def error_item(refusal: Refusal) -> Item:
+    """Return a row of the error table as `-o json` prints it."""
     return {
         "code": refusal.code,
         "name": refusal.name,
@@ -56,7 +56,7 @@ SHOW_COLUMNS = (
 def explain(run: Run, code: str | None) -> None:
     """Explain CODE (or its name): what happened and what to do. Without CODE, list them all. Asks no server."""
     if code is None:
-        run.printer.list([refusal_item(refusal) for refusal in REFUSALS + CLIENT], LIST_COLUMNS, "")
+        run.printer.list([error_item(refusal) for refusal in REFUSALS + CLIENT], LIST_COLUMNS, "")
         return
     wanted = code.strip().upper()
     found = _BY_CODE.get(wanted) or _BY_CODE.get(f"TMQ-{wanted}") or _BY_NAME.get(wanted)
@@ -66,4 +66,4 @@ def explain(run: Run, code: str | None) -> None:
             f"There is no code {code}.",
             hint="`tallymq explain` lists all codes; another version of the server may know more.",
         )
-    run.printer.one(refusal_item(found), SHOW_COLUMNS)
+    run.printer.one(error_item(found), SHOW_COLUMNS)

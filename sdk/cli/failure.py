@@ -1,4 +1,4 @@
-"""What went wrong, in the one shape that is printed and that decides the exit code."""
+"""The CLI's one error type, which decides what is printed and the exit code."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ DOMAIN = "tallymq"
 
 @dataclass
 class Failure(Exception):
-    """Something a person has to be told.
+    """An error to report.
 
-    `definite` is True where it certainly did not happen, False where it may have happened, and None where the question
-    makes no sense (nothing was to be changed). `leader_address` is host:port, or "" where it is unknown.
+    `definite` is True if the change certainly did not happen, False if it may have, and None for a read.
+    `leader_address` is host:port, or empty if unknown.
     """
 
     exit: Exit
@@ -50,11 +50,11 @@ class Failure(Exception):
 
 
 class PartlyDone(Failure):
-    """Some of what was asked for was done; each failure has been printed already."""
+    """Some targets succeeded; each failure has already been printed."""
 
 
 def refused_here(name: str, message: str = "", *, writes: bool = True) -> Failure:
-    """Return the failure for a refusal of the table that this program finds. `writes`: something was to be changed."""
+    """Return the failure for an error of the table that the CLI detects itself. `writes`: a change was requested."""
     refusal = BY_NAME[name]
     return Failure(
         exit=exit_of_status(refusal.status),
@@ -68,7 +68,7 @@ def refused_here(name: str, message: str = "", *, writes: bool = True) -> Failur
 
 
 def failure_of_call(error: grpc.RpcError, *, address: str, writes: bool) -> Failure:
-    """Return what a failed call means. `writes`: the call was to change something."""
+    """Return the failure for a failed call. `writes`: the call requested a change."""
     status = error.code().name if hasattr(error, "code") else "UNKNOWN"
     details = (error.details() if hasattr(error, "details") else "") or ""
     info = error_info(error)
@@ -89,7 +89,7 @@ def failure_of_call(error: grpc.RpcError, *, address: str, writes: bool) -> Fail
 
 
 def error_info(error: grpc.RpcError) -> ErrorInfo | None:
-    """Return the service's own account of the error, or None where it comes from elsewhere (a proxy, gRPC itself)."""
+    """Return the service's error details, or None if the error comes from a proxy or from gRPC itself."""
     trailers = (error.trailing_metadata() if hasattr(error, "trailing_metadata") else None) or ()
     encoded = [item.value for item in trailers if item.key == STATUS_DETAILS]
     try:
@@ -114,9 +114,9 @@ _SENTENCES = {
     "PERMISSION_DENIED": ("{address} does not allow this.", "Use a client certificate that may do it."),
     "RESOURCE_EXHAUSTED": ("The answer is larger than allowed.", "Ask for less at once."),
 }
-# The statuses with which gRPC itself turns a call away before a handler runs.
+# Statuses with which gRPC rejects a call before a handler runs.
 _NEVER_RAN = frozenset({"UNIMPLEMENTED", "UNAUTHENTICATED", "PERMISSION_DENIED"})
-# How gRPC's details begin where there was no connection to send the call on.
+# The start of gRPC's details when the call was never sent.
 _NEVER_SENT = "failed to connect to all addresses"
 
 

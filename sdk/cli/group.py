@@ -30,7 +30,7 @@ def settings_item(settings: admin.GroupSettings) -> Item:
 
 
 def group_queue_item(place: admin.GroupQueue) -> Item:
-    """Return where a group stands on a queue as `-o json` prints it."""
+    """Return a group's position on a queue as `-o json` prints it."""
     return {
         "topic": place.topic,
         "queue": place.queue,
@@ -68,7 +68,7 @@ TOPIC_SETTINGS_COLUMNS = (Column("SETTINGS FOR", "topic"), *GROUP_COLUMNS[1:])
 GROUP_QUEUE_COLUMNS = (
     Column("TOPIC", "topic"),
     Column("QUEUE", "queue", right=True),
-    Column("DONE BELOW", "floor_offset", right=True),
+    Column("ACKED BELOW", "floor_offset", right=True),
     Column("NEXT", "next_offset", right=True),
     Column("END", "end_offset", right=True),
     Column("LAG", "lag", right=True),
@@ -94,9 +94,9 @@ DELETED_COLUMNS = (
 )
 
 COUNT_ONLY = 1
-"""No dead letter is as old: none is deleted, and the answer says how many there are."""
+"""A cutoff time before every dead letter: nothing is deleted, and the reply has the count."""
 
-group = Group("group", help="Consumer groups: who reads what, and how far they are.")
+group = Group("group", help="Consumer groups: their settings, positions and dead letters.")
 
 
 @group.command("list", examples=("tallymq group list",))
@@ -115,7 +115,7 @@ def list_(run: Run) -> None:
 @click.argument("name", type=valid_text)
 @pass_run
 def show(run: Run, name: str) -> None:
-    """Show the group NAME, its settings and where it stands on each queue."""
+    """Show the group NAME, its settings and its position on each queue."""
     request = admin.GetGroupRequest(name=name)
     reply = run.read(lambda stubs: stubs.admin.GetGroup, request)
     run.say_missing(reply.missing_shards)
@@ -143,10 +143,10 @@ def show(run: Run, name: str) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @pass_run
 def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
-    """Delete groups: where they stand, and their dead letters.
+    """Delete groups, with their positions and dead letters.
 
-    What a group has not read is kept for it, however long nobody comes. Deleted, it holds nothing any more. Refused
-    while it has consumers; one that comes later makes a new group of the name.
+    Messages are kept for a group until it reads them or is deleted. A group with connected consumers cannot be deleted;
+    a consumer that connects later creates a new group of that name.
     """
     confirm(f"Delete {', '.join(names)}, where it stands and its dead letters, for ever?", yes=yes)
     delete_each(
@@ -160,14 +160,14 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
 @click.argument("name", type=valid_text)
 @click.argument("topic", type=valid_text)
 @click.option("--limit", type=click.IntRange(1, 1000), help="How many to list at most.  [default: 100]")
-@click.option("--delete", "deletes", is_flag=True, help="Delete all there are, instead.")
+@click.option("--delete", "deletes", is_flag=True, help="Delete them all instead of listing them.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @pass_run
 def dead_letters(run: Run, name: str, topic: str, limit: int | None, deletes: bool, yes: bool) -> None:
-    """List messages of TOPIC that the group NAME gave up.
+    """List the dead letters of the group NAME on TOPIC.
 
-    They go by themselves once they are old enough: after 14 days, unless the nodes' settings say otherwise. Until then
-    they keep room on the nodes' disks; `--delete` is for those that were dealt with.
+    They expire after 14 days, unless the nodes are configured otherwise, and use disk space until then. `--delete`
+    removes them sooner.
     """
     if deletes and limit is not None:
         raise click.UsageError("--delete deletes all dead letters: --limit has no say in it.")
@@ -181,15 +181,15 @@ def dead_letters(run: Run, name: str, topic: str, limit: int | None, deletes: bo
 
 
 def delete_dead_letters(run: Run, name: str, topic: str, *, yes: bool) -> bool:
-    """Delete what a group has given up on a topic until now, and print how much; False: there is nothing to delete.
+    """Delete a group's current dead letters on a topic and print the counts. Return False if there are none.
 
-    Raises Failure, which says whether some of it was done.
+    Raises Failure, which says whether some were deleted.
     """
     reply = run.read(lambda stubs: stubs.admin.GetGroup, admin.GetGroupRequest(name=name))
     counted: dict[int, admin.DeleteDeadLettersReply] = {}
     for queue in sorted(place.queue for place in reply.group.queues if place.topic == topic):
-        # What that node's copies show may be hours old. Who leads a queue's shard counts, and says up to when: whatever
-        # is given up while somebody reads this has a later time, and nobody has seen it.
+        # That node's replicas may be stale, so each shard's leader counts and gives the cutoff time. Dead letters that
+        # arrive during the confirmation are later than that, and stay.
         request = admin.DeleteDeadLettersRequest(group=name, topic=topic, queue=queue, until_time_ms=COUNT_ONLY)
         found = run.read(lambda stubs: stubs.admin.DeleteDeadLetters, request)
         if found.left:
@@ -221,7 +221,7 @@ def delete_dead_letters(run: Run, name: str, topic: str, *, yes: bool) -> bool:
 
 
 def delete_from_queue(run: Run, request: admin.DeleteDeadLettersRequest) -> Iterator[Item]:
-    """Delete what may go on one queue, a little at a time; yield how much went so far. Raises Failure."""
+    """Delete the dead letters of one queue in chunks, yielding the running count. Raises Failure."""
     deleted, more = 0, True
     while more:
         reply = run.write(lambda stubs: stubs.admin.DeleteDeadLetters, request)

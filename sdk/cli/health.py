@@ -1,6 +1,6 @@
-"""May one sleep? What is looked at in a survey of the cluster, and what is found: pure, so that it can be tested whole.
+"""The health checks over a survey of the cluster. Pure, so that they can be tested without one.
 
-A *problem* costs sleep: something is lost for someone, or one more failure away from being so. A *notice* can wait.
+A *problem* is an outage, or one failure away from an outage. A *notice* can wait.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from tallymq.cli.values import duration_text, size_text, time_text
 
 PROBLEM, NOTICE = "problem", "notice"
 BEHIND_ENTRIES_MAX = 1_000
-"""Entries a copy may lack: under load some are always on their way."""
+"""How far a replica may lag; under load some entries are always in flight."""
 IN_DOUBT_MS_MAX = 10 * 60_000
 GROUP_BEHIND_MS_MAX = 15 * 60_000
-"""As the alert TallyMQGroupBehind has it."""
+"""The same threshold as the alert TallyMQGroupBehind."""
 CLOCKS_APART_MS_MAX = 1_000
 CERTIFICATE_MS_MIN = 14 * 86_400_000
-ROOM_FACTOR = 2
-"""The disk is nearly full below this many times the room below which writes are refused."""
+FREE_SPACE_FACTOR = 2
+"""A disk is nearly full below this multiple of the free space at which writes are rejected."""
 CHECKS = (
     "nodes", "leaders", "copies", "quorum", "zones", "disks", "transactions", "dead_letters", "groups", "clocks",
     "certificates",
@@ -30,7 +30,7 @@ CHECKS = (
 
 @dataclass(frozen=True)
 class Finding:
-    """One thing that is not as it should be: what is wrong, and what to do."""
+    """One problem or notice: what is wrong, and what to do."""
 
     check: str
     severity: str
@@ -41,9 +41,9 @@ class Finding:
 
 @dataclass(frozen=True)
 class ZoneLoss:
-    """What goes with one zone, as with one machine that runs several nodes.
+    """What the loss of one zone would take.
 
-    `whole_shards`: all of their voters are there; `stopped_shards`: without it they have no majority, these included.
+    `whole_shards` have all their voters there; `stopped_shards`, which include those, would lose their quorum.
     """
 
     zone: str
@@ -54,7 +54,7 @@ class ZoneLoss:
 
 @dataclass
 class Health:
-    """What was found. `spare_nodes`: how many more nodes may be lost before a shard (of `tightest_shards`) stops."""
+    """The result. `spare_nodes` is how many more nodes may fail before one of `tightest_shards` stops."""
 
     findings: list[Finding] = field(default_factory=list)
     spare_nodes: int = 0
@@ -71,17 +71,17 @@ class Health:
 
 
 def examine(whole: Survey, dead_letters: Mapping[str, int] | None, now_ms: int) -> Health:
-    """Look at everything. `dead_letters`: by group, None where they could not be counted; `now_ms`: Unix time."""
+    """Run all checks. `dead_letters` are counts by group, or None if unknown; `now_ms` is Unix time."""
     health = Health()
     spare = {number: _spare(number, whole) for number in whole.shard_numbers}
-    # Where nobody leads there is nothing to spare, however many copies are well: they may not hear each other.
+    # A shard without a leader has nothing to spare: its healthy replicas may not reach each other.
     to_lose = {number: left if whole.leader(number) else min(left, 0) for number, left in spare.items()}
     least = min(to_lose.values(), default=0)
     health.spare_nodes = max(0, least)
     health.tightest_shards = [number for number, left in to_lose.items() if left == least]
     health.findings.extend(_nodes(whole))
     health.findings.extend(_leaders(whole))
-    health.findings.extend(_copies(whole))
+    health.findings.extend(_replicas(whole))
     health.findings.extend(_quorum(whole, spare))
     health.zones = _zones(whole)
     health.findings.extend(_together(health.zones))
@@ -140,7 +140,7 @@ def _leaders(whole: Survey) -> Iterator[Finding]:
         elif any(copy.status.leader != leader[0].node for _, copy in whole.copies(number)):
             differing.append(number)
     if missing:
-        message = f"Nobody leads {_numbers(missing)}: nothing can be written there."
+        message = f"No leader for {_numbers(missing)}: nothing can be written there."
         action = "Bring back the nodes that do not answer; an election takes about two seconds, then ask again."
         yield Finding("leaders", PROBLEM, _numbers(missing), message, action)
     if differing:
@@ -149,7 +149,7 @@ def _leaders(whole: Survey) -> Iterator[Finding]:
         yield Finding("leaders", PROBLEM, _numbers(differing), message, action)
 
 
-def _copies(whole: Survey) -> Iterator[Finding]:
+def _replicas(whole: Survey) -> Iterator[Finding]:
     sick: dict[tuple[str, str], list[int]] = defaultdict(list)
     late: dict[str, list[int]] = defaultdict(list)
     most: dict[str, int] = defaultdict(int)
@@ -162,7 +162,7 @@ def _copies(whole: Survey) -> Iterator[Finding]:
                 most[answer.node] = max(most[answer.node], entries)
     for (node, why), numbers in sick.items():
         message = f"{node} does not serve {_numbers(numbers)}: {why}"
-        yield Finding("copies", PROBLEM, node, message, f"See the log of {node}; the other copies go on meanwhile.")
+        yield Finding("copies", PROBLEM, node, message, f"See the log of {node}; the other replicas keep serving.")
     for node, numbers in late.items():
         message = f"{node} is behind in {_numbers(numbers)}, by up to {most[node]:,} entries."
         action = "Wait while it catches up; if the number does not fall, look at its disk and its network."
@@ -170,7 +170,7 @@ def _copies(whole: Survey) -> Iterator[Finding]:
 
 
 def _behind(number: int, answer: Answer, whole: Survey) -> int:
-    """Return how many entries a node's copy lacks, in its log or in its applied state."""
+    """Return how many entries a node's replica lacks, in its log or in its applied state."""
     copy = answer.shard(number)
     if copy is None:
         return 0
@@ -181,9 +181,9 @@ def _behind(number: int, answer: Answer, whole: Survey) -> int:
 
 
 def _spare(number: int, whole: Survey) -> int:
-    """Return how many more voters a shard may lose; below 0 it has lost too many.
+    """Return how many more voters a shard may lose; negative if it has lost too many.
 
-    One that stores nothing new now, or that its leader does not reach, makes no majority with those that are left.
+    A voter that rejects writes, lags, or is cut off from the leader does not count.
     """
     voters = _voters(number, whole)
     leader = whole.leader(number)
@@ -205,7 +205,7 @@ def _voters(number: int, whole: Survey) -> set[str]:
 
 
 def _zones(whole: Survey) -> list[ZoneLoss]:
-    """Return what the loss of each zone would take, by who votes where; nodes of which no zone is said are left out."""
+    """Return what the loss of each zone would take. Nodes without a zone are left out."""
     voters_of = {number: _voters(number, whole) for number in whole.shard_numbers}
     nodes_of: dict[str, list[str]] = defaultdict(list)
     for node in sorted(set().union(*voters_of.values())):
@@ -221,11 +221,11 @@ def _zones(whole: Survey) -> list[ZoneLoss]:
 
 
 def _together(zones: Sequence[ZoneLoss]) -> Iterator[Finding]:
-    """Say what one machine's loss takes. Of a zone with a single node that is `quorum`'s to say."""
+    """Report zones whose loss would stop shards. The quorum check covers zones with a single node."""
     action = "To outlive that, add nodes elsewhere: `tallymq node add NAME --zone ZONE`."
     for place in zones:
         partly = [number for number in place.stopped_shards if number not in place.whole_shards]
-        for numbers, share in ((place.whole_shards, "All copies"), (partly, "Too many copies")):
+        for numbers, share in ((place.whole_shards, "All replicas"), (partly, "Too many replicas")):
             if numbers and len(place.nodes) > 1:
                 message = (
                     f"{share} of {_numbers(numbers)} are on one machine, or in one zone: {place.zone}. "
@@ -258,22 +258,22 @@ def _disks(whole: Survey) -> Iterator[Finding]:
         report, node = answer.report, answer.node
         if report.refusal:
             message = f"{node} refuses writes: {report.refusal.rstrip('.')}."
-            if awaited := _new_copies(node, whole):
-                message += f" New copies of {_numbers(awaited)} wait for room there."
-            yield Finding("disks", PROBLEM, node, message, "Free room on its disk; it takes writes again by itself.")
-        elif 0 < report.free_bytes < ROOM_FACTOR * report.free_bytes_min:
+            if awaited := _new_replicas(node, whole):
+                message += f" New replicas of {_numbers(awaited)} wait for disk space there."
+            yield Finding("disks", PROBLEM, node, message, "Free disk space; it then accepts writes again by itself.")
+        elif 0 < report.free_bytes < FREE_SPACE_FACTOR * report.free_bytes_min:
             message = (
                 f"The disk of {node} is nearly full: {size_text(report.free_bytes)} free, "
                 f"writes are refused below {size_text(report.free_bytes_min)}."
             )
-            yield Finding("disks", PROBLEM, node, message, "Free room, or give it a larger disk.")
-        elif report.refuses_copies and (awaited := _new_copies(node, whole)):
-            message = f"New copies of {_numbers(awaited)} wait for room on {node}."
-            yield Finding("disks", NOTICE, node, message, "Free room, or give it a larger disk.")
+            yield Finding("disks", PROBLEM, node, message, "Free disk space, or give it a larger disk.")
+        elif report.refuses_copies and (awaited := _new_replicas(node, whole)):
+            message = f"New replicas of {_numbers(awaited)} wait for disk space on {node}."
+            yield Finding("disks", NOTICE, node, message, "Free disk space, or give it a larger disk.")
 
 
-def _new_copies(node: str, whole: Survey) -> list[int]:
-    """Return of which shards a node is to have copies of which it has nothing yet."""
+def _new_replicas(node: str, whole: Survey) -> list[int]:
+    """Return the shards for which a node is a learner that has received nothing yet."""
     leaders = {number: leader[1] for number in whole.shard_numbers if (leader := whole.leader(number))}
     return [
         number
@@ -283,7 +283,7 @@ def _new_copies(node: str, whole: Survey) -> list[int]:
 
 
 def _transactions(whole: Survey, health: Health) -> Iterator[Finding]:
-    """Count what is in doubt by the leaders, or where there is none by the copy that got furthest."""
+    """Count transactions in doubt from each leader or, without one, from the most advanced replica."""
     for number in whole.shard_numbers:
         leader = whole.leader(number)
         copies = [copy for _, copy in whole.copies(number)]
@@ -312,7 +312,7 @@ def _dead_letters(by_group: Mapping[str, int] | None, whole: Survey) -> Iterator
         )
         yield Finding("dead_letters", NOTICE, "groups", message, action)
         return
-    # None goes unless all members of its shard are known to know how.
+    # Dead letters expire only once all members of their shard are known to support that.
     away = ", ".join(answer.node for answer in whole.answers if answer.silent)
     kept = f" Until {away} answers or was removed they may stay, however old they are." if away else ""
     for group, count in sorted(by_group.items()):
@@ -323,20 +323,17 @@ def _dead_letters(by_group: Mapping[str, int] | None, whole: Survey) -> Iterator
 
 
 def _groups(whole: Survey) -> Iterator[Finding]:
-    """Say all in one: groups that nobody uses any more are behind for ever."""
+    """Report lagging groups in one finding: abandoned groups lag for ever."""
     leader = whole.leader(0)
     lags = [lag for lag in leader[0].report.group_lags if lag.age_ms > GROUP_BEHIND_MS_MAX] if leader else []
     if lags:
         first = lags[0]
         others = f" Others that are behind: {len(lags) - 1:,}." if len(lags) > 1 else ""
         message = (
-            f"Group {first.group} has not done with {first.messages:,} messages of {first.topic}, "
+            f"Group {first.group} has not finished {first.messages:,} messages of {first.topic}, "
             f"the oldest for {duration_text(first.age_ms)}.{others}"
         )
-        action = (
-            f"Its consumers are away, stuck or too few: `tallymq group show {first.group}`. "
-            "Delete groups that nobody uses."
-        )
+        action = f"Its consumers are away, stuck or too few: `tallymq group show {first.group}`. Delete unused groups."
         yield Finding("groups", NOTICE, first.group, message, action)
 
 

@@ -1,9 +1,8 @@
-"""Ctrl-C before a command runs, and after: the program says that it was interrupted, or what it said stands.
+"""Ctrl-C handling before and after a command runs.
 
-Before: nothing was begun that needs an end. Importing what the program needs takes most of its start. An interrupt
-raised there as an exception would come out of whichever library is being imported, as a traceback, or be swallowed by
-one that tries to import what it can do without. This file imports nothing but what Python has loaded by then, for what
-it takes cannot be interrupted well itself.
+Startup is mostly imports, and a KeyboardInterrupt there would surface as a library's traceback or be swallowed by an
+optional import. Nothing needs cleanup yet, so the process just exits. This module imports only what Python has already
+loaded, because its own import cannot be protected.
 """
 
 from __future__ import annotations
@@ -21,25 +20,25 @@ if TYPE_CHECKING:
 
 
 def taken() -> None:
-    """End the process at once on Ctrl-C, from now on; not where whoever started it wants it ignored (`nohup`, `&`)."""
+    """Exit at once on Ctrl-C from now on, unless the parent process has it ignored (`nohup`, `&`)."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         _set(_leave)
 
 
 def given_back() -> None:
-    """Let Ctrl-C be `KeyboardInterrupt` again. May be called twice."""
+    """Restore `KeyboardInterrupt`. Idempotent."""
     if signal.getsignal(signal.SIGINT) is _leave:
         _set(signal.default_int_handler)
 
 
 def ignored_at_the_end() -> None:
-    """When Python takes itself down, let Ctrl-C no longer turn what was done, and said, into death by a signal."""
+    """Ignore Ctrl-C during interpreter shutdown, so that it cannot replace the command's exit code."""
     atexit.unregister(_ignore)
     atexit.register(_ignore)
 
 
 def terminated_as_interrupted() -> Callable[[], object]:
-    """Let the first SIGTERM be `KeyboardInterrupt`, for a command that has to clean up; return what undoes that."""
+    """Turn the first SIGTERM into `KeyboardInterrupt`, for a command that must clean up. Return the undo function."""
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         return lambda: None
     _set(_interrupt, signal.SIGTERM)
@@ -47,7 +46,7 @@ def terminated_as_interrupted() -> Callable[[], object]:
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> None:
-    # `timeout` sends it twice, to the process and to its group: the second must not break off the cleaning up.
+    # `timeout` signals the process and then its group; the second signal must not abort the cleanup.
     signal.signal(signal.SIGTERM, lambda _number, _frame: None)
     raise KeyboardInterrupt
 
@@ -60,7 +59,7 @@ def _set(handler: signal._HANDLER, number: int = signal.SIGINT) -> None:
     try:
         signal.signal(number, handler)
     except ValueError:
-        # Only a program's first thread is ever interrupted; whoever calls from another one has its own ways.
+        # Only the main thread receives signals.
         return
 
 

@@ -26,9 +26,9 @@ from tallymq.proto import messaging_pb2 as messaging
 
 BATCH_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
 STORED_ONCE_MS = 55_000
-"""Within so long a message that is sent again is stored once: the service knows a frame without a deadline for 60 s."""
+"""A retry within this time is stored once: the service de-duplicates a frame without a deadline for 60 s."""
 ROUTE_TRIES = 3
-"""How often the queue is chosen anew where the topic's queue count changes meanwhile."""
+"""Attempts to choose a queue if the topic's queue count changes meanwhile."""
 
 PUBLISHED_COLUMNS = (
     Column("MESSAGE", "message_id"),
@@ -172,13 +172,13 @@ def _queue_count(run: Run, topic: str) -> int:
 @click.option("--raw", is_flag=True, help="Write the body only, byte for byte as it was published.")
 @pass_run
 def get(run: Run, message_id: bytes, raw: bool) -> None:
-    """Look the message ID up, whatever its state. The content is shown only once it is visible to consumers."""
+    """Show the message ID in any state. Its content is shown only once it is visible to consumers."""
     request = admin.GetMessageRequest(message_id=message_id)
     reply = run.read(lambda stubs: stubs.admin.GetMessage, request)
     item = _message_item(message_id, reply)
     if raw:
         if not reply.HasField("record"):
-            raise Failure(Exit.REFUSED, f"The message is {item['state']}; its body is shown to nobody.")
+            raise Failure(Exit.REFUSED, f"The message is {item['state']}; its body is not shown.")
         try:
             run.printer.raw(plain_body(reply.record))
         except DecodeError as error:

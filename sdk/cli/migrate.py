@@ -31,11 +31,10 @@ from tallymq.exceptions import ConfigurationError
 )
 @pass_run
 def migrate(run: Run, dialect: str, alembic: bool, after: str, rev_id: str) -> None:
-    """Print the SQL that makes TallyMQ's tables in a database of yours.
+    """Print the SQL that creates TallyMQ's tables in your database.
 
-    The tables hold the marker of each transaction, the inbox of each consumer, and messages that wait while the
-    service is away. Nothing is connected to: look at the statements and run them with your own tools. They can be run
-    again.
+    The tables hold transaction markers, the consumers' inbox, and messages that wait while the service is unreachable.
+    The command connects to nothing: review the statements and run them with your own tools. They are idempotent.
     """
     if (after or rev_id != REVISION) and not alembic:
         raise click.UsageError("--after and --rev-id are for --alembic.")

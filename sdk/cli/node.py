@@ -1,4 +1,4 @@
-"""`tallymq node`: list, show. What changes nodes is in `node_changes.py`."""
+"""`tallymq node`: list, show. The commands that change nodes are in `node_changes.py`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ STAGES = {
 
 
 def node_item(answer: Answer, whole: Survey) -> Item:
-    """Return a node as `-o json` prints it; what only the node itself can say is null where it does not answer."""
+    """Return a node as `-o json` prints it. Fields that only the node itself knows are null if it does not answer."""
     status, report, speaks = whole.addresses.get(answer.node), answer.report, not answer.silent
     others = [other for other in whole.speaking if other.node != answer.node]
     return {
@@ -94,13 +94,13 @@ SHOW_COLUMNS = (
     Column("CERTIFICATES", "certificates", _show_certificates),
 )
 
-node = Group("node", help="Nodes, each asked for itself: those of --server, and those that they name.")
+node = Group("node", help="Nodes: list, inspect, add, remove and replace them.")
 
 
 @node.command("list", examples=("tallymq node list", "tallymq --server a:7070,b:7070 node list -o json"))
 @pass_run
 def list_(run: Run) -> None:
-    """List all nodes, those that do not answer among them."""
+    """List all nodes, including those that do not answer."""
     whole = survey(run)
     run.printer.list([node_item(answer, whole) for answer in whole.answers], LIST_COLUMNS, "")
     for answer in whole.answers:
@@ -112,6 +112,6 @@ def list_(run: Run) -> None:
 @click.argument("name", type=valid_text)
 @pass_run
 def show(run: Run, name: str) -> None:
-    """Show the node NAME: room on its disk, its clock, its certificates, who sees it."""
+    """Show the node NAME: its disk space, clock, certificates and connections."""
     whole, answer = one_node(run, name)
     run.printer.one(node_item(answer, whole), SHOW_COLUMNS if not answer.silent else SHOW_COLUMNS[:8])

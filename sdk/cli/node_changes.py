@@ -21,9 +21,9 @@ from tallymq.proto import admin_pb2 as admin
 
 LIFETIME_MS_MIN, LIFETIME_MS_MAX = 1_000, 604_800_000
 JOIN_ADDRESSES_MAX = VOTERS_MAX
-"""How many nodes the command for a new machine names: as many as a shard has voters."""
+"""Addresses in the join command: as many as a shard has voters."""
 PLACE = "ADDRESS"
-"""In the command for a new machine, which alone knows where it is reached."""
+"""Stands for the new machine's own address in the join command."""
 
 Function = TypeVar("Function", bound=Callable[..., object])
 Request = TypeVar("Request", admin.AddNodeRequest, admin.ReplaceNodeRequest)
@@ -31,7 +31,7 @@ Reply = TypeVar("Reply", admin.AddNodeReply, admin.ReplaceNodeReply)
 
 
 def token_lifetime(text: str) -> int:
-    """Return the milliseconds for which a token is good, 1 s to 7 days. Raises BadParameter."""
+    """Parse a token lifetime of 1 s to 7 days into milliseconds. Raises BadParameter."""
     lifetime_ms = duration(text)
     if not LIFETIME_MS_MIN <= lifetime_ms <= LIFETIME_MS_MAX:
         raise click.BadParameter(f"{text!r} is not between 1s and 7d.")
@@ -39,7 +39,7 @@ def token_lifetime(text: str) -> int:
 
 
 def change_options(function: Function) -> Function:
-    """Add what every change of the nodes has."""
+    """Add the options that all membership changes take."""
     for option in (
         click.option("--wait/--no-wait", "waits", default=True, help="Wait for the end.  [default: wait]"),
         click.option("--yes", is_flag=True, help="Do not ask."),
@@ -50,7 +50,7 @@ def change_options(function: Function) -> Function:
 
 
 def token_options(function: Function) -> Function:
-    """Add what every change has by which a new machine joins."""
+    """Add the options of the changes that admit a new machine."""
     for option in (
         click.option(
             "--token-lifetime",
@@ -58,9 +58,9 @@ def token_options(function: Function) -> Function:
             default="1h",
             show_default=True,
             metavar="DURATION",
-            help="How long the token is good, 1s to 7d.",
+            help="How long the token is valid, 1s to 7d.",
         ),
-        click.option("--zone", type=valid_text, default="", metavar="ZONE", help="What may fail as a whole: a room."),
+        click.option("--zone", type=valid_text, default="", metavar="ZONE", help="The node's failure domain."),
     ):
         function = option(function)
     return function
@@ -78,9 +78,9 @@ def token_options(function: Function) -> Function:
 @change_options
 @pass_run
 def add(run: Run, name: str, zone: str, token_lifetime: int, dry_run: bool, yes: bool, waits: bool) -> None:
-    """Let a new machine join as the node NAME, and give it its copies of the shards.
+    """Add a new machine as the node NAME, and give it its replicas.
 
-    Prints the one command to run on the new machine. Its token is good once, for a time, and is shown this once.
+    Prints the command to run on the new machine, and a single-use token that expires and is shown only once.
     """
     request = admin.AddNodeRequest(node=name, zone=zone, token_lifetime_ms=token_lifetime)
     _let_in(run, lambda stubs: stubs.admin.AddNode, request, f"Add {name}?", dry_run=dry_run, yes=yes, waits=waits)
@@ -101,9 +101,10 @@ def add(run: Run, name: str, zone: str, token_lifetime: int, dry_run: bool, yes:
 def replace(
     run: Run, old: str, new: str, zone: str, token_lifetime: int, dry_run: bool, yes: bool, waits: bool
 ) -> None:
-    """Let a new machine take the place of the node OLD, as the node NEW.
+    """Replace the node OLD with a new machine, as the node NEW.
 
-    OLD keeps its copies until NEW has joined. With the same name twice its old copies go at once: it lost its disk.
+    OLD keeps its replicas until NEW has joined. Give the same name twice for a node that lost its disk; its old
+    replicas are then removed at once.
     """
     request = admin.ReplaceNodeRequest(node=old, by=new, zone=zone, token_lifetime_ms=token_lifetime)
     question = f"Replace {old} by {new}?"
@@ -115,9 +116,9 @@ def replace(
 @change_options
 @pass_run
 def remove(run: Run, name: str, dry_run: bool, yes: bool, waits: bool) -> None:
-    """Take all copies away from the node NAME.
+    """Remove the node NAME and its replicas from the cluster.
 
-    Refused where a shard would be left without a majority, or without its last copy. Once it is done, stop the node.
+    Rejected if a shard would lose its quorum or its last replica. Stop the node afterwards.
     """
     request = admin.RemoveNodeRequest(node=name, dry_run=True)
     planned = run.read(lambda stubs: stubs.admin.RemoveNode, request)
@@ -126,7 +127,7 @@ def remove(run: Run, name: str, dry_run: bool, yes: bool, waits: bool) -> None:
         return
     whole = survey(run)
     say_plan(run, planned.steps)
-    confirm(f"Take all copies away from {name}?", yes=yes)
+    confirm(f"Remove all replicas from {name}?", yes=yes)
     request.dry_run = False
     begun = run.write(lambda stubs: stubs.admin.RemoveNode, request)
     if run.printer.for_programs:
@@ -137,9 +138,9 @@ def remove(run: Run, name: str, dry_run: bool, yes: bool, waits: bool) -> None:
 
 
 def admitting(whole: Survey) -> str:
-    """Return through which nodes a new machine can join, joined by commas. Raises Failure where there is none.
+    """Return the comma-separated addresses of nodes that can admit a new machine. Raises Failure if there is none.
 
-    Several, for the command must be good for as long as its token is, whichever of them dies meanwhile.
+    There are several so that the command still works if one of them dies.
     """
     able = [answer for answer in whole.speaking if answer.report.admits]
     if not able:
@@ -170,7 +171,7 @@ def _let_in(
     yes: bool,
     waits: bool,
 ) -> None:
-    """Show the plan, ask, begin, and say how the new machine joins."""
+    """Show the plan, ask for confirmation, start the operation, and print how the new machine joins."""
     whole = survey(run)
     join_addresses = admitting(whole)
     request.dry_run = True
@@ -187,8 +188,8 @@ def _let_in(
 
 
 def _print_joining(run: Run, begun: admin.AddNodeReply | admin.ReplaceNodeReply, addresses: str) -> None:
-    """Print how the new machine joins, before anything is waited for: its token is nowhere else."""
-    # On a command line everybody on that machine could read the token.
+    """Print the join command and token before waiting: the token is stored nowhere else."""
+    # On the command line, every user of that machine could read the token.
     command = f"tallymqd --join {addresses} --token - --listen {PLACE}:7070 --listen-peers {PLACE}:7071"
     if run.printer.for_programs:
         item = _item(begun.operation, begun.token, command)
@@ -204,7 +205,7 @@ def _print_joining(run: Run, begun: admin.AddNodeReply | admin.ReplaceNodeReply,
 
 
 def _see_to_the_end(run: Run, begun: admin.Operation, whole: Survey, *, waits: bool) -> None:
-    """Follow what has begun, if that is wanted. What programs read has been printed."""
+    """Follow the operation unless --no-wait was given. The JSON output has already been printed."""
     if not waits:
         run.printer.say(come_back(begun.operation))
         return
@@ -215,4 +216,4 @@ def _see_to_the_end(run: Run, begun: admin.Operation, whole: Survey, *, waits: b
 
 
 CHANGES: Sequence[click.Command] = (add, remove, replace)
-"""The verbs that this file gives to the noun."""
+"""The commands that this module adds to `tallymq node`."""

@@ -58,13 +58,13 @@ LIST_COLUMNS = (
 SHOW_COLUMNS = (
     *LIST_COLUMNS,
     Column("SAID", "text"),
-    Column("WANTS COPIES ON", "wants"),
-    Column("WANTS NONE ON", "unwanted"),
+    Column("ADDS REPLICAS TO", "wants"),
+    Column("REMOVES THEM FROM", "unwanted"),
     Column("WAITS FOR", "waits_for"),
     Column("TOKEN ENDS", "token_end_time"),
 )
 
-operation = Group("operation", help="Operations on nodes: the cluster carries them on by itself.")
+operation = Group("operation", help="Membership operations, which the cluster completes by itself.")
 
 
 @operation.command("list", examples=("tallymq operation list", "tallymq operation list --limit 5 -o json"))
@@ -81,7 +81,7 @@ def list_(run: Run, limit: int) -> None:
 @click.argument("number", type=NUMBER, metavar="ID")
 @pass_run
 def show(run: Run, number: int) -> None:
-    """Show the operation ID: what it wants, and how it ended."""
+    """Show the operation ID: its desired state, and how it ended."""
     request = admin.GetOperationRequest(operation=number)
     found = run.read(lambda stubs: stubs.admin.GetOperation, request).operation
     run.printer.one(operation_item(found), SHOW_COLUMNS)
@@ -91,9 +91,9 @@ def show(run: Run, number: int) -> None:
 @click.argument("number", type=NUMBER, metavar="ID")
 @pass_run
 def wait(run: Run, number: int) -> None:
-    """Wait for the end of the operation ID, telling how far it is.
+    """Wait for the operation ID to end, showing its progress.
 
-    Ends with 0 where it was done, and with 1 where it was cancelled or its token ended first.
+    Exits with 0 if it completed, and with 1 if it was cancelled or its token expired.
     """
     ended = follow(run, number)
     run.printer.one(operation_item(ended), SHOW_COLUMNS)
@@ -109,7 +109,7 @@ def wait(run: Run, number: int) -> None:
 def cancel(run: Run, number: int, dry_run: bool, yes: bool, waits: bool) -> None:
     """Undo the operation ID.
 
-    A node that has joined is taken out again, a node that was to leave stays. Its token is good for nothing any more.
+    A node that has joined is removed again, and a node that was to leave stays. The token becomes invalid.
     """
     request = admin.CancelOperationRequest(operation=number, dry_run=True)
     planned = run.read(lambda stubs: stubs.admin.CancelOperation, request)

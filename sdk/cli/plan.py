@@ -1,4 +1,4 @@
-"""Plans: what an operation will do, shown before anybody is asked whether it shall."""
+"""Plans: the steps of an operation, shown before it is confirmed."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ def step_items(steps: Sequence[admin.PlanStep]) -> list[Item]:
 
 
 def say_plan(run: Run, steps: Sequence[admin.PlanStep]) -> None:
-    """Say what would be done, beside the data: a question follows."""
+    """Print a plan on stderr, before a confirmation."""
     for line in plan_lines(steps):
         run.printer.say(line)
 
 
 def print_plan(printer: Printer, item: Item, steps: Sequence[admin.PlanStep]) -> None:
-    """Print a plan that was asked for alone: it is the data."""
+    """Print a plan on stdout, as the result of --dry-run."""
     if printer.for_programs:
         printer.one({**item, "steps": step_items(steps)}, ())
         return

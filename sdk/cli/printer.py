@@ -1,4 +1,4 @@
-"""The one printer: tables for people, JSON for programs. Data goes to stdout, talk to stderr."""
+"""Prints tables for people and JSON for programs. Data goes to stdout, everything else to stderr."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 ROWS_WITH_LINES_MAX = 1_000
-"""Rich lays a table out in milliseconds for each row: 10,000 topics took 26 s, and plain columns take less than one."""
+"""Rich takes milliseconds per row: 10,000 topics took 26 s, against under a second for plain columns."""
 
 Item = Mapping[str, object]
 """One thing to print, in the stable shape of `-o json`: snake_case names, values that JSON knows."""
@@ -56,7 +56,7 @@ class Printer:
         return self.output == "json"
 
     def list(self, items: Sequence[Item], columns: Sequence[Column], nothing: str) -> None:
-        """Print a list: as one JSON array, or as a table; `nothing` is said where it is empty."""
+        """Print a list as a JSON array or a table. `nothing` is the message for an empty table."""
         if self.for_programs:
             self._json(list(items))
         elif items:
@@ -72,7 +72,7 @@ class Printer:
             self.lines(item, columns)
 
     def entry(self, item: Item, text: str) -> None:
-        """Print one entry of an endless list at once: a JSON object on a line of its own, or the text."""
+        """Print and flush one entry of a stream: a JSON object on its own line, or the text."""
         self._write(json.dumps(item, ensure_ascii=self._ascii) if self.for_programs else text)
         self.out.flush()
 
@@ -93,7 +93,7 @@ class Printer:
             max(cell_len(cell) for cell in cells) for cells in zip((c.title for c in columns), *rows, strict=True)
         ]
         console = Console(file=self.out, highlight=False)
-        # A terminal too narrow for it wraps whole lines; folded cells could not be copied out of the table.
+        # A narrow terminal then wraps whole lines; folded cells could not be copied.
         fits = sum(widths) + 3 * len(widths) <= console.width
         if self.out.isatty() and fits and len(rows) <= ROWS_WITH_LINES_MAX:
             self._rich_table(console, rows, columns)
@@ -115,15 +115,15 @@ class Printer:
         self.out.write(content)
 
     def flush(self) -> None:
-        """Let what was printed be read at once, for something is waited for now."""
+        """Flush stdout, before waiting for something."""
         self.out.flush()
 
     def say(self, text: str) -> None:
-        """Say something that is not data."""
+        """Print a message on stderr."""
         print(text, file=self.talk, flush=True)
 
     def failure(self, failure: Failure) -> None:
-        """Say what went wrong: for people in sentences, for programs as one JSON object on a line."""
+        """Print an error on stderr, as text or as one line of JSON."""
         if self.for_programs:
             print(json.dumps({"error": failure_item(failure)}, ensure_ascii=True), file=self.talk, flush=True)
             return

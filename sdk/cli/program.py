@@ -1,4 +1,4 @@
-"""The program: the root of all commands, and the place where every failure becomes a sentence and an exit code."""
+"""The root command, and the place where every failure becomes a message and an exit code."""
 
 from __future__ import annotations
 
@@ -73,19 +73,19 @@ for verb in CHANGES:
 
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
-    """Run the program and leave with its exit code."""
+    """Run the program and exit with its code."""
     words = list(sys.argv[1:] if arguments is None else arguments)
     if instruction := os.environ.get(COMPLETE_VARIABLE):
         sys.exit(shell_complete(root, {}, PROGRAM, COMPLETE_VARIABLE, instruction))
     _make_printable()
-    # Now, when all is imported: what is registered last is called first.
+    # After all imports, because exit handlers run in reverse order of registration.
     ignored_at_the_end()
     run = Run()
     try:
         code = run_command(run, words)
         sys.stdout.flush()
     except BrokenPipeError:
-        # Whoever read our output has seen enough (`| head`). Python must not find the pipe broken again at exit.
+        # The reader has closed the pipe (`| head`). Python must not fail on it again at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = Exit.OK
     finally:
@@ -94,16 +94,16 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
 
 
 def _make_printable() -> None:
-    # A terminal that cannot show a letter of somebody's key shows its escape; that is no reason to fail.
+    # Escape characters that the terminal cannot show instead of failing.
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
 
 
 def run_command(run: Run, words: list[str]) -> Exit:
-    """Run one command line and return its exit code, having told what went wrong."""
+    """Run one command line, print any error, and return the exit code."""
     try:
-        # From here on it depends on how far the command is what an interrupt has to say.
+        # From here on, the message for Ctrl-C depends on how far the command got.
         given_back()
         with root.make_context(PROGRAM, words, obj=run) as context:
             root.invoke(context)
@@ -129,7 +129,7 @@ def run_command(run: Run, words: list[str]) -> Exit:
 
 
 def _is_for_programs(run: Run, words: list[str]) -> bool:
-    """Tell whether JSON is wanted, also of a command line that could not be understood to its end."""
+    """Return whether JSON output is wanted, even if the command line failed to parse."""
     given = run.settings.get("output") or os.environ.get("TALLYMQ_OUTPUT", "")
     pairs = {("-o", "json"), ("--output", "json")} & set(pairwise(words))
     return given == "json" or bool(pairs) or not {"-ojson", "--output=json"}.isdisjoint(words)

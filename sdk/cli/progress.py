@@ -1,6 +1,6 @@
-"""Following an operation to its end, whoever dies meanwhile: the cluster carries it on, this program only looks.
+"""Follows an operation to its end. The cluster carries it out; this program only polls.
 
-Every round asks all nodes that are known, so it goes on when the node it talked to does not answer any more.
+Each poll asks all known nodes, so it continues when one of them dies.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from tallymq.cli.values import duration_text, plain_text, size_text, time_text
 from tallymq.proto import admin_pb2 as admin
 
 ROUND_S = 1.0
-"""Between two looks."""
+"""Polling interval."""
 PATIENCE_S = 60.0
-"""How long nobody may answer before the following is given up; the operation is not."""
+"""Stop following when no node has answered for this long. The operation continues."""
 VOTERS_MAX = 5
-"""Of a shard: a node that comes to so many has all that it is to have with its copy."""
+"""Voters of a shard, at most. A node added beyond that is complete once it has its replica."""
 UNENDED = (admin.OPERATION_STAGE_RUNNING, admin.OPERATION_STAGE_CANCELLING)
 
 
 @dataclass(frozen=True)
 class Picture:
-    """How far an operation is: `share` of 1, shards that are as wanted of all, and about how many bytes were copied.
+    """An operation's progress: a `share` of 1, the shards that are done, and an estimate of the bytes copied.
 
-    `bytes_whole` is the room that another node's log takes, `bytes_there` as much of it as of the copies is there: the
-    newcomer's own log says nothing, for its files have room for what is still to come.
+    `bytes_whole` is the size of another node's log, and `bytes_there` the copied share of that. The new node's own log
+    is no guide, because its files are preallocated.
     """
 
     share: float
@@ -42,7 +42,7 @@ class Picture:
 
 
 def picture_of(operation: admin.Operation, whole: Survey) -> Picture:
-    """Return how far an operation is, by what the leaders of the shards say."""
+    """Return an operation's progress according to the shard leaders."""
     shares = [_share(operation, whole, number) for number in whole.shard_numbers]
     others = (answer for answer in whole.speaking if answer.node not in (operation.wants, operation.unwanted))
     bytes_whole = max((answer.report.log_bytes for answer in others), default=0) if operation.wants else 0
@@ -59,12 +59,12 @@ def picture_of(operation: admin.Operation, whole: Survey) -> Picture:
 
 
 def _is_wanted(operation: admin.Operation, number: int) -> bool:
-    """Return whether an operation wants a copy of a shard on its node: of some, where shards are not on all nodes."""
+    """Return whether an operation puts a replica of this shard on its node."""
     return bool(operation.wants) and (not operation.wanted_shards or number in operation.wanted_shards)
 
 
 def _share(operation: admin.Operation, whole: Survey, number: int) -> float:
-    """Return how much of a shard is as wanted: all is 1, a copy that lacks something or is to count yet is less."""
+    """Return a shard's progress: 1 when done, less while the replica lags or is not yet a voter."""
     leader = whole.leader(number)
     if leader is None:
         return 0.0
@@ -75,7 +75,7 @@ def _share(operation: admin.Operation, whole: Survey, number: int) -> float:
         parts.append(1.0 if operation.wants in report.voters else whole_copy * _copied(report, operation.wants))
     if operation.unwanted:
         parts.append(0.0 if operation.unwanted in (*report.voters, *report.learners) else 1.0)
-    # Nothing is wanted of a shard that the new node gets no copy of.
+    # The new node gets no replica of this shard.
     return sum(parts) / len(parts) if parts else float(bool(operation.wanted_shards))
 
 
@@ -95,7 +95,7 @@ def _copied(report: admin.ShardReport, node: str) -> float:
 
 @dataclass
 class Speed:
-    """How long it will take, from how it went: nothing is said before something moved."""
+    """Estimates the remaining time, once there has been some progress."""
 
     began_s: float
     first: float = -1.0
@@ -110,7 +110,7 @@ class Speed:
 
 
 def line_of(operation: admin.Operation, picture: Picture, left_s: float | None) -> str:
-    """Return what a person is told of the progress."""
+    """Return the progress line."""
     if operation.waits_for:
         until = time_text(operation.token_end_time_ms) or "its token ends"
         return f"{operation.waits_for} has not joined yet; its token is good until {until}."
@@ -123,7 +123,7 @@ def line_of(operation: admin.Operation, picture: Picture, left_s: float | None) 
 
 
 class Follower:
-    """Looks at one operation until it ends. `pause(seconds)` waits between two looks."""
+    """Polls one operation until it ends. `pause(seconds)` waits between polls."""
 
     def __init__(self, run: Run, pause: Callable[[float], object] | None = None) -> None:
         self._run = run
@@ -133,12 +133,12 @@ class Follower:
         self._silent_since_s: float | None = None
 
     def learn(self, whole: Survey) -> None:
-        """Keep the addresses of all nodes: any of them may be the one that is left to ask."""
+        """Remember all nodes' addresses: any of them may be the last that answers."""
         known = [status.client_address for status in whole.addresses.values() if status.client_address]
         self._servers = tuple(dict.fromkeys((*self._servers, *sorted(known))))
 
     def wait(self, number: int) -> admin.Operation:
-        """Return the operation once it has ended. Raises Failure where nobody answers, or there is none."""
+        """Return the operation once it has ended. Raises Failure if it is unknown or no node answers."""
         while True:
             operation = self._look(number)
             if operation is not None and operation.stage not in UNENDED:
@@ -181,7 +181,7 @@ class Follower:
 
 
 def come_back(number: int) -> str:
-    """Return how to come back to an operation that goes on without this program."""
+    """Return the hint on how to resume following an operation."""
     return f"Operation {number} goes on by itself; `tallymq operation wait {number}` comes back to it."
 
 
@@ -198,7 +198,7 @@ def follow(run: Run, number: int, whole: Survey | None = None) -> admin.Operatio
 
 
 def ended_well(operation: admin.Operation) -> None:
-    """Raise Failure where an operation ended otherwise than it was asked for."""
+    """Raise Failure unless the operation completed."""
     if operation.stage == admin.OPERATION_STAGE_DONE:
         return
     said = operation.text or "no reason was given"

@@ -14,7 +14,7 @@ from tallymq.proto import admin_pb2 as admin
 
 
 def shard_item(number: int, whole: Survey) -> Item:
-    """Return a shard as `-o json` prints it: as its leader sees it, else as the copy that got furthest does."""
+    """Return a shard as `-o json` prints it, from its leader or else its most advanced replica."""
     leader = whole.leader(number)
     best = leader or max(whole.copies(number), key=lambda pair: (pair[1].status.term, pair[1].status.majority_index))
     report = best[1]
@@ -40,7 +40,7 @@ def shard_item(number: int, whole: Survey) -> Item:
 
 
 def copy_items(number: int, whole: Survey) -> list[Item]:
-    """Return each node's copy of a shard as `-o json` prints it, of voters and learners that do not answer too."""
+    """Return a shard's replicas as `-o json` prints them, including voters and learners that do not answer."""
     leader = whole.leader(number)
     known = {peer.node: peer for peer in leader[1].peers} if leader else {}
     copies = {answer.node: copy for answer, copy in whole.copies(number)}
@@ -53,7 +53,7 @@ def copy_items(number: int, whole: Survey) -> list[Item]:
 
 
 def _behind(peer: admin.PeerCopy) -> int | None:
-    """Return what a copy lacks; None while its leader, as a new one, has not heard what it has: not the whole log."""
+    """Return how far a replica lags; None until a new leader has learnt its match index."""
     return peer.behind_entries if peer.synced_index or not peer.behind_entries else None
 
 
@@ -78,7 +78,7 @@ LIST_COLUMNS = (
     Column("LEADER", "leader"),
     Column("TERM", "term", right=True),
     Column("VOTERS", "voters"),
-    Column("MAJORITY", "majority_index", right=True),
+    Column("COMMIT", "majority_index", right=True),
     Column("LAST", "last_index", right=True),
     Column("BEHIND", "behind_entries_max", right=True),
     Column("IN DOUBT", "in_doubt", right=True),
@@ -88,7 +88,7 @@ SHOW_COLUMNS = (
     *LIST_COLUMNS[:4],
     Column("LEARNERS", "learners"),
     Column("LOG BEGINS AFTER", "base_index"),
-    Column("MAJORITY", "majority_index"),
+    Column("COMMIT", "majority_index"),
     Column("APPLIED", "applied_index"),
     Column("LAST", "last_index"),
     Column("IN DOUBT", "in_doubt"),
@@ -109,13 +109,13 @@ COPY_COLUMNS = (
     Column("HEALTH", "health"),
 )
 
-shard = Group("shard", help="Shards, joined from what every node says of its own copies.")
+shard = Group("shard", help="Shards and their replicas, as all nodes report them.")
 
 
 @shard.command("list", examples=("tallymq shard list", "tallymq --server a:7070,b:7070 shard list -o json"))
 @pass_run
 def list_(run: Run) -> None:
-    """List all shards: who leads, who votes, and how far the slowest copy is behind."""
+    """List all shards with their leader, their voters and the lag of the slowest replica."""
     whole = survey(run)
     run.printer.list([shard_item(number, whole) for number in whole.shard_numbers], LIST_COLUMNS, "")
     for answer in whole.answers:
@@ -127,7 +127,7 @@ def list_(run: Run) -> None:
 @click.argument("number", type=click.IntRange(0, 4_095), metavar="SHARD")
 @pass_run
 def show(run: Run, number: int) -> None:
-    """Show one SHARD and each node's copy of it."""
+    """Show one SHARD and its replicas."""
     whole = survey(run)
     if number not in whole.shard_numbers:
         raise refused_here("UNKNOWN_SHARD", f"The cluster has no shard {number}.", writes=False)
@@ -147,9 +147,9 @@ def show(run: Run, number: int) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @pass_run
 def transfer(run: Run, number: int, name: str, dry_run: bool, yes: bool) -> None:
-    """Hand the lead of SHARD over to NODE, which must have a copy that counts and lacks next to nothing.
+    """Transfer the leadership of SHARD to NODE, which must be a voter that is up to date.
 
-    Costs nobody a time-out; an election as after a crash would.
+    Unlike an election after a crash, this causes no timeouts.
     """
     request = admin.TransferShardRequest(shard=number, node=name, dry_run=True)
     planned = run.read(lambda stubs: stubs.admin.TransferShard, request)

@@ -1,7 +1,7 @@
-"""Asking every node of the cluster at once, each for a bounded time, and joining what they say.
+"""Queries every node of the cluster at once, each with a timeout, and combines the answers.
 
-A node speaks with certainty of itself alone. So all are asked: those of --server, and those that the answers name. Who
-gives no answer is part of the result, with the reason, so that a node nobody reaches is seen.
+A node is authoritative only about itself, so all are asked: those of --server, and those that the answers name. A node
+that does not answer is reported as such.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tallymq.cli.failure import Failure, refused_here
 from tallymq.proto import admin_pb2 as admin
 
 ASK_MS_MAX = 5_000
-"""How long a node has for all that it is asked; `--timeout` may make it less."""
+"""Timeout for all requests to one node; `--timeout` may lower it."""
 ASKED_AT_ONCE_MAX = 64
 RESOLVE_S = 2.0
 """How long to wait for a name that is resolved only to compare two addresses."""
@@ -44,12 +44,12 @@ class Answer:
     clock_error_ms: float = 0
 
     def shard(self, number: int) -> admin.ShardReport | None:
-        """Return its copy of a shard."""
+        """Return the node's replica of a shard."""
         return self._by_number.get(number)
 
     @cached_property
     def _by_number(self) -> dict[int, admin.ShardReport]:
-        """There may be 4,096, and each is looked for many times."""
+        """Indexed, because there may be 4,096 shards and each is looked up many times."""
         return {each.status.shard: each for each in self.shards}
 
 
@@ -74,12 +74,12 @@ class Survey:
 
     @property
     def shard_numbers(self) -> list[int]:
-        """All shards that anyone who answers has a copy of."""
+        """The shards of which an answering node has a replica."""
         return sorted({each.status.shard for answer in self.speaking for each in answer.shards})
 
     @property
     def shard_count(self) -> int:
-        """How many shards the cluster has, also those whose copies are all on nodes that do not answer."""
+        """The number of shards, including those whose replicas are all on silent nodes."""
         return max([len(self.shard_numbers), *(answer.report.shards for answer in self.speaking)])
 
     @property
@@ -88,12 +88,12 @@ class Survey:
         return sum(self.leader(number) is not None for number in self.shard_numbers)
 
     def copies(self, number: int) -> list[tuple[Answer, admin.ShardReport]]:
-        """Return who answered with a copy of a shard, and the copy."""
+        """Return each answering node that has a replica of a shard, with the replica."""
         found = [(answer, answer.shard(number)) for answer in self.speaking]
         return [(answer, copy) for answer, copy in found if copy is not None]
 
     def leader(self, number: int) -> tuple[Answer, admin.ShardReport] | None:
-        """Return who leads a shard by its own word: of several, the one of the latest term."""
+        """Return the node that claims to lead a shard; of several, the one with the latest term."""
         leading = [(answer, copy) for answer, copy in self.copies(number) if copy.leads]
         return max(leading, key=lambda pair: pair[1].status.term, default=None)
 
@@ -157,7 +157,7 @@ def _shards(way: Connection) -> list[admin.ShardReport]:
 def _joined(by_address: dict[str, Answer]) -> Survey:
     """Put the answers, in the order in which they were asked for, under the names of the nodes."""
     heard = [answer for answer in by_address.values() if not answer.silent]
-    # What they say of the cluster is long past; but where nobody else answers it is all there is.
+    # A removed node's view of the cluster is stale, but it is all there is if no other node answers.
     speaking = [answer for answer in heard if not answer.report.removed] or heard
     cluster = speaking[0].cluster
     named: dict[str, Answer] = {}

@@ -17,11 +17,11 @@ from tallymq.proto import admin_pb2 as admin
 
 PAGE = 200
 FOLLOW_PAUSE_S = 0.3
-"""How long to wait between two looks at where the queues end: one small question for all queues."""
+"""Polling interval; one small request covers all queues."""
 
 
 class Tail:
-    """Where one who watches a topic stands on each queue."""
+    """The position on each queue of a watched topic."""
 
     def __init__(self, run: Run, topic: str, queue: int | None) -> None:
         self.run = run
@@ -48,7 +48,7 @@ class Tail:
             self._print(item)
 
     def follow(self) -> None:
-        """Print messages as they come, for ever; Ctrl-C ends it. Where nobody answers it asks again."""
+        """Print new messages until Ctrl-C, retrying while the service is unavailable."""
         was_answered = True
         while True:
             try:
@@ -60,7 +60,7 @@ class Tail:
                 if was_answered:
                     self.run.printer.say(f"{failure.message} Asking again.")
                 was_answered = False
-                # gRPC would look for the server ever more rarely, in the end every two minutes.
+                # gRPC's own reconnection would back off to two minutes.
                 self.run.connection.close()
             threading.Event().wait(FOLLOW_PAUSE_S)
 
@@ -73,7 +73,7 @@ class Tail:
             self.next_offsets[place.queue] = max(place.next_offset, self.next_offsets.get(place.queue, 0))
 
     def _read_end(self, queue: int, count: int) -> Iterator[Item]:
-        """Yield the last of a queue as its leader has it: another's word of where it ends may be behind."""
+        """Yield the last messages of a queue from its leader; another node's end offset may be stale."""
         items, self.next_offsets[queue] = self._page(queue, count, from_end=count)
         while items:
             yield from items
@@ -88,7 +88,7 @@ class Tail:
             yield from items
             if next_offset <= offset:
                 return
-            # Now, and not at the end: what is printed must not come again where the next question fails.
+            # Advance now, so that a failure of the next request does not print these again.
             self.next_offsets[queue] = offset = next_offset
 
     def _page(self, queue: int, count: int, offset: int = 0, from_end: int = 0) -> tuple[list[Item], int]:

@@ -88,7 +88,7 @@ EVENTS = {
 
 
 def event_item(event: admin.TransactionEvent) -> Item:
-    """Return a line of the time-line as `-o json` prints it."""
+    """Return a timeline event as `-o json` prints it."""
     return {
         "event": EVENTS.get(event.kind, "unknown"),
         "time": time_text(event.time_ms),
@@ -135,8 +135,8 @@ transaction = Group("transaction", help="Transactions: what is in doubt, who dec
         "tallymq transaction list --unanswered",
     ),
 )
-@click.option("--in-doubt", is_flag=True, help="Only those nobody has decided.")
-@click.option("--unanswered", is_flag=True, help="Only those about which 15 checks in a row were not answered.")
+@click.option("--in-doubt", is_flag=True, help="Only undecided ones.")
+@click.option("--unanswered", is_flag=True, help="Only those with 15 unanswered checks in a row.")
 @click.option("--older", type=duration, default="0", metavar="DURATION", help="Only those prepared this long ago.")
 @click.option(
     "--group", "producer_group", type=valid_text, default="", metavar="NAME", help="Only those of this producer group."
@@ -183,7 +183,7 @@ def _pages(run: Run, wanted: admin.ListTransactionsRequest, limit: int) -> Itera
 @click.argument("transaction_id", type=identity, metavar="ID")
 @pass_run
 def show(run: Run, transaction_id: bytes) -> None:
-    """Show the transaction ID: its state, and its time-line: who prepared, checked and decided it, and who has it."""
+    """Show the transaction ID: its state and its timeline, from prepare through checks and decision to delivery."""
     request = admin.GetTransactionRequest(transaction_id=transaction_id)
     reply = run.read(lambda stubs: stubs.admin.GetTransaction, request)
     item, events = transaction_item(reply.transaction), [event_item(event) for event in reply.events]
@@ -199,7 +199,7 @@ def show(run: Run, transaction_id: bytes) -> None:
 @click.argument("transaction_ids", type=identity, nargs=-1, required=True, metavar="ID...")
 @pass_run
 def check(run: Run, transaction_ids: tuple[bytes, ...]) -> None:
-    """Ask the producer group now what became of transactions, instead of when their check is due."""
+    """Check transactions with their producer group now, instead of when the check is due."""
     items: list[Item] = []
 
     def act(text: str) -> None:

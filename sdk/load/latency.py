@@ -7,12 +7,12 @@ from collections.abc import Iterable, Sequence
 from hdrh.histogram import HdrHistogram
 
 LONGEST_US = 3_600_000_000
-"""What takes longer counts as an hour."""
+"""Longer latencies count as one hour."""
 SIGNIFICANT_DIGITS = 3
 
 
 class Latencies:
-    """How many operations took how long. Times go in as seconds and are kept as microseconds."""
+    """A latency histogram. It takes seconds and stores microseconds."""
 
     def __init__(self, pairs: Iterable[Sequence[int]] = ()) -> None:
         self._histogram = HdrHistogram(1, LONGEST_US, SIGNIFICANT_DIGITS)
@@ -20,7 +20,7 @@ class Latencies:
             self._note_us(time_us, count)
 
     def note(self, seconds: float, count: int = 1) -> None:
-        """So many operations took so long."""
+        """Record a latency one or more times."""
         self._note_us(round(seconds * 1e6), count)
 
     def _note_us(self, time_us: int, count: int) -> None:
@@ -32,12 +32,12 @@ class Latencies:
         return int(self._histogram.get_total_count())
 
     def pairs(self) -> list[list[int]]:
-        """Return [microseconds, count], ascending: how one process tells another."""
+        """Return [microseconds, count] pairs in ascending order, for another process."""
         steps = self._histogram.get_recorded_iterator()
         return [[step.value_iterated_to, step.count_added_in_this_iter_step] for step in steps]
 
     def add(self, other: Latencies) -> None:
-        """Count another's operations too."""
+        """Add another histogram's counts."""
         self._histogram.add(other._histogram)
 
     def percentile_ms(self, percent: float) -> float:

@@ -1,4 +1,4 @@
-"""What load is offered, and to whom; as one process is told by another."""
+"""The description of a load, as it is passed to a load process."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from tallymq.types import Tls
 Kind = Literal["publish", "transactions", "end-to-end"]
 KINDS: tuple[Kind, ...] = ("publish", "transactions", "end-to-end")
 GROUP = "tallymq-bench"
-"""Producer group, and consumer group, of all load: they do not become one more with each run."""
+"""The producer and consumer group of every run, so that runs do not pile up groups."""
 BODY_BYTES_MIN = 16
 FAILURES_MAX = 100
-"""After so many of one process there is no point in going on."""
+"""A process gives up after this many failures."""
 
 
 @dataclass(frozen=True)

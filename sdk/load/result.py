@@ -1,4 +1,4 @@
-"""What one process or several found, as figures."""
+"""The combined results of the load processes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tallymq.load.latency import Latencies
 
 @dataclass(frozen=True)
 class Result:
-    """Rates are a second. `seen` are the latencies as they were; `safe` has what a closed loop left out put in."""
+    """Rates are per second. `seen` are the raw latencies; `safe` are corrected for coordinated omission."""
 
     operations: int
     body_bytes: int
@@ -27,7 +27,7 @@ class Result:
 
 
 def joined(summaries: Sequence[Mapping[str, Any]], *, closed: bool) -> Result:
-    """Return what these processes found together, as each of them said it (`tallymq.load.__main__`)."""
+    """Combine the summaries that the load processes printed."""
     seen, failures = Latencies(), Counter[str]()
     for summary in summaries:
         seen.add(Latencies(summary["latencies_us"]))

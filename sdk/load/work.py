@@ -1,4 +1,4 @@
-"""What one caller does, with the client of this package: publish, prepare and commit, or publish and receive."""
+"""The operations of a load: publish, prepare and commit, or publish and receive."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Found:
 
 
 class Load:
-    """Offers load with one AsyncTally. After `stop` what is under way ends, and nothing more begins."""
+    """Offers load with one AsyncTally. After `stop`, operations in flight finish and no new ones start."""
 
     def __init__(self, offer: Offer) -> None:
         self.offer = offer
@@ -71,7 +71,7 @@ class Load:
             register(self._received)
 
     def stop(self) -> None:
-        """Begin nothing more."""
+        """Start no more operations."""
         self._stopped = True
 
     async def run(self, announce: Callable[[str], None]) -> Found:
@@ -151,5 +151,5 @@ class NotDelivered(TallyError):
 
 
 async def _roll_back(_half: HalfMessage) -> Decision:
-    """Of a half that nobody holds any more: its caller gave it up."""
+    """Checks concern only half messages that their caller has abandoned."""
     return Decision.ROLLBACK

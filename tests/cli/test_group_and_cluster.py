@@ -148,9 +148,9 @@ def test_cluster_status_shows_nodes_and_shards(tallymq: Tallymq, server: Canned)
         "n1    127.0.0.1:7070  127.0.0.1:7071  yes\n"
         "n2    127.0.0.1:8070  -               no\n"
         "\n"
-        "SHARD  LEADER  TERM  MAJORITY  APPLIED  LAST  IN DOUBT  HEALTH\n"
-        "    0  n1         4         -        -     -         -  ok\n"
-        "    1  -          3         9        8    10         0  log damaged\n"
+        "SHARD  LEADER  TERM  COMMIT  APPLIED  LAST  IN DOUBT  HEALTH\n"
+        "    0  n1         4       -        -     -         -  ok\n"
+        "    1  -          3       9        8    10         0  log damaged\n"
     )
 
 

@@ -189,8 +189,8 @@ def copies_wait(whole: Survey) -> None:
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
-        (refuses, "nearly full. New copies of shard 1 wait for room there."),
-        (copies_wait, "New copies of shard 1 wait for room on n2."),
+        (refuses, "nearly full. New replicas of shard 1 wait for disk space there."),
+        (copies_wait, "New replicas of shard 1 wait for disk space on n2."),
     ],
 )
 def test_a_disk_that_is_short_of_room_is_said_to_hold_up_new_copies(spoil: Callable[[Survey], None], said: str) -> None:
@@ -274,7 +274,7 @@ def test_groups_that_are_behind_for_long_are_one_notice() -> None:
     (finding,) = examine(whole, {}, NOW_MS).findings
     assert (finding.check, finding.severity, finding.subject) == ("groups", "notice", "nobody's")
     assert finding.message == (
-        "Group nobody's has not done with 1,234 messages of t, the oldest for 34d17h. Others that are behind: 1."
+        "Group nobody's has not finished 1,234 messages of t, the oldest for 34d17h. Others that are behind: 1."
     )
 
 
@@ -308,7 +308,7 @@ def test_what_the_loss_of_one_machine_takes_is_said_and_can_wait_until_morning()
     health = examine(zoned(well(), "big", "big", "big"), {}, NOW_MS)
     assert found(health) == [("zones", "notice", "big")]
     assert health.may_sleep
-    assert "All copies of shards 0, 1 are on one machine" in health.findings[0].message
+    assert "All replicas of shards 0, 1 are on one machine" in health.findings[0].message
     assert health_item(well(), health, NOW_MS)["zones"] == [
         {"zone": "big", "nodes": list(NAMES), "whole_shards": [0, 1], "stopped_shards": [0, 1]}
     ]
@@ -321,7 +321,7 @@ def test_a_machine_with_most_copies_of_a_shard_stops_that_one() -> None:
         each.shards[1].voters.append("n4")
     health = examine(whole, {}, NOW_MS)
     (finding,) = [each for each in health.findings if each.check == "zones"]
-    assert "Too many copies of shard 1 are on one machine" in finding.message
+    assert "Too many replicas of shard 1 are on one machine" in finding.message
     assert [(place.zone, place.whole_shards, place.stopped_shards) for place in health.zones] == [
         ("big", [], [1]),
         ("small", [], []),

@@ -96,7 +96,7 @@ def test_show_says_which_shards_are_left_out(tallymq: Tallymq, server: Canned) -
     reply = admin.GetTopicReply(topic=replies.topic(with_queues=True), missing_shards=[3, 5])
     server.will("GetTopic", reply)
     assert tallymq("topic", "show", "transfers", "-o", "json").data["missing_shards"] == [3, 5]
-    assert tallymq("topic", "show", "transfers").err == "Without what shard 3, 5 has: nobody leads it.\n"
+    assert tallymq("topic", "show", "transfers").err == "Leaving out shard 3, 5: it has no leader.\n"
 
 
 def test_list_prints_a_table_for_people(tallymq: Tallymq, server: Canned) -> None:
