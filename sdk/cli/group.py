@@ -68,7 +68,7 @@ TOPIC_SETTINGS_COLUMNS = (Column("SETTINGS FOR", "topic"), *GROUP_COLUMNS[1:])
 GROUP_QUEUE_COLUMNS = (
     Column("TOPIC", "topic"),
     Column("QUEUE", "queue", right=True),
-    Column("ACKED BELOW", "floor_offset", right=True),
+    Column("DONE BELOW", "floor_offset", right=True),
     Column("NEXT", "next_offset", right=True),
     Column("END", "end_offset", right=True),
     Column("LAG", "lag", right=True),

@@ -58,8 +58,8 @@ LIST_COLUMNS = (
 SHOW_COLUMNS = (
     *LIST_COLUMNS,
     Column("SAID", "text"),
-    Column("ADDS REPLICAS TO", "wants"),
-    Column("REMOVES THEM FROM", "unwanted"),
+    Column("NEW REPLICAS ON", "wants"),
+    Column("NO REPLICAS ON", "unwanted"),
     Column("WAITS FOR", "waits_for"),
     Column("TOKEN ENDS", "token_end_time"),
 )

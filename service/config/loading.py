@@ -133,7 +133,7 @@ def _syntax(said: str, text: str) -> str:
 
 def _from_environment(environment: Mapping[str, str]) -> dict[str, Given]:
     variables = {PREFIX + name.upper(): setting for setting in SETTINGS for name in (setting.key, setting.name)}
-    given = {}
+    given: dict[str, Given] = {}
     for name, text in environment.items():
         if not name.startswith(PREFIX) or name in OTHER_VARIABLES or _is_from_kubernetes(name, text):
             continue
