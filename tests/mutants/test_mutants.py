@@ -22,8 +22,8 @@ HARMLESS = Mutant(
     group="queues",
     says="a letter of a docstring is another",
     file="txn/consumption/group.py",
-    find='"""Consumer groups: their settings',
-    replace='"""consumer groups: their settings',
+    find='"""Consumer groups',
+    replace='"""consumer groups',
     aimed=("tests/txn/test_bits.py",),
 )
 STANDS_STILL = "import threading; threading.Event().wait()"
