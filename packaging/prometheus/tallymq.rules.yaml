@@ -1,6 +1,6 @@
 # Alert rules for Prometheus: `rule_files: [tallymq.rules.yaml]`. What each metric says: docs/metrics.md.
 #
-# Every copy of a shard says about the same of it, so rules of shards take the maximum over the nodes that were scraped.
+# All replicas of a shard report about the same values, so rules about shards take the maximum over nodes.
 groups:
   - name: tallymq
     rules:
@@ -36,9 +36,9 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "Nobody leads shard {{ $labels.shard }}: nothing can be written to it."
+          summary: "Shard {{ $labels.shard }} has no leader and accepts no writes."
           description: >-
-            Most of the nodes that vote in it are away, or do not hear each other. `tallymq cluster health` says which,
+            A majority of its voters is down or partitioned. `tallymq cluster health` says which,
             and what to do.
       - alert: TallyMQWritesRefused
         expr: max by (instance) (tallymq_writes_refused) > 0
@@ -48,15 +48,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes."
           description: >-
-            Its disk is full, or does not keep what it is given; nodes with room take its lead over. `tallymq cluster
-            health` says which it is. A full disk needs room: writes are taken again by themselves.
+            Its disk is full or failing, and other nodes take over its leaderships. `tallymq cluster health` gives the
+            reason. Writes resume by themselves once there is free space.
       - alert: TallyMQTransactionsUnanswered
         expr: max by (shard) (tallymq_transactions_unanswered) > 0
         for: 1m
         labels:
           severity: page
         annotations:
-          summary: "{{ $value }} transactions of shard {{ $labels.shard }} are in doubt, and nobody answers for them."
+          summary: "{{ $value }} transactions of shard {{ $labels.shard }} are in doubt with unanswered checks."
           description: >-
             15 checks in a row were not answered. They are kept, and checked for ever. `tallymq transaction list
             --unanswered` names the producer groups: start a producer of each, or decide by hand (`tallymq transaction
@@ -69,15 +69,15 @@ groups:
         annotations:
           summary: "Checks of transactions on {{ $labels.instance }} are not answered."
           description: >-
-            The one above comes of this. `tallymq transaction list --in-doubt --older 10m`: the producers of these groups
-            are away, or say nothing.
+            An early sign of TallyMQTransactionsUnanswered. `tallymq transaction list --in-doubt --older 10m` shows the
+            groups whose producers are down or silent.
       - alert: TallyMQResolutionsUntold
         expr: max by (shard) (tallymq_resolutions_untold_seconds) > 300
         for: 1m
         labels:
           severity: page
         annotations:
-          summary: "Shard {{ $labels.shard }} cannot tell others of transactions that were decided."
+          summary: "Shard {{ $labels.shard }} cannot deliver decisions to other shards."
           description: >-
             Messages of a committed transaction are not visible everywhere: a shard that they are on has no leader, or
             cannot be reached from this one's.
@@ -88,7 +88,7 @@ groups:
         annotations:
           summary: "A participant could not follow its coordinator's decision."
           description: >-
-            A client tore its own transaction; the log of the node names the shard, at `a participant is not decided as
+            A client made its own transaction inconsistent; the log of the node names the shard, at `a participant is not decided as
             its coordinator`.
       - alert: TallyMQGroupBehind
         expr: max by (group, topic) (tallymq_group_lag_seconds) > 900
@@ -96,7 +96,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Group {{ $labels.group }} has not done with messages of {{ $labels.topic }} for {{ $value | humanizeDuration }}."
+          summary: "Group {{ $labels.group }} has not finished messages of {{ $labels.topic }} for {{ $value | humanizeDuration }}."
           description: >-
-            Its consumers are away, stuck, too slow, or fail at a message again and again. Nothing is lost: what waits is
+            Its consumers are down, stuck, too slow, or fail at a message again and again. Nothing is lost: what waits is
             kept. `tallymq group show NAME` says on which queues; the logs of the consumers say why.
