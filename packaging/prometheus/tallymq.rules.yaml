@@ -88,8 +88,8 @@ groups:
         annotations:
           summary: "A participant could not follow its coordinator's decision."
           description: >-
-            A client made its own transaction inconsistent; the log of the node names the shard, at `a participant is not decided as
-            its coordinator`.
+            A client made its own transaction inconsistent. The node's log names the shard, at `a participant is not
+            decided as its coordinator`.
       - alert: TallyMQGroupBehind
         expr: max by (group, topic) (tallymq_group_lag_seconds) > 900
         for: 1m

@@ -12,12 +12,13 @@ import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any
 
+from tallymq._base.backoff import backoff_s
 from tallymq._consume.key_locks import KeyLocks, SplitBatch
 from tallymq.databases import errors, steps
 from tallymq.databases.sources import Source
 from tallymq.databases.stack import Stack, drive, drive_async
 from tallymq.databases.steps import Plain
-from tallymq.types import Message, jitter
+from tallymq.types import Message
 
 log = logging.getLogger("tallymq")
 
@@ -154,7 +155,7 @@ class Inbox:
             except Exception as error:
                 if not self._may_retry(error):
                     raise
-            time.sleep(_pause_s(retry))
+            time.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
         return self._try_transaction(work)
 
     def _may_retry(self, error: Exception) -> bool:
@@ -195,7 +196,7 @@ class Inbox:
             except Exception as error:
                 if not self._may_retry(error):
                     raise
-            await asyncio.sleep(_pause_s(retry))
+            await asyncio.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
         return await self._try_async_transaction(work)
 
     async def _try_async_transaction(self, work: Callable[[Stack, Any], Awaitable[bool]]) -> bool:
@@ -226,10 +227,6 @@ class Inbox:
                 given = self._source.give_back(stack, connection)
                 if inspect.isawaitable(given):
                     await given
-
-
-def _pause_s(retry: int) -> float:
-    return jitter(min(CONFLICT_PAUSE_S_MIN * 2**retry, CONFLICT_PAUSE_S_MAX))
 
 
 def _all_new(messages: Sequence[Message], claimed: int) -> bool:

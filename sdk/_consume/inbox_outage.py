@@ -6,10 +6,11 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
+from tallymq._base.backoff import backoff_s
 from tallymq._consume.handlers import ConsumerSpec, Worker, described
 from tallymq._consume.key_locks import SplitBatch
 from tallymq.exceptions import StaleAttempt
-from tallymq.types import Message, jitter
+from tallymq.types import Message
 
 log = logging.getLogger("tallymq")
 
@@ -54,17 +55,17 @@ class InboxOutage:
 
     async def _wait(self, worker: Worker, like: Message, is_lost: Callable[[], bool]) -> None:
         """Return once this worker can claim messages; at once if only its cached connection was broken."""
-        pause_s = PAUSE_S_MIN
+        retries = 0
         is_waiting = False
         try:
             while (error := await worker.probe_claim(like)) is not None:
                 self._note(0 if is_waiting else 1, error)
                 is_waiting = True
                 try:
-                    async with asyncio.timeout(jitter(pause_s)):
+                    async with asyncio.timeout(backoff_s(retries, PAUSE_S_MIN, PAUSE_S_MAX)):
                         await self._closing.wait()
                 except TimeoutError:
-                    pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                    retries += 1
                 if self._closing.is_set() or is_lost():
                     raise Unwanted
         finally:

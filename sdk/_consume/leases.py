@@ -9,11 +9,11 @@ from dataclasses import dataclass
 
 from google.protobuf.message import Message as Protobuf
 
+from tallymq._base.backoff import backoff_s
 from tallymq._transport.channel import MESSAGING, Channels, Reply
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import Refused, TallyError, Unavailable
 from tallymq.proto import messaging_pb2
-from tallymq.types import jitter
 
 log = logging.getLogger("tallymq")
 
@@ -166,8 +166,8 @@ class LeaseCalls:
             if not error.retryable or _is_unimplemented(error) or loop.time() >= deadline:
                 raise error
             self._learn(shard, error)
-            await asyncio.sleep(jitter(min(1.0, 0.02 * 2**attempt)))
-            attempt = min(attempt + 1, 10)
+            await asyncio.sleep(backoff_s(attempt, 0.02, 1.0))
+            attempt += 1
 
     def _learn(self, shard: int, error: TallyError) -> None:
         if isinstance(error, Refused) and error.leader_address:
