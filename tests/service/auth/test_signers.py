@@ -1,4 +1,4 @@
-"""Who can let machines in: one that votes on the metadata and has the authority's key."""
+"""Only a voter of the metadata shard that has the CA key can admit nodes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.certificates import Authority
 A = admin_pb2
 
 
-async def test_nothing_begins_where_nobody_with_a_vote_could_sign_the_machines_certificate(tmp_path: Path) -> None:
+async def test_no_operation_starts_without_a_voter_that_can_sign(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     files = authority.issue("node-1")
     given = {"peer_certificate": str(files.certificate), "peer_key": str(files.key), "peer_ca": str(files.ca)}
@@ -41,7 +41,7 @@ async def test_nothing_begins_where_nobody_with_a_vote_could_sign_the_machines_c
         await node.admin.AddNode(add(), timeout=SECONDS)
 
 
-async def test_who_signs_is_asked_for_also_where_peers_know_the_authority_above_it_alone(tmp_path: Path) -> None:
+async def test_a_signer_is_required_if_peers_trust_only_a_parent_authority(tmp_path: Path) -> None:
     files, above = Authority(tmp_path).issue("node-1"), Authority(tmp_path, "above")
     given = {"peer_certificate": str(files.certificate), "peer_key": str(files.key), "peer_ca": str(above.path)}
     async with running(tmp_path, instant=True, **given) as node:
@@ -49,7 +49,7 @@ async def test_who_signs_is_asked_for_also_where_peers_know_the_authority_above_
         assert await refused(node.admin.AddNode(add())) == "NO_AUTHORITY"
 
 
-async def test_who_may_sign_and_is_away_for_a_moment_is_waited_for_but_not_who_is_replaced(tmp_path: Path) -> None:
+async def test_an_unreachable_signer_is_retryable_unless_it_is_being_replaced(tmp_path: Path) -> None:
     files = Authority(tmp_path).issue("node-1")
     given = {"peer_certificate": str(files.certificate), "peer_key": str(files.key), "peer_ca": str(files.ca)}
     async with running(tmp_path, instant=True, **given) as node:
@@ -65,7 +65,7 @@ async def test_who_may_sign_and_is_away_for_a_moment_is_waited_for_but_not_who_i
         await node.admin.AddNode(add(), timeout=SECONDS)
 
 
-async def test_whoever_removes_the_last_that_can_sign_is_told_what_that_means(tmp_path: Path) -> None:
+async def test_removing_the_last_signer_gives_a_warning(tmp_path: Path) -> None:
     files = Authority(tmp_path).issue("node-1")
     given = {"peer_certificate": str(files.certificate), "peer_key": str(files.key), "peer_ca": str(files.ca)}
     async with running(tmp_path, instant=True, **given) as node:

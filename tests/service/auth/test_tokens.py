@@ -1,4 +1,4 @@
-"""The token of a new machine: one line that comes back as what it was, or not at all."""
+"""Encoding and parsing join tokens."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ALL = [
 
 
 @pytest.mark.parametrize("token", ALL, ids=lambda token: token.text[:20])
-def test_a_token_says_what_it_was_made_of(token: Token) -> None:
+def test_a_token_round_trips(token: Token) -> None:
     assert parse(token.text) == token
     assert parse(f"  {token.text}\n") == token
     assert token.digest == hashlib.sha256(token.secret).digest()
@@ -54,6 +54,6 @@ def readable(text: str) -> Token | None:
 
 
 @pytest.mark.parametrize("text", ["", "tallymq1", "tallymq2" + ALL[0].text[8:], ALL[0].text * 2, "x" * 100_000])
-def test_what_is_no_token_is_refused(text: str) -> None:
+def test_malformed_tokens_are_rejected(text: str) -> None:
     with pytest.raises(TokenUnreadable):
         parse(text)

@@ -1,4 +1,4 @@
-"""A machine that joins: it tells its secret to its own cluster alone, and is killed anywhere without harm."""
+"""A joining node sends its secret only to its own cluster, and can be killed at any step."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_nodes_may_speak_tls_where_clients_do_not(
     assert settings.server_certificate is None
 
 
-def test_another_cluster_is_never_told_the_secret(
+def test_another_cluster_never_receives_the_secret(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
 ) -> None:
     other = certificates.Authority(tmp_path / "other")
@@ -85,7 +85,7 @@ def test_another_cluster_is_never_told_the_secret(
 
 
 @pytest.mark.parametrize("is_tls", [False, True])
-def test_a_token_that_names_another_authority_is_not_spent_however_the_cluster_is_reached(
+def test_a_token_for_another_authority_is_never_spent(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str], is_tls: bool
 ) -> None:
     """In plain text, or by an authority that the command line gives; the token is mistyped, or of another cluster."""
@@ -104,7 +104,7 @@ def run_briefly(
         return run(data, address, token, options, files)
 
 
-def test_a_cluster_is_known_by_a_given_authority_too(
+def test_a_given_ca_also_authenticates_the_cluster(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
 ) -> None:
     other = certificates.Authority(tmp_path / "other")
@@ -147,7 +147,7 @@ def changed(pem: str, found: bytes, other: bytes) -> str:
         ("another signer", "was not signed by"),
     ],
 )
-def test_an_answer_that_is_not_for_this_machine_is_refused(
+def test_a_reply_for_another_node_is_rejected(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str], spoil: str, why: str
 ) -> None:
     other = certificates.Authority(tmp_path / "other")
@@ -180,7 +180,7 @@ def test_an_answer_that_is_not_for_this_machine_is_refused(
         assert run(tmp_path / "data", served.address, token_of(made), ports).is_file()
 
 
-def test_the_leader_is_asked_and_what_passes_is_waited_for(
+def test_redirects_are_followed_and_transient_errors_retried(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
 ) -> None:
     with door(made) as follower, door(made) as leader:
@@ -201,7 +201,7 @@ def test_a_token_that_is_refused_leaves_no_node(tmp_path: Path, ports: dict[str,
     assert not JoiningFiles(tmp_path / "data").has_joined
 
 
-def test_an_answer_whose_details_cannot_be_read_is_told_by_its_status(tmp_path: Path, ports: dict[str, str]) -> None:
+def test_an_error_with_malformed_details_is_reported_by_its_status(tmp_path: Path, ports: dict[str, str]) -> None:
     with door(None) as served:
         served.refusals = [Garbled("TOKEN_UNKNOWN")]
         with pytest.raises(JoinFailed, match=f"answered {served.refusals[0].row.status}"):
@@ -213,7 +213,7 @@ class Killed(BaseException):
 
 
 @pytest.mark.parametrize("step", range(8))
-def test_killed_at_any_step_the_same_command_goes_on_as_the_same_machine(
+def test_the_same_command_resumes_after_a_kill_at_any_step(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
     """A step is a file put in place, before it and behind it: key, authority, certificate, settings."""
@@ -244,7 +244,7 @@ def test_killed_at_any_step_the_same_command_goes_on_as_the_same_machine(
     assert not list((tmp_path / "data").rglob("*.draft"))
 
 
-def test_what_is_wrong_here_is_said_before_the_token_is_used(
+def test_local_errors_are_reported_before_the_token_is_spent(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
 ) -> None:
     strange = tmp_path / "strange"
@@ -269,7 +269,7 @@ def test_what_is_wrong_here_is_said_before_the_token_is_used(
     assert [path.name for path in strange.iterdir()] == ["photo.jpeg"]
 
 
-def test_a_disk_of_its_own_is_new_to_a_machine_that_joins(tmp_path: Path) -> None:
+def test_a_freshly_formatted_disk_counts_as_empty(tmp_path: Path) -> None:
     """ext4 begins with such a folder."""
     (tmp_path / "lost+found").mkdir()
     files = JoiningFiles(tmp_path)
@@ -290,7 +290,7 @@ def test_two_processes_do_not_join_in_one_directory(
 @pytest.mark.parametrize(
     ("variable", "value"), [("TALLYMQ_COPIES", "4"), ("TALLYMQ_SHARDS", "8"), ("TALLYMQ_CLUSTER", "tellers")]
 )
-def test_what_the_cluster_says_is_not_said_by_a_variable_either(tmp_path: Path, variable: str, value: str) -> None:
+def test_cluster_settings_cannot_be_set_by_variables(tmp_path: Path, variable: str, value: str) -> None:
     told = {variable: value, "TALLYMQ_DATA": str(tmp_path / "data")}
     with pytest.raises(SettingsError, match=f"{variable}: the cluster sets it"):
         join(read_wish("127.0.0.1:1", token_of(None).text, ClientFiles(), told, {}))
@@ -300,12 +300,12 @@ def test_what_the_cluster_says_is_not_said_by_a_variable_either(tmp_path: Path, 
     ("where", "token", "why"),
     [("nowhere", "", "--join nowhere"), ("127.0.0.1:1", "tallymq1.x", "--token"), ("127.0.0.1:1,,", "", "--join")],
 )
-def test_a_command_line_that_cannot_be_is_refused(where: str, token: str, why: str) -> None:
+def test_an_invalid_command_line_is_rejected(where: str, token: str, why: str) -> None:
     with pytest.raises(SettingsError, match=why):
         read_wish(where, token or token_of(None).text, ClientFiles(), {}, {})
 
 
-def test_a_key_that_joining_did_not_make_is_not_used(tmp_path: Path) -> None:
+def test_a_foreign_key_is_not_used(tmp_path: Path) -> None:
     files = JoiningFiles(tmp_path / "data")
     with files.held():
         key = files.load_or_make_key()

@@ -1,4 +1,4 @@
-"""A machine that has joined is started with the same command again, whatever became of its membership."""
+"""Restarting a joined node with the same --join command."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support import certificates
 from tests.support.ports import free_port
 
 
-def test_a_machine_that_is_a_node_no_more_is_told_so_and_does_not_start(
+def test_a_removed_node_reports_it_and_does_not_start(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
 ) -> None:
     data = tmp_path / "data"
@@ -48,7 +48,7 @@ def test_a_machine_that_is_a_node_no_more_is_told_so_and_does_not_start(
         assert token_of(made).text not in {each.token for each in served.asked[1:]}
 
 
-def test_a_machine_that_joined_starts_also_where_nobody_answers(
+def test_a_joined_node_starts_if_the_cluster_is_down(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
 ) -> None:
     with door(made) as served:
@@ -66,7 +66,7 @@ def test_a_machine_that_joined_starts_also_where_nobody_answers(
         assert (len(served.asked), content(tmp_path / "data")) == (1, before)
 
 
-def test_the_time_for_asking_again_is_for_all_its_questions_together(
+def test_all_membership_calls_share_one_deadline(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with door(made) as served:
@@ -79,7 +79,7 @@ def test_the_time_for_asking_again_is_for_all_its_questions_together(
         assert (served.authority_questions, len(served.asked)) == (1, 1)
 
 
-def test_where_joining_was_not_ended_no_cluster_of_its_own_is_made(
+def test_an_unfinished_join_prevents_a_standalone_start(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in [name for name in os.environ if name.startswith("TALLYMQ_")]:

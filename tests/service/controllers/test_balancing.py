@@ -1,4 +1,4 @@
-"""Each node leads its share of the shards: what one gives up by itself, and real nodes of which one was away."""
+"""Leader balancing: the decisions of one node, and a real cluster with a returning node."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.support.nodes import Cluster
         ([], {"a": 9}, ""),
     ],
 )
-def test_a_shard_goes_where_fewest_are_led_unless_nothing_would_be_evener(
+def test_the_target_leads_the_fewest_shards_and_improves_the_balance(
     able: list[str], leading: dict[str, int], expected: str
 ) -> None:
     assert transfer_target(able, leading, "a") == expected
@@ -51,18 +51,18 @@ async def leading(first: Running) -> Running:
     return first
 
 
-async def test_who_leads_all_keeps_its_share(leading: Running) -> None:
+async def test_a_node_that_leads_all_keeps_its_share(leading: Running) -> None:
     shared = await look(leading)
     assert sorted(shared.values()) == [1, 1, 2]
     assert await look(leading) == shared
 
 
-async def test_who_comes_and_goes_gets_nothing(leading: Running) -> None:
+async def test_a_flapping_node_gets_nothing(leading: Running) -> None:
     leading.node.peer_disconnected("node-2")
     assert await look(leading) == {"node-1": 2, "node-3": 2}
 
 
-async def test_who_goes_while_shards_are_handed_over_gets_none(
+async def test_a_node_that_disconnects_during_a_round_gets_nothing(
     leading: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for shard in leading.host.shards.values():
@@ -75,14 +75,14 @@ async def test_who_goes_while_shards_are_handed_over_gets_none(
     assert await look(leading) == {"node-1": 2, "node-2": 2}
 
 
-async def test_who_leaves_the_cluster_gets_nothing(leading: Running) -> None:
+async def test_a_leaving_node_gets_nothing(leading: Running) -> None:
     """It would give it up again, and each time a snapshot on its way begins anew."""
     expires_ms = leading.host.shards[0].clock_ms + HOUR_MS
     await begin(leading, commands.BeginReplace("node-3", "node-3", "", bytes(32), expires_ms, "ops"))
     assert (await look(leading))["node-3"] == 0
 
 
-async def test_who_lacks_much_of_the_log_or_a_vote_gets_nothing(leading: Running) -> None:
+async def test_a_lagging_node_or_a_learner_gets_nothing(leading: Running) -> None:
     lagging, learning, *able = leading.host.shards.values()
     lagging.caught_up.clear()
     learning.voters = ("node-1",)
@@ -91,7 +91,7 @@ async def test_who_lacks_much_of_the_log_or_a_vote_gets_nothing(leading: Running
     assert {shard.leader for shard in able} == {"node-2", "node-3"}
 
 
-async def test_who_has_no_room_gets_nothing_for_a_while(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_without_disk_space_gets_a_cooldown(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """What it is given it gives back, and callers wait each time: its disk may be filled and emptied all day."""
     for shard in leading.host.shards.values():
         monkeypatch.setattr(shard, "peer_copies", lambda: [PeerCopy("node-2", 0, 0, False, lacks_space=True)])
@@ -105,16 +105,14 @@ async def test_who_has_no_room_gets_nothing_for_a_while(leading: Running, monkey
     assert (await look(leading))["node-2"] == 1
 
 
-async def test_who_is_connected_and_silent_gets_nothing(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_connected_but_silent_node_gets_nothing(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its power went a moment ago, so it leads nothing: a shard that was handed to it would stand still."""
     for shard in leading.host.shards.values():
         monkeypatch.setattr(shard, "peer_copies", lambda: [PeerCopy("node-2", 0, 3_000, False)])
     assert await look(leading) == {"node-1": 2, "node-3": 2}
 
 
-async def test_who_has_much_still_to_apply_gets_nothing_until_it_has(
-    leading: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_node_with_an_apply_backlog_gets_nothing(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is new, or was away, and has the log by now: a shard that was handed to it would stand still."""
     copies = [PeerCopy("node-2", 0, 0, False, has_backlog=True)]
     for shard in leading.host.shards.values():
@@ -124,7 +122,7 @@ async def test_who_has_much_still_to_apply_gets_nothing_until_it_has(
     assert (await look(leading))["node-2"] == 1
 
 
-async def test_a_shard_that_comes_back_at_once_is_kept_for_a_while(leading: Running) -> None:
+async def test_a_shard_that_returns_at_once_gets_a_cooldown(leading: Running) -> None:
     """Who was given it may be too busy to lead for long: nobody leads it each time until one is elected."""
     await look(leading)
     for shard in leading.host.shards.values():
@@ -139,7 +137,7 @@ async def test_a_shard_that_comes_back_at_once_is_kept_for_a_while(leading: Runn
     assert sorted((await look(leading)).values()) == [1, 1, 2]
 
 
-async def test_who_does_not_come_to_lead_is_not_asked_again_at_once(
+async def test_a_node_that_fails_to_take_over_gets_a_cooldown(
     leading: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While it is tried nobody leads: the others may not reach it."""
@@ -159,7 +157,7 @@ async def test_who_does_not_come_to_lead_is_not_asked_again_at_once(
     assert handed == ["node-2", "node-3"]
 
 
-async def test_a_shard_that_is_not_handed_over_ends_the_look(leading: Running) -> None:
+async def test_a_failed_transfer_ends_the_round(leading: Running) -> None:
     for shard in leading.host.shards.values():
         shard.transfer_refusals = [Refusal.NOT_IN_TIME]
     assert await look(leading) == {"node-1": 4}, "each such try lets a shard stand still"

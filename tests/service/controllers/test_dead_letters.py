@@ -1,4 +1,4 @@
-"""Dead letters go once they were kept long enough, or when an operator deletes them; none that nobody has seen."""
+"""Dead letters are deleted after their retention time or by an operator, who deletes only those that were counted."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ async def look(node: Running) -> None:
         await shard._scan()
 
 
-async def test_dead_letters_go_by_themselves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dead_letters_expire(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dead_letters, "INTERVAL_MS", 50)
     async with running(tmp_path, instant=False, dead_letters_kept_ms="1") as node:
         await node.create_topic(TOPIC, QUEUES)
@@ -98,7 +98,7 @@ async def test_a_dead_letter_is_kept_for_fourteen_days(instant: Running, monkeyp
     assert await counted(instant) == {0: 1, 1: 1}
 
 
-async def test_while_very_many_go_others_have_as_much_time(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_large_deletion_pauses_between_commands(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dead_letters, "DROPPED_AT_ONCE", 1)
     topic = await instant.create_topic(TOPIC, QUEUES)
     await give_up(instant, 0, 5)
@@ -116,9 +116,7 @@ async def test_while_very_many_go_others_have_as_much_time(instant: Running, mon
     assert sum(pause_s > 0 for pause_s in pauses) == 4
 
 
-async def test_where_one_place_is_refused_the_next_look_goes_on_from_there(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With a million places each look would begin anew, a second after the other, and never come to the last ones."""
     monkeypatch.setattr(dead_letters, "POSITIONS_AT_ONCE", 1)
     async with running(tmp_path, instant=True, shards="2") as node:
@@ -148,9 +146,7 @@ async def test_where_one_place_is_refused_the_next_look_goes_on_from_there(
         assert await counted(node) == {}
 
 
-async def test_of_all_shards_one_is_looked_at_in_a_turn_of_the_loop(
-    instant: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_one_shard_is_scanned_per_loop_iteration(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """They look at the same times, and a hundred of them at once would hold up all else for half a second."""
     turns, looked = count(), list[int]()
 
@@ -171,7 +167,7 @@ async def test_of_all_shards_one_is_looked_at_in_a_turn_of_the_loop(
     assert len(looked) == len({*looked}) >= len(instant.host.shards)
 
 
-async def test_where_they_are_kept_for_ever_nobody_looks_for_them(tmp_path: Path) -> None:
+async def test_no_scan_runs_if_they_are_kept_forever(tmp_path: Path) -> None:
     async with running(tmp_path, instant=True, dead_letters_kept_ms="0") as node:
         await node.create_topic(TOPIC, QUEUES)
         await give_up(node, 0)
@@ -196,7 +192,7 @@ async def test_an_operator_deletes_what_was_there_when_it_was_counted(node: Runn
     assert await counted(node) == {}
 
 
-async def test_what_is_given_up_in_the_moment_after_they_were_counted_stays(instant: Running) -> None:
+async def test_a_dead_letter_created_after_the_count_stays(instant: Running) -> None:
     await instant.create_topic(TOPIC, QUEUES)
     await give_up(instant, 0)
     now_ms = instant.host.now_ms() + 1_000
@@ -214,7 +210,7 @@ async def test_very_many_are_deleted_by_several_calls(instant: Running, monkeypa
     assert [await delete(instant, 0) for _ in range(3)] == [(2, 3, True), (2, 1, True), (1, 0, False)]
 
 
-async def test_dead_letters_are_deleted_by_who_leads_their_shard(instant: Running) -> None:
+async def test_only_the_shard_leader_deletes_dead_letters(instant: Running) -> None:
     topic = await instant.create_topic(TOPIC, QUEUES)
     await give_up(instant, 0)
     instant.host.lead(topic.queue_shards[0], "node-2")
@@ -224,7 +220,7 @@ async def test_dead_letters_are_deleted_by_who_leads_their_shard(instant: Runnin
     assert await counted(instant) == {0: 1}
 
 
-async def test_no_dead_letter_goes_before_all_members_know_how(tmp_path: Path) -> None:
+async def test_none_is_deleted_until_all_members_support_it(tmp_path: Path) -> None:
     """A node of the version before stops at such an entry in its log."""
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         node.host.connected |= {"node-2", "node-3"}

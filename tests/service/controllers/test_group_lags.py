@@ -1,4 +1,4 @@
-"""How far groups are behind is told by one node, for those that are behind, and of many for the worst alone."""
+"""One node reports consumer lag, limited to the groups that lag most."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def shown(node: Running) -> list[tuple[str, int]]:
     return [(lag.group, lag.messages) for lag in lags.shown]
 
 
-async def test_groups_that_are_behind_are_shown_by_the_leader_and_the_worst_first(
+async def test_the_metadata_leader_reports_lagging_groups_worst_first(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await instant.create_topic(TOPIC, 1)

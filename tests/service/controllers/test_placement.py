@@ -1,4 +1,4 @@
-"""New nodes are let in by their token alone, shards follow the registry, operations end: over the instant host."""
+"""Joining with a token, replica placement and the end of operations, over the instant host."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def stages(node: Running) -> dict[str, NodeStage]:
     return {info.name: info.stage for info in lookup.nodes(view(node))}
 
 
-async def test_a_new_node_is_let_in_listens_counts_and_the_operation_is_done(first: Running) -> None:
+async def test_a_new_node_joins_is_promoted_and_the_operation_ends(first: Running) -> None:
     operation = await add(first)
     reply = await join(first)
     assert (reply.cluster, reply.node, reply.shard_count) == ("tallymq", "node-4", 4)
@@ -71,7 +71,7 @@ async def test_a_new_node_is_let_in_listens_counts_and_the_operation_is_done(fir
         assert [type(change) for change in shard.changes] == [AddLearner, Promote]
 
 
-async def test_a_token_opens_once_for_one_key(first: Running) -> None:
+async def test_a_token_is_redeemed_once_for_one_key(first: Running) -> None:
     assert await refusal_of(first) == "TOKEN_UNKNOWN"
     await add(first)
     before, appended = first.host.digest(), len(first.host.shards[0].commands)
@@ -88,7 +88,7 @@ async def test_a_token_opens_once_for_one_key(first: Running) -> None:
     assert first.host.digest() == after
 
 
-async def test_a_machine_that_joined_hears_whether_it_is_a_node_still_and_redeems_nothing(first: Running) -> None:
+async def test_a_joined_node_confirms_its_membership_without_redeeming(first: Running) -> None:
     blank = {"token": Token("node-4", bytes(32), b"", is_tls=False).text, "has_joined": True}
 
     async def still(**changes: object) -> str:
@@ -114,7 +114,7 @@ async def test_a_machine_that_joined_hears_whether_it_is_a_node_still_and_redeem
     assert stages(first)["node-4"] is NodeStage.WAITING
 
 
-async def test_a_token_that_nobody_used_in_time_ends_its_operation(first: Running) -> None:
+async def test_an_expired_token_ends_its_operation(first: Running) -> None:
     operation = await add(first, lifetime_ms=300)
     await until(lambda: stage_of(first, operation) is OperationStage.FAILED)
     assert stages(first)["node-4"] is NodeStage.REMOVED
@@ -123,7 +123,7 @@ async def test_a_token_that_nobody_used_in_time_ends_its_operation(first: Runnin
     assert first.host.digest() == before
 
 
-async def test_who_only_follows_names_the_leader(first: Running) -> None:
+async def test_a_follower_redirects_to_the_leader(first: Running) -> None:
     await add(first)
     first.host.lead(0, "node-2")
     with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -131,7 +131,7 @@ async def test_who_only_follows_names_the_leader(first: Running) -> None:
     assert error_info(caught.value).metadata["leader_address"] == "127.0.0.1:7270"
 
 
-async def test_a_node_that_is_removed_goes_from_every_shard(first: Running) -> None:
+async def test_a_removed_node_leaves_every_shard(first: Running) -> None:
     operation = await begin(first, commands.BeginRemove("node-3", "ops"))
     await until(lambda: stage_of(first, operation) is OperationStage.DONE)
     assert voters(first) == {frozenset({"node-1", "node-2"})}
@@ -139,13 +139,13 @@ async def test_a_node_that_is_removed_goes_from_every_shard(first: Running) -> N
     assert [node.node for node in listed.nodes] == ["node-1", "node-2"]
 
 
-async def test_a_leader_that_is_to_go_hands_over_and_does_not_take_itself_out(first: Running) -> None:
+async def test_a_leader_transfers_leadership_instead_of_removing_itself(first: Running) -> None:
     await begin(first, commands.BeginRemove("node-1", "ops"))
     await until(lambda: not any(shard.is_leader for shard in first.host.shards.values()))
     assert all(shard.changes == [] for shard in first.host.shards.values())
 
 
-async def test_who_holds_the_metadata_no_more_hands_over_whatever_it_leads(first: Running) -> None:
+async def test_a_node_removed_from_the_metadata_transfers_all_leadership(first: Running) -> None:
     """It may never have heard of the operation that took it out there, and will not any more."""
     metadata = first.host.shards[0]
     metadata.configuration = founding(place for place in metadata.configuration.voters if place.node != "node-1")
@@ -155,7 +155,7 @@ async def test_who_holds_the_metadata_no_more_hands_over_whatever_it_leads(first
     assert all(shard.changes == [] for shard in first.host.shards.values())
 
 
-async def test_who_alone_has_a_shard_hands_it_over_once_another_has_it_too(first: Running) -> None:
+async def test_a_sole_voter_transfers_leadership_once_there_is_another(first: Running) -> None:
     """A node that is replaced goes from the metadata within a second; its other shards may take hours to copy."""
     await add(first)
     await join(first)
@@ -172,7 +172,7 @@ async def test_who_alone_has_a_shard_hands_it_over_once_another_has_it_too(first
     assert shard.changes == [Promote("node-4+9")]
 
 
-async def test_no_shard_takes_a_node_before_the_metadata_shard_says_which_disk_it_is(first: Running) -> None:
+async def test_no_shard_adds_a_node_before_its_storage_id_is_known(first: Running) -> None:
     """The former machine of its name may come back in that moment, and have most of the log."""
     metadata = first.host.shards[0]
     metadata.is_configuration_applied = False
@@ -187,7 +187,7 @@ async def test_no_shard_takes_a_node_before_the_metadata_shard_says_which_disk_i
     await until(lambda: all(shard.learners == ("node-4",) for shard in first.host.shards.values()))
 
 
-async def test_nothing_is_taken_away_that_a_majority_needs(first: Running) -> None:
+async def test_no_replica_that_a_majority_needs_is_removed(first: Running) -> None:
     first.host.connected -= {"node-2"}
     first.host.shards[0].leader = first.node.settings.node
     operation = await begin(first, commands.BeginRemove("node-3", "ops"))
@@ -199,7 +199,7 @@ async def test_nothing_is_taken_away_that_a_majority_needs(first: Running) -> No
     await until(lambda: stage_of(first, operation) is OperationStage.DONE)
 
 
-async def test_a_node_that_lost_its_disk_comes_back_once_its_former_self_is_gone(first: Running) -> None:
+async def test_a_node_that_lost_its_disk_rejoins_after_its_old_replicas_are_removed(first: Running) -> None:
     token = Token("node-3", b"\4" * 32, b"", is_tls=False)
     request = join_request(token=token.text, certificate_request=signing_request("node-3"))
     for shard in first.host.shards.values():
@@ -224,7 +224,7 @@ async def test_a_node_that_lost_its_disk_comes_back_once_its_former_self_is_gone
     assert all(shard.configuration.member_on("node-3") != "node-3" for shard in first.host.shards.values())
 
 
-async def test_a_copy_that_does_not_serve_moves_nobody_and_ends_nothing(first: Running) -> None:
+async def test_an_unhealthy_replica_changes_no_members_and_ends_no_operation(first: Running) -> None:
     shards = first.host.shards
     shards[0].health = "damaged"
     operation = await begin(first, commands.BeginRemove("node-3", "ops"))
@@ -242,7 +242,7 @@ async def test_a_copy_that_does_not_serve_moves_nobody_and_ends_nothing(first: R
     await until(lambda: stage_of(first, operation) is OperationStage.DONE)
 
 
-async def test_an_operation_says_on_whose_disks_copies_wait_for_room(
+async def test_an_operation_names_the_nodes_that_lack_disk_space(
     first: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copies = (PeerCopy("node-2", 9, 0, False), PeerCopy("node-3", 9, 0, False, lacks_space=True))
@@ -262,7 +262,7 @@ async def test_an_operation_says_on_whose_disks_copies_wait_for_room(
     assert shown.text == "new replicas are waiting for disk space on node-1, node-2"
 
 
-async def test_nobody_comes_back_under_its_name_by_the_word_of_a_copy_that_does_not_serve(first: Running) -> None:
+async def test_an_unhealthy_replica_blocks_rejoining_under_the_same_name(first: Running) -> None:
     token = Token("node-3", b"\4" * 32, b"", is_tls=False)
     request = join_request(token=token.text, certificate_request=signing_request("node-3"))
     expires_ms = first.host.shards[0].clock_ms + HOUR_MS
@@ -291,7 +291,7 @@ async def test_nothing_moves_before_the_first_operation(first: Running) -> None:
     assert shard.changes == []
 
 
-async def test_a_machine_that_no_other_could_reach_is_not_let_in(tmp_path: Path) -> None:
+async def test_a_node_with_an_unreachable_address_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path, instant=True, members=MEMBERS, listen_peers="0.0.0.0:7171", insecure="true") as node:
         await settle(node)
         await add(node)
@@ -304,7 +304,7 @@ async def test_a_machine_that_no_other_could_reach_is_not_let_in(tmp_path: Path)
 @pytest.mark.parametrize(
     "host", ["node-2", "NODE-2", "bank.example.org", "a..b", "*.example.org", "b nk", "-a", "0.0.0.0", "[::]"]
 )
-async def test_nobody_gets_a_certificate_for_another_nodes_host(first: Running, host: str) -> None:
+async def test_no_certificate_is_issued_for_another_nodes_host(first: Running, host: str) -> None:
     await first.host.shards[0].propose(commands.PutNode("node-3", "Bank.example.org:7370", "127.0.0.1", 7371, ""))
     await add(first)
     before = first.host.digest()
@@ -323,7 +323,7 @@ async def test_a_new_node_knows_the_same_operators(tmp_path: Path) -> None:
     assert load(None, {}, {"operators": told}).operators == ("Han", "ops team")
 
 
-async def test_the_authority_signs_and_a_node_without_its_key_says_so(tmp_path: Path) -> None:
+async def test_a_node_with_the_ca_key_signs_and_one_without_reports_it(tmp_path: Path) -> None:
     made = Authority(tmp_path / "certs")
     files = made.issue("node-1")
     given = {"peer_certificate": str(files.certificate), "peer_key": str(files.key), "peer_ca": str(files.ca)}
@@ -362,7 +362,7 @@ async def test_the_authority_signs_and_a_node_without_its_key_says_so(tmp_path: 
     assert fingerprint_of(x509.load_pem_x509_certificate(asked.authority.encode())) == fingerprint_of(made.certificate)
 
 
-async def test_copies_go_to_where_the_zones_want_them_before_anybody_asks_for_anything(tmp_path: Path) -> None:
+async def test_replicas_follow_the_zones_before_the_first_operation(tmp_path: Path) -> None:
     """Founders are chosen without a word of zones, which may be corrected in their settings."""
     zones = dict(zip((f"node-{number}" for number in range(1, 6)), "aabbc", strict=True))
     founders = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70/{zones[name]}" for name in zones)

@@ -1,4 +1,4 @@
-"""The registry says which nodes there are and where each is reached, and is no danger to an upgrade."""
+"""The node registry records nodes and their addresses without endangering a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.service.founded import MEMBERS, until, view
 from tests.service.running import SECONDS, Running, running
 
 
-async def test_the_founders_are_entered_with_where_they_are_reached(first: Running) -> None:
+async def test_bootstrap_members_are_registered_with_their_addresses(first: Running) -> None:
     listed = await first.admin.ListNodes(admin_pb2.ListNodesRequest(), timeout=SECONDS)
     assert [(node.node, node.client_address, node.peer_address) for node in listed.nodes] == [
         (f"node-{number}", f"127.0.0.1:7{number}70", f"127.0.0.1:7{number}71") for number in (1, 2, 3)
@@ -25,7 +25,7 @@ async def test_the_founders_are_entered_with_where_they_are_reached(first: Runni
     await until(lambda: {peer.node for peer in first.host.peers} == {"node-1", "node-2", "node-3"})
 
 
-async def test_the_founders_are_entered_once_every_node_knows_such_entries(
+async def test_bootstrap_members_are_registered_once_all_nodes_support_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An upgrade node by node: an entry that one of an earlier version does not know would stop it."""
@@ -56,7 +56,7 @@ async def test_the_founders_are_entered_once_every_node_knows_such_entries(
         await until(lambda: len(lookup.nodes(view(node))) == 3)
 
 
-async def test_where_a_node_is_reached_is_entered_by_its_own_word(first: Running) -> None:
+async def test_an_advertised_address_is_registered(first: Running) -> None:
     told = first.host.told
 
     def known(name: str) -> tuple[str, str]:
@@ -88,12 +88,12 @@ async def test_where_a_node_is_reached_is_entered_by_its_own_word(first: Running
     assert first.host.digest() == before, "who is no member is not made one"
 
 
-async def test_a_node_alone_keeps_no_registry(instant: Running) -> None:
+async def test_a_standalone_node_keeps_no_registry(instant: Running) -> None:
     await instant.create_topic()
     assert lookup.nodes(view(instant)) == []
 
 
-async def test_the_zones_that_the_settings_say_are_entered_with_the_founders(tmp_path: Path) -> None:
+async def test_bootstrap_members_are_registered_with_their_zones(tmp_path: Path) -> None:
     members = ",".join(f"{member}/{zone}" for member, zone in zip(MEMBERS.split(","), "aab", strict=True))
     async with running(tmp_path, instant=True, members=members) as node:
         node.host.connected |= {"node-2", "node-3"}
@@ -118,6 +118,6 @@ async def test_the_zones_that_the_settings_say_are_entered_with_the_founders(tmp
         ({"joins": "true", "listen": "0.0.0.0:9", "listen_peers": "10.0.0.1:0"}, "", ""),
     ],
 )
-def test_a_node_says_where_it_is_reached(options: dict[str, str], client: str, peer: str) -> None:
+def test_a_node_advertises_its_addresses(options: dict[str, str], client: str, peer: str) -> None:
     plain = {"listen": "127.0.0.1:7170", "listen_peers": "127.0.0.1:7171", "members": MEMBERS, "insecure": "true"}
     assert reached_at(load(None, {}, plain | options)) == (client, peer)

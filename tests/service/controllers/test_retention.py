@@ -1,4 +1,4 @@
-"""Messages past their topic's retention go by themselves; what a group has not done with stays, and is counted."""
+"""Messages expire by their topic's retention. Those that a group has not finished are kept and counted."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -51,7 +51,7 @@ async def test_a_queue_keeps_about_as_many_bytes_as_its_topic_says(tmp_path: Pat
         assert [topic.name for topic in pages.topics] == [TOPIC]
 
 
-async def test_messages_go_when_they_are_old_enough(tmp_path: Path) -> None:
+async def test_messages_expire_by_age(tmp_path: Path) -> None:
     async with running(tmp_path, instant=False, retention_interval_ms="100") as node:
         await made(node, retention_ms=1)
         for number in range(3):
@@ -82,7 +82,7 @@ async def test_what_a_slow_group_has_not_done_with_stays_and_is_counted(tmp_path
         assert "tallymq_log_bytes" in page
 
 
-async def test_nothing_is_proposed_where_a_group_stands_in_the_midst_of_the_oldest_batch(instant: Running) -> None:
+async def test_nothing_is_proposed_while_a_group_is_inside_the_oldest_batch(instant: Running) -> None:
     await made(instant, retention_bytes=1)
     (shard,) = (shard for shard in instant.host.shards.values() if lookup.queue(shard.view, TOPIC, 0) is not None)
     await shard.propose(PutGroup("bank", 3, 600_000, 10, 100))
@@ -99,7 +99,7 @@ async def test_nothing_is_proposed_where_a_group_stands_in_the_midst_of_the_olde
     assert len(shard.commands) == proposed
 
 
-async def test_no_trimming_removes_more_than_an_entry_may_whatever_the_settings_say(instant: Running) -> None:
+async def test_a_trim_never_exceeds_the_entry_limit(instant: Running) -> None:
     """Others wait until it is applied; and settings of before there was a bound go on working."""
     await made(instant, retention_bytes=1)
     await publish(instant, "a")
@@ -109,7 +109,7 @@ async def test_no_trimming_removes_more_than_an_entry_may_whatever_the_settings_
     assert [command.limit for command in shard.commands if isinstance(command, TrimQueue)] == [EFFORT_MAX]
 
 
-async def test_a_queue_that_is_refused_holds_up_no_other(tmp_path: Path) -> None:
+async def test_a_failing_queue_blocks_no_other(tmp_path: Path) -> None:
     """Where one of ten thousand is refused at each look, those behind it would never go if a look began anew for it."""
     async with running(tmp_path, instant=True, retention_interval_ms="3600000") as node:
         settings = admin_pb2.TopicSettings(retention_bytes=1)
@@ -137,7 +137,7 @@ async def test_a_queue_that_is_refused_holds_up_no_other(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(("look_s", "wait_s", "pause_ms"), [(0.5, 0, 10_000), (0, 500, 1_000), (500, 0, 60_000)])
-async def test_where_a_look_takes_long_itself_the_next_one_is_not_soon(
+async def test_a_slow_scan_delays_the_next(
     instant: Running, monkeypatch: pytest.MonkeyPatch, look_s: float, wait_s: float, pause_ms: int
 ) -> None:
     """There may be ten thousand topics: looking at them must not become most of what a node does.

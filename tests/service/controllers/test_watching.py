@@ -1,4 +1,4 @@
-"""What a follower waits for before it answers from its own copy."""
+"""How a follower catches up with its leader before it answers from its replica."""
 
 import asyncio
 
@@ -40,7 +40,7 @@ def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watching, "APPLY_S_MAX", SECONDS)
 
 
-async def test_a_leader_says_how_far_it_has_applied(instant: Running) -> None:
+async def test_a_leader_reports_its_applied_index(instant: Running) -> None:
     await instant.create_topic(queue_count=1)
     shard = instant.host.shards[(await prepare(instant, "a")).shard]
     reply = await answer(OtherNode(instant), shard.number, "applied_index")
@@ -48,7 +48,7 @@ async def test_a_leader_says_how_far_it_has_applied(instant: Running) -> None:
 
 
 @pytest.mark.usefixtures("_patient")
-async def test_a_follower_tells_of_a_transaction_once_it_has_all_that_its_leader_had_applied(instant: Running) -> None:
+async def test_a_follower_catches_up_before_reporting_a_transaction(instant: Running) -> None:
     other, half = OtherNode(instant), await followed(instant)
     instant.host.lead(next(number for number in instant.host.shards if number not in (0, half.shard)), "node-2")
     found = asyncio.ensure_future(transaction(instant, id_of(0)))
@@ -58,7 +58,7 @@ async def test_a_follower_tells_of_a_transaction_once_it_has_all_that_its_leader
 
 
 @pytest.mark.usefixtures("_patient")
-async def test_a_follower_does_not_refuse_to_delete_a_topic_for_what_is_decided_at_its_leader(instant: Running) -> None:
+async def test_a_follower_does_not_report_a_decided_transaction_as_in_doubt(instant: Running) -> None:
     other, half = OtherNode(instant), await followed(instant)
     deleting = asyncio.ensure_future(instant.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name="transfers")))
     await commit_comes_late(instant, other, half)
@@ -70,7 +70,7 @@ async def test_a_follower_does_not_refuse_to_delete_a_topic_for_what_is_decided_
 
 
 @pytest.mark.parametrize("is_connected", [False, True], ids=["gone", "silent"])
-async def test_without_its_leaders_word_a_follower_shows_what_it_has_and_calls_nothing_unknown(
+async def test_a_follower_without_a_leader_reply_reports_no_transaction_as_unknown(
     instant: Running, monkeypatch: pytest.MonkeyPatch, is_connected: bool
 ) -> None:
     monkeypatch.setattr(watching, "LEADER_REPLY_S_MAX", 0.01)

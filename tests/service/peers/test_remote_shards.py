@@ -1,4 +1,4 @@
-"""Shards that have no copy on this node: it knows who leads them by their word, and asks them what it is asked."""
+"""Shards without a local replica: leader announcements and peer queries."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def answers(other: OtherNode, query: relay_pb2.Query, answer: object) -> None:
     other.says(relay_pb2.Relay(query_reply=reply))
 
 
-def test_of_two_that_say_they_lead_the_later_term_counts_and_whoever_is_gone_leads_nothing() -> None:
+def test_the_later_term_wins_and_a_disconnected_node_leads_nothing() -> None:
     told = ToldLeader()
     told.leads("node-2", 5)
     told.leads("node-3", 4)
@@ -96,7 +96,7 @@ async def led(other: OtherNode) -> dict[int, int]:
             return {each.shard: each.term for each in said.leads.led}
 
 
-async def test_a_node_tells_the_others_what_it_leads_from_when_they_are_connected(spread: Running) -> None:
+async def test_a_node_announces_its_shards_on_connection(spread: Running) -> None:
     other = OtherNode(spread)
     assert await led(other) == {0: 1, 1: 1, 2: 1}
     spread.host.lead(1, "node-2")
@@ -116,7 +116,7 @@ async def test_a_node_tells_the_others_what_it_leads_from_when_they_are_connecte
     assert spread.host.shards[AWAY].told.leader == "", "it is gone: that would be believed for long"
 
 
-async def test_what_a_connection_had_no_room_for_is_told_once_it_has(spread: Running) -> None:
+async def test_announcements_are_retried_after_congestion(spread: Running) -> None:
     other = OtherNode(spread)
     await led(other)
     spread.host.service_bytes_max = 0
@@ -127,7 +127,7 @@ async def test_what_a_connection_had_no_room_for_is_told_once_it_has(spread: Run
     assert await led(other) == {1: 0, 2: 0}
 
 
-async def test_where_all_nodes_have_all_shards_nothing_of_it_is_said(instant: Running) -> None:
+async def test_nothing_is_announced_if_all_nodes_have_all_shards(instant: Running) -> None:
     other = OtherNode(instant)
     assert (await other.hears()).news.anew
     instant.host.lead(1, "node-2")
@@ -137,7 +137,7 @@ async def test_where_all_nodes_have_all_shards_nothing_of_it_is_said(instant: Ru
     await producer.leave()
 
 
-async def test_a_topic_is_made_and_shown_once_the_leader_of_a_shard_elsewhere_says_so(spread: Running) -> None:
+async def test_a_topic_is_created_and_described_through_a_remote_leader(spread: Running) -> None:
     other = OtherNode(spread)
     spread.host.shards[AWAY].leader = "node-2"
     making = spread.admin.CreateTopic(admin_pb2.CreateTopicRequest(name="transfers", queue_count=3), timeout=SECONDS)
@@ -156,9 +156,7 @@ async def test_a_topic_is_made_and_shown_once_the_leader_of_a_shard_elsewhere_sa
     assert (shown.leader, shown.first_offset, shown.next_offset, shown.in_doubt) == ("node-2", 10, 42, 1)
 
 
-async def test_what_nobody_answers_is_refused_and_can_be_asked_again(
-    spread: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_unanswered_query_fails_and_can_be_retried(spread: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     async def refusal() -> str:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await spread.admin.ListTransactions(admin_pb2.ListTransactionsRequest(), timeout=SECONDS)
@@ -184,7 +182,7 @@ async def test_what_nobody_answers_is_refused_and_can_be_asked_again(
     assert (listed.in_doubt_total, listed.unanswered_total) == (3, 2)
 
 
-async def test_a_leader_answers_what_is_asked_of_its_shard_and_refuses_what_makes_no_sense(spread: Running) -> None:
+async def test_a_leader_answers_queries_and_rejects_malformed_ones(spread: Running) -> None:
     other = OtherNode(spread)
 
     found = await answer(other, 1, "members")
@@ -197,7 +195,7 @@ async def test_a_leader_answers_what_is_asked_of_its_shard_and_refuses_what_make
         assert (await answer(other, shard, question, arguments)).refusal == "MALFORMED_REQUEST"
 
 
-async def test_no_node_is_told_more_at_once_than_fits_however_much_it_asks_for(spread: Running) -> None:
+async def test_replies_are_limited_in_size(spread: Running) -> None:
     other = OtherNode(spread)
     view, limits = spread.host.shards[1].view, []
     whole = view.range
@@ -213,7 +211,7 @@ async def test_no_node_is_told_more_at_once_than_fits_however_much_it_asks_for(s
     assert (refused.refusal, "does not fit the send buffer" in refused.detail) == ("NOT_LEADER", True)
 
 
-async def test_a_node_that_was_removed_is_not_well_and_tells_nobody_where_things_are(spread: Running) -> None:
+async def test_a_removed_node_is_unhealthy_and_serves_no_routes(spread: Running) -> None:
     for shard in spread.host.shards.values():
         shard.voters, shard.leader = NAMES[1:], "node-2"
     assert spread.node._report()[0]
@@ -227,7 +225,7 @@ async def test_a_node_that_was_removed_is_not_well_and_tells_nobody_where_things
     assert (info.reason, info.metadata["retryable"]) == ("NOT_LEADER", "true"), "clients ask the next one"
 
 
-async def test_a_shard_elsewhere_is_no_copy_of_this_node_and_no_fault_of_its_health(spread: Running) -> None:
+async def test_a_remote_shard_does_not_affect_local_health(spread: Running) -> None:
     spread.host.shards[AWAY].health = "what a copy said that it had once"
     listed = await spread.admin.ListShards(admin_pb2.ListShardsRequest(), timeout=SECONDS)
     assert [copy.status.shard for copy in listed.shards] == [0, 1, 2]
@@ -242,12 +240,12 @@ async def test_a_shard_elsewhere_is_no_copy_of_this_node_and_no_fault_of_its_hea
     assert error_info(caught.value).metadata["leader_address"] == "127.0.0.1:7270"
 
 
-def test_every_question_and_its_answer_can_be_written() -> None:
+def test_every_query_and_its_result_are_serializable() -> None:
     """A kind that cannot is found when a node starts, not when it is first asked."""
     assert all(remote_shards.QueryCodec(question).function is question for _, question in wiring.QUESTIONS)
 
 
-async def test_nobody_waits_for_a_node_that_is_gone(spread: Running) -> None:
+async def test_open_queries_fail_when_the_peer_disconnects(spread: Running) -> None:
     other = OtherNode(spread)
     spread.host.shards[AWAY].leader = "node-2"
     waiting = spread.admin.ListTransactions(admin_pb2.ListTransactionsRequest(), timeout=SECONDS)
@@ -259,7 +257,7 @@ async def test_nobody_waits_for_a_node_that_is_gone(spread: Running) -> None:
     await until(lambda: not spread.node.parts.elsewhere._rpc._open, "nothing to be left of it")
 
 
-async def test_the_largest_half_batches_can_be_told(spread: Running) -> None:
+async def test_the_largest_half_batches_fit_a_reply(spread: Running) -> None:
     """A number with a bit for each of 16,384 records has more digits than Python reads."""
     shards = spread.host.shards
     shards[AWAY].voters, shards[AWAY].leader = NAMES, "node-1"
@@ -281,7 +279,7 @@ async def test_the_largest_half_batches_can_be_told(spread: Running) -> None:
     assert [each.in_doubt.bit_count() for each in await listing] == [RECORDS]
 
 
-async def test_all_shards_are_asked_at_the_same_time_but_no_node_more_than_it_hears(
+async def test_shards_are_queried_concurrently_within_the_per_node_limit(
     spread: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(spread.node.parts.elsewhere._rpc, "_in_flight_max", 2)
@@ -308,9 +306,7 @@ async def test_all_shards_are_asked_at_the_same_time_but_no_node_more_than_it_he
     assert (await listing).in_doubt_total == 3
 
 
-async def test_a_question_is_not_put_to_who_led_the_shard_when_it_began_to_wait_for_its_turn(
-    spread: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_queued_query_is_not_sent_to_a_former_leader(spread: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(spread.node.parts.elsewhere._rpc, "_in_flight_max", 1)
     other, cluster = OtherNode(spread), spread.node.parts.cluster
     other.says(leads((AWAY, 7)))
@@ -323,7 +319,7 @@ async def test_a_question_is_not_put_to_who_led_the_shard_when_it_began_to_wait_
     assert sum(b"totals" in each for each in other.heard) == 1
 
 
-async def test_a_copy_that_is_being_filled_is_not_asked(spread: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_replica_that_is_catching_up_is_not_queried(spread: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     other, cluster = OtherNode(spread), spread.node.parts.cluster
     spread.host.lead(2, "node-2")
     assert await cluster.query(transaction_queries.totals, cluster.shards[2]) == (0, 0), "it follows"
@@ -333,7 +329,7 @@ async def test_a_copy_that_is_being_filled_is_not_asked(spread: Running, monkeyp
     assert await asking == (3, 2)
 
 
-async def test_a_shard_that_nobody_answers_for_keeps_no_group_of_the_others_from_being_known(spread: Running) -> None:
+async def test_an_unreachable_shard_does_not_hide_groups_of_the_others(spread: Running) -> None:
     other = OtherNode(spread)
     spread.host.shards[1].voters = NAMES[1:]
     spread.host.lead(1, "node-2")
@@ -345,7 +341,7 @@ async def test_a_shard_that_nobody_answers_for_keeps_no_group_of_the_others_from
     await until(lambda: lookup.group(spread.host.shards[0].view, GROUP.name) is not None, "the group to be known")
 
 
-async def test_a_topic_on_a_shard_without_a_leader_is_not_said_to_be_in_doubt(spread: Running) -> None:
+async def test_a_leaderless_shard_does_not_make_a_topic_in_doubt(spread: Running) -> None:
     other = OtherNode(spread)
     spread.host.shards[AWAY].leader = "node-2"
     making = spread.admin.CreateTopic(admin_pb2.CreateTopicRequest(name="transfers", queue_count=3), timeout=SECONDS)
@@ -357,14 +353,14 @@ async def test_a_topic_on_a_shard_without_a_leader_is_not_said_to_be_in_doubt(sp
     assert error_info(caught.value).reason == "NOT_LEADER"
 
 
-async def test_nobody_is_removed_while_a_shards_leader_is_being_chosen_and_that_is_said(spread: Running) -> None:
+async def test_no_node_is_removed_during_an_election(spread: Running) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await spread.admin.RemoveNode(admin_pb2.RemoveNodeRequest(node="node-2"), timeout=SECONDS)
     info = error_info(caught.value)
     assert (info.reason, info.metadata["retryable"]) == ("NOT_LEADER", "true")
 
 
-async def test_what_was_begun_is_waited_for_while_a_shard_is_handed_over_or_has_too_much_to_do() -> None:
+async def test_waiting_survives_a_leader_change_or_an_overload() -> None:
     """To be told that it certainly did not happen would be wrong: it did."""
     refusals = [Refused(name) for name in ("NOT_LEADER", "SHARD_STOPPED", "OVERLOADED")]
 
@@ -379,7 +375,7 @@ async def test_what_was_begun_is_waited_for_while_a_shard_is_handed_over_or_has_
         await wait_until(is_so)
 
 
-async def test_only_shards_that_have_something_of_a_deleted_group_are_asked_again(spread: Running) -> None:
+async def test_only_shards_with_state_of_a_deleted_group_are_polled_again(spread: Running) -> None:
     spread.host.connected = frozenset(NAMES[1:])
     other = OtherNode(spread)
     for shard in (1, AWAY):

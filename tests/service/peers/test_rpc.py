@@ -1,4 +1,4 @@
-"""How much of what other nodes ask is under way here."""
+"""The limits on concurrent peer requests."""
 
 import asyncio
 from random import Random
@@ -15,7 +15,7 @@ async def turns() -> None:
         await asyncio.sleep(0)
 
 
-async def test_as_much_is_heard_as_sixteen_nodes_may_ask_at_once_and_more_once_that_is_done() -> None:
+async def test_incoming_requests_are_limited_to_what_sixteen_nodes_may_send() -> None:
     heard, begun, done = Asking[int](Random(), lambda _error: None, 16), [], asyncio.Event()
 
     async def work() -> None:
@@ -33,7 +33,7 @@ async def test_as_much_is_heard_as_sixteen_nodes_may_ask_at_once_and_more_once_t
     assert len(begun) == 16 * 16 + 1
 
 
-async def test_who_waits_for_a_turn_is_not_told_that_the_other_node_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queueing_does_not_count_towards_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     asked, numbers = Asking[str](Random(), lambda _error: None, 1), list[int]()
 
     def answered_at_once(number: int) -> bool:

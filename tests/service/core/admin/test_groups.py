@@ -1,4 +1,4 @@
-"""Deleting a consumer group: it holds nothing any more, and nobody who has not heard of it brings it back."""
+"""Consumer group administration. A deleted group leaves no state, and a stale replica cannot bring it back."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def held(node: Running) -> list[int]:
     ]
 
 
-async def test_a_deleted_group_holds_nothing_and_is_no_group_any_more(node: Running) -> None:
+async def test_a_deleted_group_leaves_no_state(node: Running) -> None:
     await node.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(node)
     assert held(node) == [1] * QUEUES
@@ -77,7 +77,7 @@ async def test_a_deleted_group_holds_nothing_and_is_no_group_any_more(node: Runn
     assert [delivery.attempt for delivery in again] == [1] * QUEUES, "a new group of the name begins anew"
 
 
-async def test_queues_that_a_stuck_group_never_began_are_behind_it_too(node: Running) -> None:
+async def test_unstarted_queues_count_as_lag(node: Running) -> None:
     for topic in (TOPIC, "read-by-nobody"):
         await node.create_topic(topic, QUEUES)
         for queue in range(QUEUES):
@@ -91,7 +91,7 @@ async def test_queues_that_a_stuck_group_never_began_are_behind_it_too(node: Run
     assert {each.queue: each.next_offset for each in shown if each.next_offset} == {delivery.queue: 1}
 
 
-async def test_a_node_counts_the_dead_letters_of_what_it_leads_if_it_is_asked_to(
+async def test_a_node_counts_dead_letters_of_its_led_shards_on_request(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topic = await instant.create_topic(TOPIC, QUEUES)
@@ -110,7 +110,7 @@ async def test_a_node_counts_the_dead_letters_of_what_it_leads_if_it_is_asked_to
     assert not instant.node.parts.broker.admin.nodes._dead_letters, "what is not told is not remembered"
 
 
-async def test_dead_letters_are_counted_once_for_all_who_ask_and_others_have_their_turn_meanwhile(
+async def test_concurrent_callers_share_one_dead_letter_count_that_yields(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await instant.create_topic(TOPIC, QUEUES)
@@ -158,7 +158,7 @@ async def test_a_group_with_consumers_is_not_deleted(instant: Running) -> None:
     await delete(instant)
 
 
-async def test_a_shard_without_a_leader_holds_a_deletion_up_and_no_more(instant: Running) -> None:
+async def test_a_leaderless_shard_only_delays_a_deletion(instant: Running) -> None:
     await instant.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(instant)
     instant.host.lead(2, "")
@@ -172,7 +172,7 @@ async def test_a_shard_without_a_leader_holds_a_deletion_up_and_no_more(instant:
     assert held(instant) == [0] * QUEUES
 
 
-async def test_whoever_comes_during_a_deletion_is_given_all_there_is_once_it_is_over(instant: Running) -> None:
+async def test_a_group_recreated_during_its_deletion_gets_all_messages(instant: Running) -> None:
     """Without a message that is published afterwards."""
     await instant.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(instant)
@@ -189,9 +189,7 @@ async def test_whoever_comes_during_a_deletion_is_given_all_there_is_once_it_is_
     subscription.cancel()
 
 
-async def test_what_a_full_disk_refuses_does_not_hold_a_deletion_up(
-    instant: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_full_disk_does_not_block_a_deletion(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     await instant.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(instant)
     for shard in instant.host.shards.values():
@@ -208,7 +206,7 @@ def propose_on_full_disk(plain: Propose, command: Command, bodies: Sequence[byte
     return plain(command, bodies)
 
 
-async def test_a_node_that_is_down_does_not_keep_the_others_from_deleting(first: Running) -> None:
+async def test_a_node_that_is_down_does_not_block_a_deletion(first: Running) -> None:
     await first.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(first)
     shards = first.host.shards.values()
@@ -230,7 +228,7 @@ async def compared(node: Running, name: str = "another") -> None:
     await until(lambda: all(on_shard(node, number, name) for number in led))
 
 
-async def test_settings_that_are_set_back_reach_every_shard_at_once(instant: Running) -> None:
+async def test_reverted_settings_reach_every_shard_at_once(instant: Running) -> None:
     # All is compared now and then only.
     instant.node.parts.reconcile._alarm.close()
     shards = instant.host.shards
@@ -250,7 +248,7 @@ async def settled_at_once(_shard: object) -> None:
     """Only the node that leads the metadata shard looks for groups to adopt."""
 
 
-async def test_settings_that_are_changed_and_set_back_while_all_is_compared_reach_every_shard(
+async def test_settings_reverted_during_a_sweep_reach_every_shard(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reconcile, shards = instant.node.parts.reconcile, instant.host.shards
@@ -275,7 +273,7 @@ async def test_settings_that_are_changed_and_set_back_while_all_is_compared_reac
     await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
 
 
-async def test_who_made_a_group_and_had_not_heard_that_it_is_deleted_does_not_bring_it_back(instant: Running) -> None:
+async def test_a_stale_node_does_not_recreate_a_deleted_group(instant: Running) -> None:
     instant.host.lead(2, "node-2")
     await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP))
     await until(lambda: on_shard(instant, 1))
@@ -289,7 +287,7 @@ async def test_who_made_a_group_and_had_not_heard_that_it_is_deleted_does_not_br
     assert not any(on_shard(instant, shard) for shard in instant.host.shards)
 
 
-async def test_who_has_not_heard_of_a_deletion_does_not_undo_it_on_a_shard_that_has(instant: Running) -> None:
+async def test_a_stale_leader_does_not_undo_a_deletion_on_its_shard(instant: Running) -> None:
     await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP))
     await until(lambda: on_shard(instant, 2))
     instant.host.shards[2].propose(DropGroup(GROUP, 1 << 40, 100))

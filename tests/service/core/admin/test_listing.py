@@ -1,4 +1,4 @@
-"""Operators who look at transactions do not hold up the node, however finely these were decided."""
+"""Listing transactions does not block the node, even if they were decided record by record."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ async def listed(node: Running, **asked: object) -> list[admin_pb2.Transaction]:
     return list(reply.transactions)
 
 
-async def test_a_list_reads_the_decisions_of_what_it_shows_alone(instant: Running) -> None:
+async def test_a_list_reads_only_the_decisions_that_it_shows(instant: Running) -> None:
     await instant.create_topic(queue_count=1)
     for sequence in (1, 2, 3):
         half = await decided_singly(instant, sequence, list(range(RECORDS)))
@@ -104,7 +104,7 @@ async def test_a_list_of_what_is_in_doubt_reads_no_decisions(instant: Running, o
     assert reads.by_turn.total() == 0
 
 
-async def test_who_decided_one_transaction_is_looked_for_in_parts(
+async def test_the_decision_of_one_transaction_is_searched_in_pages(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transaction_queries, "DECISIONS_AT_ONCE", 30)
@@ -133,7 +133,7 @@ async def every_page(node: Running, **asked: object) -> list[list[admin_pb2.Tran
     return pages
 
 
-async def test_pages_go_through_what_is_decided_without_gap_or_repetition(instant: Running) -> None:
+async def test_pages_have_no_gaps_or_duplicates(instant: Running) -> None:
     await instant.create_topic(queue_count=1)
     for sequence in (1, 2, 3):
         await decided_singly(instant, sequence, list(range(RECORDS)))

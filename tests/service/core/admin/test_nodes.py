@@ -1,4 +1,4 @@
-"""What a node says of itself and of its copies of the shards, when asked by an operator."""
+"""The status that a node reports about itself and its replicas."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_a_node_that_refuses_writes_says_why(instant: Running) -> None:
     assert len(report.refusal.encode()) <= 1_024
 
 
-async def test_shards_come_by_number_and_in_pages(node: Running) -> None:
+async def test_shards_are_listed_in_order_and_in_pages(node: Running) -> None:
     all_of_them = await node.admin.ListShards(A.ListShardsRequest())
     assert [each.status.shard for each in all_of_them.shards] == [0, 1, 2, 3]
     page = await node.admin.ListShards(A.ListShardsRequest(first_shard=1, limit=2))
@@ -52,7 +52,7 @@ async def test_shards_come_by_number_and_in_pages(node: Running) -> None:
         assert (each.status.health, each.status.leader) == ("ok", "node-1")
 
 
-async def test_a_shard_tells_since_when_a_transaction_is_in_doubt(node: Running) -> None:
+async def test_a_shard_reports_its_oldest_transaction_in_doubt(node: Running) -> None:
     await node.create_topic()
     for sequence in (1, 2):
         identity = M.FrameIdentity(instance=7, sequence=sequence)
@@ -73,7 +73,7 @@ async def test_a_shard_tells_since_when_a_transaction_is_in_doubt(node: Running)
     assert [each.oldest_in_doubt_time_ms for each in others.shards if each.status.shard != handle.shard] == [0, 0, 0]
 
 
-async def test_a_node_tells_when_its_certificates_end(tmp_path: Path) -> None:
+async def test_a_node_reports_when_its_certificates_expire(tmp_path: Path) -> None:
     files = Authority(tmp_path).issue("node-1")
     options = {"server_certificate": str(files.certificate), "server_key": str(files.key)}
     async with running(tmp_path, instant=True, **options) as node:
@@ -85,7 +85,7 @@ async def test_a_node_tells_when_its_certificates_end(tmp_path: Path) -> None:
     assert (told.shown_to, told.end_time_ms) == ("clients", int(ends.timestamp() * 1_000))
 
 
-async def test_a_node_nobody_knows_is_not_found(node: Running) -> None:
+async def test_an_unknown_node_is_not_found(node: Running) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await node.admin.GetNode(A.GetNodeRequest(node="stranger"))
     assert error_info(caught.value).reason == "UNKNOWN_NODE"

@@ -1,4 +1,4 @@
-"""Operations on nodes, asked for over gRPC: planned, refused by name, begun once, undone."""
+"""Membership operations over gRPC: plans, errors, starting and cancelling."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ async def test_a_node_is_added_with_a_token_of_which_only_the_digest_is_kept(ins
     assert (shown.operation.waits_for, shown.operation.token_end_time_ms) == ("", 0)
 
 
-async def test_every_token_is_another_one(instant: Running) -> None:
+async def test_every_token_is_unique(instant: Running) -> None:
     node = await of_three(instant)
     secrets = set()
     for _ in range(3):
@@ -103,7 +103,7 @@ async def test_every_token_is_another_one(instant: Running) -> None:
     assert len(secrets) == 3
 
 
-async def test_a_token_says_by_which_authority_the_cluster_is_known(tmp_path: Path) -> None:
+async def test_a_token_pins_the_cluster_authority(tmp_path: Path) -> None:
     files = Authority(tmp_path).issue("node-1")
     options = {
         "server_certificate": str(files.certificate), "server_key": str(files.key), "peer_ca": str(files.ca),
@@ -139,7 +139,7 @@ def changes(number: int = 1) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("call", changes())
-async def test_nobody_nameless_changes_the_nodes_of_a_cluster_with_certificates(tmp_path: Path, call: str) -> None:
+async def test_anonymous_clients_cannot_change_a_cluster_with_certificates(tmp_path: Path, call: str) -> None:
     files = Authority(tmp_path).issue("node-1")
     options = {
         "server_certificate": str(files.certificate), "server_key": str(files.key), "peer_ca": str(files.ca),
@@ -157,7 +157,7 @@ async def test_nobody_nameless_changes_the_nodes_of_a_cluster_with_certificates(
 
 
 @pytest.mark.parametrize("call", changes())
-async def test_where_operators_are_named_nobody_else_changes_the_nodes(tmp_path: Path, call: str) -> None:
+async def test_only_configured_operators_change_the_nodes(tmp_path: Path, call: str) -> None:
     async with running(tmp_path, instant=True, operators="han, ops team") as node:
         await of_three(node)
         before = node.host.digest()
@@ -168,14 +168,14 @@ async def test_where_operators_are_named_nobody_else_changes_the_nodes(tmp_path:
     Authorizer(("han", "ops team")).authorize(Principal("ops team"), Action.CHANGE_NODES, CLUSTER)
 
 
-async def test_a_start_warns_where_operators_are_named_and_nobody_is_asked_for_a_name(tmp_path: Path) -> None:
+async def test_startup_warns_if_operators_are_set_without_client_certificates(tmp_path: Path) -> None:
     with structlog.testing.capture_logs() as logs:
         async with running(tmp_path, instant=True, operators="han"):
             pass
     assert [each["event"] for each in logs if "`client_certificate_required`" in each["event"]] != []
 
 
-async def test_a_node_that_is_alone_says_what_to_do_before_another_is_added(instant: Running) -> None:
+async def test_adding_to_a_standalone_node_explains_what_to_do(instant: Running) -> None:
     before = instant.state()
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await instant.admin.AddNode(add(), timeout=SECONDS)
@@ -196,7 +196,7 @@ async def test_one_operation_runs_at_a_time(instant: Running) -> None:
 
 
 @pytest.mark.parametrize("dry_run", [True, False])
-async def test_what_is_lost_for_a_shard_is_refused_and_changes_nothing(instant: Running, dry_run: bool) -> None:
+async def test_a_change_that_would_lose_a_shard_is_rejected(instant: Running, dry_run: bool) -> None:
     node = await of_three(instant, connected=("node-2",))
     before = node.state()
     remove = A.RemoveNodeRequest(node="node-2", dry_run=dry_run)
@@ -217,7 +217,7 @@ async def test_a_dead_node_may_be_removed_or_replaced(instant: Running) -> None:
     assert lookup.node(node.host.shards[0].view, "node-4").zone == "zone of node-3"
 
 
-async def test_what_the_rules_refuse_is_refused_by_that_name(instant: Running) -> None:
+async def test_state_machine_errors_keep_their_names(instant: Running) -> None:
     node = await of_three(instant)
     for dry_run in (True, False):
         assert await refused(node.admin.AddNode(add(node="node-3", dry_run=dry_run))) == "NODE_EXISTS"
@@ -227,7 +227,7 @@ async def test_what_the_rules_refuse_is_refused_by_that_name(instant: Running) -
         assert await refused(node.admin.ReplaceNode(twice)) == "NODE_EXISTS"
 
 
-async def test_nothing_begins_before_the_registry_has_every_voter(instant: Running) -> None:
+async def test_nothing_starts_until_every_voter_is_registered(instant: Running) -> None:
     for shard in instant.host.shards.values():
         shard.voters = (*NAMES, "node-5")
     await of_three(instant)
@@ -237,7 +237,7 @@ async def test_nothing_begins_before_the_registry_has_every_voter(instant: Runni
     assert instant.state() == before
 
 
-async def test_only_the_leader_of_the_metadata_is_asked(instant: Running) -> None:
+async def test_only_the_metadata_leader_accepts_operations(instant: Running) -> None:
     node = await of_three(instant)
     node.host.lead(0, "node-2")
     for call in (
@@ -268,7 +268,7 @@ async def test_operations_are_listed_the_newest_first(instant: Running) -> None:
     assert [each.operation for each in page.operations] == numbers[1:2]
 
 
-async def test_a_node_that_joined_is_taken_out_again_step_by_step(instant: Running) -> None:
+async def test_cancelling_removes_a_joined_node_step_by_step(instant: Running) -> None:
     node = await of_three(instant)
     reply = await node.admin.ReplaceNode(A.ReplaceNodeRequest(node="node-3", by="node-4"), timeout=SECONDS)
     await node.host.shards[0].propose(join(tokens.parse(reply.token)))
@@ -293,7 +293,7 @@ async def test_a_node_that_joined_is_taken_out_again_step_by_step(instant: Runni
     assert await refused(node.admin.CancelOperation(ended)) == "OPERATION_ENDED"
 
 
-async def test_a_node_that_was_to_leave_stays(instant: Running) -> None:
+async def test_cancelling_a_removal_keeps_the_node(instant: Running) -> None:
     node = await of_three(instant)
     reply = await node.admin.RemoveNode(A.RemoveNodeRequest(node="node-3"), timeout=SECONDS)
     assert [step.kind for step in reply.steps] == [A.PLAN_STEP_KIND_TAKE_AWAY]
@@ -308,7 +308,7 @@ async def test_a_node_that_was_to_leave_stays(instant: Running) -> None:
     assert again == cancelled
 
 
-async def test_a_shard_is_handed_over(instant: Running) -> None:
+async def test_leadership_is_transferred(instant: Running) -> None:
     node = await of_three(instant)
     request = A.TransferShardRequest(shard=2, node="node-2")
     reply = await node.admin.TransferShard(request, timeout=SECONDS)
@@ -331,13 +331,13 @@ async def test_a_shard_is_handed_over(instant: Running) -> None:
         (Refusal.NOT_LEADER, "NOT_LEADER"),
     ],
 )
-async def test_a_shard_that_is_not_handed_over_says_why(instant: Running, refusal: Refusal, name: str) -> None:
+async def test_a_failed_transfer_reports_why(instant: Running, refusal: Refusal, name: str) -> None:
     node = await of_three(instant)
     node.host.shards[2].transfer_refusals.append(refusal)
     assert await refused(node.admin.TransferShard(A.TransferShardRequest(shard=2, node="node-2"))) == name
 
 
-async def test_a_shard_goes_to_none_that_cannot_lead_it(instant: Running) -> None:
+async def test_leadership_is_not_transferred_to_an_ineligible_node(instant: Running) -> None:
     node = await of_three(instant, connected=("node-2",))
     assert await refused(node.admin.TransferShard(A.TransferShardRequest(shard=2, node="node-9"))) == "NOT_A_VOTER"
     assert await refused(node.admin.TransferShard(A.TransferShardRequest(shard=2, node="node-3"))) == "NODE_UNREACHABLE"
@@ -345,7 +345,7 @@ async def test_a_shard_goes_to_none_that_cannot_lead_it(instant: Running) -> Non
 
 
 @pytest.mark.parametrize(("flaw", "name"), [("has_backlog", "NOT_CAUGHT_UP"), ("lacks_space", "DISK_FULL")])
-async def test_a_plan_says_already_that_a_node_is_not_fit_to_lead(
+async def test_a_dry_run_reports_an_ineligible_transfer_target(
     instant: Running, monkeypatch: pytest.MonkeyPatch, flaw: str, name: str
 ) -> None:
     node = await of_three(instant)
@@ -353,7 +353,7 @@ async def test_a_plan_says_already_that_a_node_is_not_fit_to_lead(
     assert await refused(node.admin.TransferShard(A.TransferShardRequest(shard=2, node="node-2", dry_run=True))) == name
 
 
-async def test_a_list_of_nodes_says_what_the_registry_has_of_them(instant: Running) -> None:
+async def test_the_node_list_includes_registry_data(instant: Running) -> None:
     (alone,) = (await instant.admin.ListNodes(A.ListNodesRequest(), timeout=SECONDS)).nodes
     assert alone.stage in (A.NODE_STAGE_UNSPECIFIED, A.NODE_STAGE_JOINED)
     await of_three(instant)

@@ -1,4 +1,4 @@
-"""Plans of operations: what happens to which copies, and what is refused because too little would remain."""
+"""The plans of membership operations, and the checks that keep every shard's quorum."""
 
 import pytest
 
@@ -34,25 +34,25 @@ def voting(nodes: str) -> Wished:
     return Wished(frozenset(nodes))
 
 
-def test_who_is_added_joins_then_gets_copies_that_count_once_they_have_caught_up() -> None:
+def test_an_added_node_joins_gets_replicas_and_is_promoted() -> None:
     assert told(plans.to_reach(shards(), everywhere("abcd"), joining="d")) == [
         ("join", "d", []), ("copy", "d", [0, 1]), ("count", "d", [0, 1]),
     ]  # fmt: skip
 
 
-def test_who_is_removed_hands_over_what_it_leads_before_its_copies_go() -> None:
+def test_a_removed_node_transfers_leadership_before_losing_its_replicas() -> None:
     assert told(plans.to_reach(shards(), everywhere("ac"))) == [("hand over", "b", [1]), ("take away", "b", [0, 1])]
     assert told(plans.to_reach(shards(), everywhere("ab"))) == [("take away", "c", [0, 1])]
 
 
-def test_the_new_one_has_its_copies_before_those_of_the_old_one_go() -> None:
+def test_a_replacement_gets_its_replicas_before_the_old_ones_are_removed() -> None:
     assert told(plans.to_reach(shards(), everywhere("acd"), joining="d")) == [
         ("join", "d", []), ("copy", "d", [0, 1]), ("count", "d", [0, 1]), ("hand over", "b", [1]),
         ("take away", "b", [0, 1]),
     ]  # fmt: skip
 
 
-def test_of_one_that_lost_its_disk_the_old_copies_go_before_it_joins() -> None:
+def test_old_replicas_of_a_lost_disk_are_removed_before_the_node_rejoins() -> None:
     assert told(plans.to_reach(shards(), everywhere("abc"), joining="c", emptied="c")) == [
         ("take away", "c", [0, 1]), ("join", "c", []), ("copy", "c", [0, 1]), ("count", "c", [0, 1]),
     ]  # fmt: skip
@@ -66,7 +66,7 @@ def test_undoing_needs_only_what_was_done() -> None:
     assert told(plans.to_reach(shards(), everywhere("abc"))) == []
 
 
-def test_where_each_shard_is_on_some_of_the_nodes_all_that_moves_is_named() -> None:
+def test_a_plan_names_every_replica_that_moves() -> None:
     assert told(plans.to_reach(shards(), {0: voting("abc"), 1: voting("bcd")}, joining="d")) == [
         ("join", "d", []), ("copy", "d", [1]), ("count", "d", [1]), ("take away", "a", [1]),
     ]  # fmt: skip
@@ -76,7 +76,7 @@ def test_where_each_shard_is_on_some_of_the_nodes_all_that_moves_is_named() -> N
     ]  # fmt: skip
 
 
-def test_where_more_nodes_hold_the_metadata_than_vote_there_who_only_loses_its_vote_hands_over_at_most() -> None:
+def test_a_demoted_metadata_voter_at_most_transfers_leadership() -> None:
     copies = [Replicas(0, "a", FIVE, frozenset()), Replicas(1, "b", ABC, frozenset())]
     assert told(plans.to_reach(copies, {0: Wished(FIVE, frozenset("f")), 1: voting("abf")}, joining="f")) == [
         ("join", "f", []), ("copy", "f", [0]), ("copy", "f", [1]), ("count", "f", [1]), ("take away", "c", [1]),
@@ -90,14 +90,14 @@ def test_where_more_nodes_hold_the_metadata_than_vote_there_who_only_loses_its_v
     ]  # fmt: skip
 
 
-def test_a_step_says_whose_copy_it_is_about_also_where_no_other_step_is_about_that_node() -> None:
+def test_every_step_names_its_node() -> None:
     copies = [Replicas(0, "a", FIVE, frozenset("fg"))]
     counted, taken = plans.to_reach(copies, {0: Wished(frozenset("acdef"), frozenset("g"))})
     assert counted.text == "f becomes a voter of shard 0 once it has caught up."
     assert taken.text == "The replica of shard 0 on b is removed from the cluster and no longer updated."
 
 
-def test_handing_over_to_who_leads_is_nothing() -> None:
+def test_a_transfer_to_the_leader_has_no_steps() -> None:
     assert told(plans.to_transfer("b", shards()[0])) == [("hand over", "b", [0])]
     assert told(plans.to_transfer("a", shards()[0])) == []
 
@@ -126,9 +126,7 @@ def test_a_sentence_does_not_name_thousands_of_shards() -> None:
         ("abc", "d", "a", ""),
     ],
 )
-def test_nobody_is_removed_whose_absence_would_stop_a_shard(
-    voters: str, node: str, reachable: str, refusal: str
-) -> None:
+def test_a_removal_that_would_stop_a_shard_is_rejected(voters: str, node: str, reachable: str, refusal: str) -> None:
     check(lambda: plans.check_removal(node, shards(frozenset(voters)), reachable), refusal)
 
 
@@ -153,7 +151,7 @@ def test_nobody_is_removed_whose_absence_would_stop_a_shard(
         ("c", "c", "d", "", "LAST_COPY"),
     ],
 )
-def test_nobody_is_replaced_by_a_way_that_would_stop_a_shard(
+def test_a_replacement_that_would_stop_a_shard_is_rejected(
     voters: str, node: str, by: str, reachable: str, refusal: str
 ) -> None:
     check(lambda: plans.check_replacement(node, by, shards(frozenset(voters)), reachable), refusal)

@@ -1,4 +1,4 @@
-"""Deleting a topic: what is in doubt stops it, nothing goes before it is final, no offset is used again."""
+"""Topic deletion: a transaction in doubt aborts it, no data goes before it is confirmed, and no offset is reused."""
 
 from __future__ import annotations
 
@@ -85,9 +85,7 @@ def removals(node: Running) -> list[DropQueue]:
 
 
 @pytest.mark.parametrize("shard", [1, 3])
-async def test_a_half_prepared_while_its_topic_is_deleted_stops_that_and_offsets_go_on(
-    instant: Running, shard: int
-) -> None:
+async def test_a_concurrent_prepare_aborts_a_deletion_and_offsets_continue(instant: Running, shard: int) -> None:
     node = instant
     await node.create_topic(TOPIC, QUEUES)
     assert await publish(node, 1) == [0] * QUEUES
@@ -118,7 +116,7 @@ async def test_a_half_prepared_while_its_topic_is_deleted_stops_that_and_offsets
     assert queue_infos(node) == []
 
 
-async def test_a_queue_in_doubt_that_cannot_be_closed_has_not_everything_compared(
+async def test_a_queue_that_cannot_be_marked_triggers_no_sweep(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is tried each second while a deletion waits for a shard without a leader, maybe for days."""
@@ -134,9 +132,7 @@ async def test_a_queue_in_doubt_that_cannot_be_closed_has_not_everything_compare
         assert compared == expected
 
 
-async def test_a_deletion_waits_for_a_shard_without_a_leader_and_goes_on_with_one(
-    instant: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_deletion_waits_for_a_leaderless_shard(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     node = instant
     await node.create_topic(TOPIC, QUEUES)
     await publish(node, 1)
@@ -158,7 +154,7 @@ async def test_a_deletion_waits_for_a_shard_without_a_leader_and_goes_on_with_on
     assert await publish(node, 3) == [0] * QUEUES
 
 
-async def test_a_queue_goes_only_once_the_deletion_is_final(instant: Running) -> None:
+async def test_a_queue_is_removed_only_after_confirmation(instant: Running) -> None:
     node = instant
     await node.create_topic(TOPIC, QUEUES)
     await publish(node, 1)
@@ -172,9 +168,7 @@ async def test_a_queue_goes_only_once_the_deletion_is_final(instant: Running) ->
     assert confirmed.index("DeleteTopic") < confirmed.index("ConfirmDelete") < confirmed.index("RemoveTopic")
 
 
-async def test_a_mark_that_lands_once_the_deletion_is_taken_back_closes_nothing_for_long(
-    instant: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_mark_applied_after_an_abort_is_soon_undone(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another node leads the metadata shard: it takes the deletion back while a mark is on its way here."""
     monkeypatch.setattr(reconcile, "SWEEP_MS", 3_600_000)
     await instant.create_topic(TOPIC, QUEUES)
@@ -199,7 +193,7 @@ async def test_a_mark_that_lands_once_the_deletion_is_taken_back_closes_nothing_
     await until(lambda: not any(info.dropping for info in queue_infos(instant)))
 
 
-async def test_a_queue_opens_again_whose_deletion_is_taken_back_while_all_is_compared(
+async def test_a_queue_reopens_if_its_deletion_is_aborted_during_a_sweep(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This node leads a shard anew on which another one had marked a queue, and a group of which it has not heard."""
@@ -235,7 +229,7 @@ async def test_a_queue_opens_again_whose_deletion_is_taken_back_while_all_is_com
     await until(lambda: not any(info.dropping for info in queue_infos(instant)))
 
 
-async def test_a_copy_that_lags_behind_does_not_free_a_name_too_early(instant: Running) -> None:
+async def test_a_lagging_replica_does_not_free_a_name_too_early(instant: Running) -> None:
     node = instant
     await node.create_topic(TOPIC, QUEUES)
     # This node's copy of a shard that another one leads has not heard of the topic yet; elsewhere all was marked.
@@ -256,7 +250,7 @@ async def test_a_copy_that_lags_behind_does_not_free_a_name_too_early(instant: R
     assert queue_infos(node) == []
 
 
-async def test_a_topic_can_be_made_and_deleted_over_and_over(node: Running) -> None:
+async def test_a_topic_can_be_created_and_deleted_repeatedly(node: Running) -> None:
     for sequence in range(1, 4):
         await node.create_topic(TOPIC, QUEUES)
         assert await publish(node, sequence) == [0] * QUEUES
@@ -264,7 +258,7 @@ async def test_a_topic_can_be_made_and_deleted_over_and_over(node: Running) -> N
         assert queue_infos(node) == []
 
 
-async def test_a_topic_whose_queues_are_not_made_in_time_may_exist(
+async def test_a_topic_may_exist_after_its_creation_timed_out(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watching, "WAIT_S_MAX", 0.2)
@@ -276,14 +270,14 @@ async def test_a_topic_whose_queues_are_not_made_in_time_may_exist(
     assert topic(instant) is not None
 
 
-async def test_a_queue_that_grows_before_who_waits_for_it_has_begun_to_wait_has_grown(instant: Running) -> None:
+async def test_growth_before_the_first_await_is_not_missed(instant: Running) -> None:
     cluster = instant.node.parts.cluster
     waiting = cluster.wait_for_growth(TOPIC, 0)
     cluster.queue_grew(TOPIC, 0)
     await asyncio.wait_for(waiting, SECONDS)
 
 
-async def test_of_a_queue_nothing_is_remembered_once_nobody_waits_for_its_messages(instant: Running) -> None:
+async def test_a_queue_without_waiters_keeps_no_event(instant: Running) -> None:
     """Some topics have a new name with each start of a program."""
     await instant.create_topic(TOPIC, 1)
     waiting = asyncio.ensure_future(instant.admin.Browse(A.BrowseRequest(topic=TOPIC, wait_ms=60_000)))

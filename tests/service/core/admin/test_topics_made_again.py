@@ -1,4 +1,4 @@
-"""A topic that goes and is made again under its name is another one: nobody who consumed the first holds it up."""
+"""A recreated topic is a new topic, and consumers of the old one do not block it."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ class HeldUp:
         return await self._propose(command)
 
 
-async def test_a_subscription_does_not_begin_on_a_topic_that_went_while_its_group_was_made(
+async def test_a_subscription_fails_if_its_topic_is_deleted_during_group_creation(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await make(instant, 1)
@@ -128,7 +128,7 @@ async def test_a_subscription_does_not_begin_on_a_topic_that_went_while_its_grou
     assert await refusal(asyncio.wait_for(stream.read(), SECONDS)) == "UNKNOWN_TOPIC"
 
 
-async def test_a_fetch_is_given_what_is_there_though_its_topic_was_made_again_while_its_group_was_made(
+async def test_a_fetch_succeeds_if_its_topic_is_recreated_during_group_creation(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await make(instant, 1)
