@@ -1,31 +1,27 @@
-"""The face: what meets a caller or a clock.
+"""The TallyMQ server: everything that talks to clients or depends on a clock.
 
-A call is checked, becomes a command, is proposed to the shard that it concerns, and its result becomes the reply. This
-room decides nothing about messages, and remembers only who waits: what it forgets with its process, clients bring
-again.
+A front decodes a request and calls `core.broker.Broker`. The core authorizes and validates it, proposes a command to
+the right shard, and returns the result. The state machine makes all decisions about messages. The server remembers only
+who is waiting, and clients restore that after a restart.
 
-Rules of this room, kept by the files named:
+Invariants:
 
-Rule 1 (refusal). Whatever goes wrong leaves as a row of the one table, which says whether it certainly did not happen
-    (`errors`, `calls`). What a caller gets wrong is refused before anything is proposed (`validation`, `batches`).
-Rule 2 (bytes). Records are checked once, as they arrive, and never encoded again. Only visible records leave
-    (`batches`, `slices`).
-Rule 3 (bound). A stream is read only while what is under way on it is bounded, in frames and in bytes; what a client
-    does not take is not leased for it, and what it does not answer within its lease makes it get less (`produce`,
-    `subscription`, `member`, `allowance`). Connections (`open_files`), calls that last (`calls`) and
-    what a request may have before it is parsed (`fields`) have limits, too.
-Rule 4 (leader). Only the shard's leader leases, checks and expires; another node names the leader (`cluster`).
-Rule 5 (time). What is due is told by the time the shard would stamp, not by this machine's clock (`alarm`, `checks`,
-    `timers`).
-Rule 6 (drain). A node told to stop takes nothing new, and finishes what is under way (`calls`, `node`).
-Rule 7 (log). Every line a node writes is its own, and has nothing of what callers send (`logs`, and what stands below
-    for gRPC's core, which would print the text of a stranger's GOAWAY as it came).
+- Every failure leaves as an entry of the error table, which says whether the request certainly did not happen
+  (`core.errors`). Invalid requests are rejected before anything is proposed (`core.validation`).
+- Records are validated once on arrival and never re-encoded. Only visible records are delivered.
+- Streams have backpressure in frames and in bytes. Nothing more is leased for a consumer that does not read, and less
+  for one that answers late. Connections, long-lived calls and unparsed requests have limits too.
+- Only a shard's leader leases, sends checks and expires. Other nodes redirect to it (`core.cluster`).
+- Due times are compared with the shard's clock, not this machine's (`core.alarm`).
+- A draining node rejects new calls and finishes those in flight (`core.lifecycle`).
+- Logs contain only the node's own lines and no client data. That is why gRPC's logging is off below: it would print a
+  client's GOAWAY text verbatim.
 
-Reading order: `entry`, `__main__` and `node` (start and stop), `messaging` and `admin` (every method), then `frames`
-and `produce` (what producers send), `delivery` and `consumers` (what consumers get), `checks`, `reconcile`, `removing`.
+Reading order: `server.node`, `server.wiring`, `core.broker`, `fronts.native.messaging`, then `core.produce`,
+`core.consume`, `core.transactions`, `core.admin` and `controllers`.
 """
 
 import os
 
-# Read when gRPC is first used. Whoever looks for a fault in gRPC itself sets it.
+# Read when gRPC is first used. Set it yourself to debug gRPC.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")

@@ -1,1 +1,1 @@
-"""The protocol-neutral broker that every front calls."""
+"""The protocol-neutral core. Fronts call it through `broker.Broker`; it imports no front and no gRPC."""

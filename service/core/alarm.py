@@ -1,4 +1,4 @@
-"""A clock that many may set and one waits for: no polling, one timer, the earliest time wins."""
+"""A timer that many callers set and one task waits for. The earliest time wins, and nothing polls."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from tallymq.service.core.errors import Refused
 
 SLEEP_MS_MAX = 3_600_000
 RETRY_MS = 1_000
-"""Pause before work that failed is tried again."""
+"""Delay before failed work is retried."""
 
 
 class Alarm:
-    """Wakes one waiting task at the earliest time it was set for, or at once when rung. Unix milliseconds."""
+    """Wakes one task at the earliest time set, or at once when rung. Times are Unix milliseconds."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
@@ -38,20 +38,20 @@ class Alarm:
         self._timer = asyncio.get_running_loop().call_later(delay_ms / 1_000, self._go_off)
 
     async def wait(self) -> None:
-        """Return once rung or due, and forget both."""
+        """Return once rung or due, and reset the alarm."""
         await self._rung.wait()
         self._rung.clear()
         self._cancel()
 
     def start(self, work: Callable[[], Awaitable[None]], log: FilteringBoundLogger) -> None:
-        """`serve` in a task of its own, which ends when this is closed."""
+        """Run `serve` in a task that `close` cancels."""
         self._task = asyncio.get_running_loop().create_task(self.serve(work, log))
 
     async def serve(self, work: Callable[[], Awaitable[None]], log: FilteringBoundLogger) -> None:
-        """Do `work` now and whenever the alarm goes off, for ever; what failed is tried again in a second.
+        """Run `work` now and whenever the alarm goes off, until cancelled. Retry a failure after `RETRY_MS`.
 
-        Why is logged once, until the work succeeds or fails otherwise: a disk may be full for days, and a node has
-        hundreds of alarms.
+        A failure is logged once until the work succeeds or fails differently: a disk may be full for days, and a node
+        has hundreds of alarms.
         """
         said = ""
         self.ring()
@@ -66,14 +66,14 @@ class Alarm:
                 said = refused.name
                 self.set_due(self._now_ms() + RETRY_MS)
             except Exception as error:
-                # Whatever it was, what is due must still be looked at later.
+                # Whatever failed, the due work must still be retried.
                 if said != repr(error):
                     log.exception("failed")
                 said = repr(error)
                 self.set_due(self._now_ms() + RETRY_MS)
 
     def close(self) -> None:
-        """Forget the timer, and end what was started."""
+        """Cancel the timer and the task."""
         if self._task is not None:
             self._task.cancel()
         self._cancel()

@@ -1,4 +1,4 @@
-"""What the service knows of where things are: shards of this node, their leaders, the other nodes, the topics."""
+"""This node's view of the cluster: its shards and their leaders, the other nodes, and the topics."""
 
 from __future__ import annotations
 
@@ -27,24 +27,24 @@ Given = TypeVarTuple("Given")
 Answer = TypeVar("Answer")
 
 TOPIC_WAIT_S = 1.0
-"""How long a follower of the metadata shard waits for a topic it has not heard of: it may just have been made."""
+"""How long a follower of the metadata shard waits for an unknown topic, which may just have been created."""
 TOPICS_CACHED_MAX = 10_000
 
 
 class OtherNodes(Protocol):
-    """What `service.elsewhere.Elsewhere` offers."""
+    """Queries shards on other nodes. Implemented in `peers.remote_shards`."""
 
     async def ask(
         self, question: Callable[..., Answer | Awaitable[Answer]], shard: Shard, arguments: tuple[object, ...]
     ) -> Answer:
-        """Return what the leader of a shard answers; raises Refused."""
+        """Return the answer of a shard's leader. Raises Refused."""
 
 
 @dataclass(frozen=True)
 class NodeAddress:
-    """A node of the cluster and where it is reached, host:port; `peer_address` is "" where it has no port for peers.
+    """A node and its host:port addresses. `peer_address` is empty if it has no peer port.
 
-    `zone` is what the settings of a founder say; of every other node the registry alone has it.
+    `zone` is set only for bootstrap members, from the settings. The registry has the zones of other nodes.
     """
 
     node: str
@@ -54,7 +54,7 @@ class NodeAddress:
 
 
 class Cluster:
-    """Shards, nodes and topics as this node knows them."""
+    """Looks up shards, nodes and topics, and proposes commands."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class Cluster:
         now_ms: Callable[[], int],
         copies: int = VOTERS_MAX,
     ) -> None:
-        """`copies`: how many nodes have a copy of each shard but the metadata shard."""
+        """`copies` is the replication factor of all shards but the metadata shard."""
         self.node = node
         self.name = name
         self.host = host
@@ -80,7 +80,7 @@ class Cluster:
         self.set_nodes(nodes)
         self._topics: dict[str, TopicInfo] = {}
         self._metadata_changed = asyncio.Event()
-        # Each goes with the last who waits for it: its queue may never grow again.
+        # Weak, so that an event goes with its last waiter: its queue may never grow again.
         self._growth = WeakValueDictionary[tuple[str, int], asyncio.Event]()
         self._told_rules: dict[str, int] = {}
         self._is_forgetting = False
@@ -92,40 +92,40 @@ class Cluster:
 
     @property
     def metadata(self) -> Shard:
-        """The shard that keeps topics and groups."""
+        """The shard that stores topics and groups."""
         return self.host.shards[METADATA_SHARD]
 
     def set_nodes(self, nodes: Sequence[NodeAddress]) -> None:
-        """Take note of which nodes there are by now, and where they are reached."""
+        """Replace the list of nodes and their addresses."""
         self.nodes = tuple(nodes)
         self._client_addresses = {address.node: address.client_address for address in nodes}
 
     @property
     def is_everywhere(self) -> bool:
-        """Whether all nodes are to have copies of all shards.
+        """Whether every node is meant to have a replica of every shard.
 
-        Then each node shows what its own copies have, also while they are filled or hear no leader, and asks no other
-        one: it may be old, but it is there when no other node is.
+        If so, a node answers queries from its own replicas, even while they catch up or have no leader. The answer may
+        be stale, but it is available when no other node is.
         """
         return self.copies == VOTERS_MAX
 
     def holds(self, shard: Shard) -> bool:
-        """Return whether a copy of a shard is here and kept up to date; else its view, members and health say nothing.
+        """Return whether this node has a replica of a shard. If not, its view, members and health are meaningless.
 
-        Where shards are everywhere, a node that waits for its copies counts as if it had them.
+        With full replication, a node that is still waiting for its replicas counts as having them.
         """
         return self.is_everywhere or self.host.membership(shard.number) != "none"
 
     def held(self) -> list[Shard]:
-        """Return the shards that have a copy here."""
+        """Return the shards that have a replica on this node."""
         return [shard for shard in self.host.shards.values() if self.holds(shard)]
 
     async def query(
         self, question: Callable[[Shard, *Given], Answer | Awaitable[Answer]], shard: Shard, *arguments: *Given
     ) -> Answer:
-        """Ask the copy of a shard that is here, if it can say, else its leader's; raises Refused NOT_LEADER then.
+        """Query the local replica if it is usable, otherwise the leader. Raises Refused, such as NOT_LEADER.
 
-        `question` is one of `service.copies.QUESTIONS`, or of its neighbour's, with its arguments in order.
+        `question` must be one of the queries registered in `service.peers`, and `arguments` are its positional ones.
         """
         if self.can_say(shard):
             return await answer_of(question(shard, *arguments))
@@ -134,14 +134,14 @@ class Cluster:
     async def ask_leader(
         self, question: Callable[[Shard, *Given], Answer | Awaitable[Answer]], shard: Shard, *arguments: *Given
     ) -> Answer:
-        """Ask the copy of another node that leads a shard; raises Refused, NOT_LEADER where there is none to ask."""
+        """Query a shard's leader on another node. Raises Refused; NOT_LEADER if there is none."""
         assert self.elsewhere is not None, "whoever makes a cluster sets it"
         return await self.elsewhere.ask(question, shard, arguments)
 
     async def query_in_turn(
         self, question: Callable[[Shard, *Given], Answer], shard: Shard, *arguments: *Given
     ) -> Answer:
-        """Do as `query` does, for what takes milliseconds: of copies here few are looked at in a turn of the loop."""
+        """Like `query`, for queries that take milliseconds: local ones share a time slice per loop iteration."""
         if self.can_say(shard):
             await self.looks.pause()
         return await self.query(question, shard, *arguments)
@@ -152,20 +152,20 @@ class Cluster:
         shards: Sequence[Shard],
         *arguments: *Given,
     ) -> tuple[dict[int, Answer], dict[int, Refused]]:
-        """Ask several shards at once; return the answers, and the refusals of those that cannot be asked, by number."""
+        """Query shards concurrently. Return the answers and the errors, each by shard number."""
         here = {shard.number: await answer_of(question(shard, *arguments)) for shard in shards if self.can_say(shard)}
         others = [shard for shard in shards if shard.number not in here]
         answers, refused = await ask_each(lambda shard: self.query(question, shard, *arguments), others)
         return {**here, **answers}, refused
 
     def can_say(self, shard: Shard) -> bool:
-        """Return whether to go by the copy here: not while it is filled or hears no leader, unless `is_everywhere`."""
+        """Return whether to query the local replica. Without full replication it must lead or be caught up."""
         return self.is_everywhere or (self.holds(shard) and (shard.is_leader or shard.is_following))
 
     def bearing(self) -> list[Shard]:
-        """Return the shards that bear messages.
+        """Return the shards that may hold queues.
 
-        Where shards live on some of the nodes the metadata shard does not: a message costs most there, on all.
+        With partial replication the metadata shard holds none: it is on all nodes, so messages cost most there.
         """
         return [
             shard
@@ -174,7 +174,7 @@ class Cluster:
         ]
 
     def short_of_room(self) -> set[str]:
-        """Return the nodes on whose disks new copies wait; the metadata shard's leader hears of all."""
+        """Return the nodes without disk space for new replicas. Only the metadata shard's leader knows them all."""
         found = {copy.member for copy in self.metadata.peer_copies() if copy.lacks_space or copy.refuses_copies}
         is_short = self.host.refusal is not None or self.host.refuses_copies
         return found | {self.node} if is_short else found
@@ -184,21 +184,21 @@ class Cluster:
         return [shard for shard in self.host.shards.values() if shard.is_leader]
 
     def members_know(self, shard: Shard, version: int) -> bool:
-        """Return whether every member of a shard knows these rules: as is kept there, or as all have told this node."""
+        """Return whether all members of a shard support a state machine version, as recorded or as they report."""
         return cross_shard.rules_known(shard.view) >= version or not self.ignorant(shard, version)
 
     def require_known(self, shard: Shard, command: Command) -> None:
-        """Raise Refused UPGRADE_UNFINISHED unless every member of a shard knows the rules that a command is of."""
+        """Raise Refused UPGRADE_UNFINISHED unless all members of a shard support the command's version."""
         version = rules_version([command])
         if not self.members_know(shard, version):
             raise Refused("UPGRADE_UNFINISHED", ", ".join(sorted(self.ignorant(shard, version))))
 
     def ignorant(self, shard: Shard, version: int) -> set[str]:
-        """Return the members of a shard that have not told, since this node began, that they know these rules.
+        """Return the members of a shard that have not reported support for a version since this node started.
 
-        A connected one counts by what it tells now: it may run another version than before. One that is away counts by
-        what it told last, as a node that is down must not keep the others from transactions: its own store holds it to
-        no earlier version than that, until it is no member any more.
+        A connected member counts by its current report, because it may have restarted with another version. A
+        disconnected one counts by its last report, so that a node that is down does not block transactions: its store
+        prevents a downgrade below that version for as long as it is a member.
         """
         members = {*shard.voters, *shard.learners} - {self.node}
         connected = self.host.connected_peers()
@@ -209,9 +209,9 @@ class Cluster:
         return {each for each in members if self._told_rules.get(each, 0) < version}
 
     def membership_changed(self) -> None:
-        """Forget what was told by who is a member of no shard here: it may come back empty, and of another version."""
+        """Forget the versions of nodes that belong to no local shard: they may return empty, with another version."""
         if not self._is_forgetting:
-            # With a node that comes or goes hundreds of shards change in one turn of the loop.
+            # Coalesced: when a node joins or leaves, hundreds of shards change in one loop iteration.
             self._is_forgetting = True
             asyncio.get_running_loop().call_soon(self._forget_strangers)
 
@@ -221,14 +221,14 @@ class Cluster:
         self._told_rules = {each: told for each, told in self._told_rules.items() if each in members}
 
     def shard_of_handle(self, number: int) -> Shard:
-        """Return the shard a handle names; raises Refused WRONG_HANDLE if there is none of this number."""
+        """Return the shard that a handle names. Raises Refused WRONG_HANDLE if there is none."""
         shard = self.host.shards.get(number)
         if shard is None:
             raise Refused("WRONG_HANDLE", f"there is no shard {number}")
         return shard
 
     def not_leader(self, shard: Shard) -> Refused:
-        """Return the refusal that leads the caller to the leader of `shard`."""
+        """Return the error that redirects the caller to the leader of `shard`."""
         leader = shard.leader
         detail = f"shard {shard.number}"
         if leader == self.node:
@@ -240,7 +240,7 @@ class Cluster:
         return self._client_addresses.get(node, "")
 
     def propose(self, shard: Shard, command: Command, bodies: Sequence[bytes] = ()) -> asyncio.Future[Result]:
-        """Propose, or raise Refused for what certainly did not happen. The future may raise errors of raftlog."""
+        """Propose a command. Raises Refused if it certainly was not proposed; the future may raise raftlog errors."""
         if not shard.is_leader:
             raise self.not_leader(shard)
         try:
@@ -251,13 +251,13 @@ class Cluster:
             raise from_exception(error) from error
 
     def refusal_of(self, shard: Shard, error: BaseException) -> Refused:
-        """Return what a caller is told when a proposal to `shard` failed with `error`."""
+        """Return the error to report when a proposal to `shard` failed with `error`."""
         if isinstance(error, raftlog_errors.NotLeader):
             return self.not_leader(shard)
         return from_exception(error)
 
     async def ask(self, shard: Shard, command: Command) -> Result:
-        """Return what the rules answered to `command`, a refusal among others; raises Refused if it was not applied."""
+        """Return the result of `command`, which may be a rejection. Raises Refused if the proposal failed."""
         future = self.propose(shard, command)
         try:
             return await outcome_of(future)
@@ -265,16 +265,16 @@ class Cluster:
             raise self.refusal_of(shard, error) from error
 
     async def require(self, shard: Shard, command: Command) -> Result:
-        """Return the result of `command`; raises Refused for refusals of the rules too."""
+        """Like `ask`, but also raises Refused if the state machine rejects the command."""
         result = await self.ask(shard, command)
         if isinstance(result, outcomes.Refusal):
             raise from_outcome(result)
         return result
 
     async def catch_up(self, shard: Shard) -> None:
-        """Return once the view of a shard led here holds all that was answered before; raises Refused NOT_LEADER.
+        """Return once the view of a shard led here reflects all acknowledged writes. Raises Refused NOT_LEADER.
 
-        The leader asks a majority whether it still leads: no entry is stored, and calls of one moment share the asking.
+        This is ReadIndex: no entry is stored, and concurrent calls share one quorum check.
         """
         if not shard.is_leader:
             raise self.not_leader(shard)
@@ -284,23 +284,23 @@ class Cluster:
             raise self.refusal_of(shard, error) from error
 
     def metadata_changed(self) -> None:
-        """Forget what was remembered of topics; wake who waits for news of them."""
+        """Clear the topic cache and wake the calls that wait for a topic."""
         self._topics.clear()
         self._metadata_changed.set()
         self._metadata_changed = asyncio.Event()
 
     def queue_grew(self, topic: str, queue: int) -> None:
-        """Wake who waits for messages of a queue without being a consumer."""
+        """Wake the callers of `wait_for_growth`."""
         grown = self._growth.pop((topic, queue), None)
         if grown is not None:
             grown.set()
 
     def wait_for_growth(self, topic: str, queue: int) -> Coroutine[Any, Any, object]:
-        """Return what ends when a queue has something new since this call, whenever it is first awaited."""
+        """Return a coroutine that ends once the queue has grown since this call, however late it is awaited."""
         return self._growth.setdefault((topic, queue), asyncio.Event()).wait()
 
     def find_topic(self, name: str) -> TopicInfo | None:
-        """Return the topic as this node's copy of the metadata shard has it."""
+        """Return a topic from the local replica of the metadata shard."""
         found = self._topics.get(name)
         if found is None:
             found = lookup.topic(self.metadata.view, name)
@@ -318,11 +318,11 @@ class Cluster:
         return found
 
     def may_be_behind(self, name: str) -> bool:
-        """Return whether the topic is unknown here, but may exist: this node only follows the metadata shard."""
+        """Return whether a topic is unknown here but may exist, because this node does not lead the metadata shard."""
         return not self.metadata.is_leader and self.find_topic(name) is None
 
     async def wait_for_topic(self, name: str) -> None:
-        """Give a topic that may just have been made a moment to become known here."""
+        """Wait up to `TOPIC_WAIT_S` for a topic that may just have been created."""
         deadline = asyncio.get_running_loop().time() + TOPIC_WAIT_S
         while self.may_be_behind(name):
             changed = self._metadata_changed

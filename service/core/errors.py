@@ -1,6 +1,6 @@
-"""How a refusal leaves the service: as a gRPC status with details on a unary call, as a Refusal on a stream.
+"""`Refused`, the exception that carries an error from the core to a front, and the page that lists all errors.
 
-The table itself is `tallymq.proto.refusals`, which clients share. Inside the service a refusal travels as `Refused`.
+The error table itself is `tallymq.proto.refusals`, which clients share.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from tallymq.txn.model import outcomes
 PAGE_COLUMNS_MAX = 120
 
 DETAIL_BYTES_MAX = 768
-"""A refusal travels in a call's trailers, of which stock clients take 8 KiB, and in two forms."""
+"""An error is sent twice in a call's gRPC trailers, of which stock clients accept 8 KiB."""
 SHARDS_NAMED_MAX = 16
-"""Of which one sentence has the numbers."""
+"""Shard numbers listed in one message."""
 
 
 def clipped(text: str, bytes_max: int) -> str:
-    """Return `text`, or as much of its beginning as fits, with an ellipsis."""
+    """Return `text`, truncated with an ellipsis if it exceeds `bytes_max`."""
     raw = text.encode()
     return text if len(raw) <= bytes_max else raw[: bytes_max - 3].decode(errors="ignore") + "\u2026"
 
 
 def shards_text(shards: Collection[int]) -> str:
-    """Return the numbers of shards as a sentence names them: of many the first."""
+    """Return shard numbers as a list for a message, truncated if there are many."""
     return ", ".join(map(str, sorted(shards)[:SHARDS_NAMED_MAX])) + ("..." if len(shards) > SHARDS_NAMED_MAX else "")
 
 
 class Refused(Exception):
-    """A request was refused. `name` is of the table; `detail` says what exactly, for a person, never with a body."""
+    """A request failed. `name` is a key of the error table; `detail` is for people and never holds a message body."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Refused(Exception):
         message: str = "",
         hint: str = "",
     ) -> None:
-        """`message` and `hint` stand for those of the table, where these would mislead."""
+        """`message` and `hint` override the table's texts where those would mislead."""
         row = BY_NAME[name]
         self.row: Refusal = (
             row._replace(message=message or row.message, hint=hint or row.hint) if message or hint else row
@@ -56,22 +56,22 @@ class Refused(Exception):
 
     @property
     def name(self) -> str:
-        """Stable name of the refusal."""
+        """The error's stable name."""
         return self.row.name
 
     @property
     def message(self) -> str:
-        """What happened, for a person."""
+        """The table's message, followed by the detail."""
         return f"{self.row.message} ({clipped(self.detail, DETAIL_BYTES_MAX)})" if self.detail else self.row.message
 
 
 def from_outcome(refusal: outcomes.Refusal, detail: str = "") -> Refused:
-    """Return the exception for a refusal of the rules."""
+    """Return the exception for a rejection by the state machine."""
     return Refused(refusal.value, detail)
 
 
 def from_exception(error: BaseException) -> Refused:
-    """Return what a caller is told of `error`; an error that is nobody's plan becomes INTERNAL_ERROR."""
+    """Return the error to report to a client. An unexpected exception becomes INTERNAL_ERROR."""
     if isinstance(error, Refused):
         return error
     for kind, name in _RAFTLOG:
@@ -92,7 +92,7 @@ _RAFTLOG: tuple[tuple[type[BaseException], str], ...] = (
 
 
 def errors_page() -> str:
-    """Return docs/errors.md: every code, for people."""
+    """Return the text of docs/errors.md."""
     lines = [
         "# Errors",
         "",

@@ -1,4 +1,4 @@
-"""What the service needs of the host of its node, and of the shards there."""
+"""The interfaces through which the service uses the node's Raft host and its shards."""
 
 from __future__ import annotations
 
@@ -15,31 +15,31 @@ from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Reference, View
 
 HEALTHY = "ok"
-"""What the health of a shard is while its copy here serves."""
+"""The `health` of a replica that is working."""
 
 
 class Shard(Protocol):
-    """One shard's copy on this node, as `raftlog.host.ShardHandle` offers it."""
+    """This node's view of one shard."""
 
     @property
     def number(self) -> int:
-        """Its number."""
+        """The shard number."""
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads it."""
+        """Whether this node is the leader."""
 
     @property
     def is_following(self) -> bool:
-        """Whether another node leads it and this one's copy lacks nothing but the newest entries."""
+        """Whether this replica follows a leader and lacks at most the newest entries."""
 
     @property
     def leader(self) -> str:
-        """Name of the node that leads it, "" if unknown."""
+        """The leader's name, or "" if it is unknown."""
 
     @property
     def told(self) -> ToldLeader:
-        """Who leads it by the word of other nodes, for where this one has no copy."""
+        """The leader as other nodes report it, for a shard without a local replica."""
 
     @property
     def term(self) -> int:
@@ -47,7 +47,7 @@ class Shard(Protocol):
 
     @property
     def majority_index(self) -> int:
-        """Highest index known to be on a majority."""
+        """The commit index."""
 
     @property
     def applied_index(self) -> int:
@@ -59,64 +59,65 @@ class Shard(Protocol):
 
     @property
     def base_index(self) -> int:
-        """Highest index no longer in the log here; 0 if none was dropped."""
+        """Highest index that was compacted from the local log; 0 if none was."""
 
     @property
     def voters(self) -> Sequence[str]:
-        """Nodes whose copies count for a majority, by name."""
+        """Names of the voting members."""
 
     @property
     def learners(self) -> Sequence[str]:
-        """Nodes that are brought up to date and do not count, by name."""
+        """Names of the members that receive the log but do not vote."""
 
     @property
     def configuration(self) -> Configuration:
-        """Its members, as far as this node knows."""
+        """The membership as this node knows it."""
 
     @property
     def is_configuration_applied(self) -> bool:
-        """Whether no change of its members is under way, as far as this node knows."""
+        """Whether no membership change is in progress, as far as this node knows."""
 
     def has_caught_up(self, node: str) -> bool:
-        """On the leader: whether the learner on a node may be made a voter."""
+        """On the leader: return whether a learner may be promoted to voter."""
 
     def change_members(self, change: Change) -> asyncio.Future[Refusal | None]:
-        """On the leader: change one member; None once it is done, else why nothing was done."""
+        """On the leader: change one member. Resolves to None when done, or to the reason why nothing changed."""
 
     def transfer(self, to_node: str = "") -> asyncio.Future[Refusal | None]:
-        """On the leader: hand over to a node, "" for the one that is best; None once it is done, else why not."""
+        """On the leader: transfer leadership ("" picks the best node). Resolves to None, or to why it failed."""
 
     @property
     def waiting_bytes(self) -> int:
-        """Proposals not yet answered."""
+        """Size of the proposals in flight."""
 
     @property
     def health(self) -> str:
-        """`HEALTHY`, or why it does not serve."""
+        """`HEALTHY`, or why the replica is not working."""
 
     def peer_copies(self) -> Sequence[PeerCopy]:
-        """On the leader: what it knows of the other nodes' copies, by name; elsewhere nothing."""
+        """On the leader: return the progress of the other replicas, sorted by name. Empty on other nodes."""
 
     @property
     def clock_ms(self) -> int:
-        """Unix milliseconds as this shard would stamp an entry now: steady, whatever this machine's clock does."""
+        """The Unix milliseconds that an entry would be stamped with now. Steady even if the system clock jumps."""
 
     @property
     def view(self) -> View:
         """Applied state."""
 
     def propose(self, command: Command, bodies: Sequence[bytes] = ()) -> asyncio.Future[Result]:
-        """Replicate and apply `command`; raises at once what certainly did not happen."""
+        """Replicate and apply `command`. Raises synchronously if it certainly was not proposed."""
 
     def read_barrier(self) -> asyncio.Future[None]:
-        """Wait until `view` holds all that was answered before, by whichever leader; raises as `propose` does."""
+        """Wait until `view` reflects every write that any leader has acknowledged (ReadIndex). Raises like
+        `propose`."""
 
     def read(self, reference: Reference) -> bytes:
-        """Return the bytes of a stored batch, checked."""
+        """Return the bytes of a stored batch after verifying their checksum."""
 
 
 class Host(Protocol):
-    """What the service needs of `raftlog.host.Host`."""
+    """The node's Raft host."""
 
     @property
     def shards(self) -> Mapping[int, Shard]:
@@ -124,44 +125,44 @@ class Host(Protocol):
 
     @property
     def refusal(self) -> Exception | None:
-        """Why no proposal is accepted now, on whatever shard; None if they are."""
+        """Why all shards reject proposals now, or None if they accept them."""
 
     @property
     def refuses_copies(self) -> bool:
-        """Whether a new copy of a shard waits for room on this node's disk."""
+        """Whether new replicas have to wait for free space on this node's disk."""
 
     @property
     def free_bytes(self) -> int:
-        """Free space on the disk of the data directory; 0: not looked yet, or there is none."""
+        """Free space on the data directory's disk; 0 if there is none or it was not measured yet."""
 
     @property
     def log_bytes(self) -> int:
-        """Room that the files of the log take on the disk."""
+        """Total size of the log files."""
 
     @property
     def is_removed(self) -> bool:
-        """Whether this node was a member and is none any more."""
+        """Whether this node was removed from the cluster."""
 
     def connected_peers(self) -> frozenset[str]:
-        """Names of the nodes this one has a connection to."""
+        """Return the names of the connected nodes."""
 
     def membership(self, shard: int) -> Membership:
-        """Return what this node is in a shard."""
+        """Return this node's role in a shard's membership."""
 
     def rules_version_of(self, node: str) -> int:
-        """Return the greatest version of the rules that a connected node knows, as it told; 0: it told none."""
+        """Return the highest state machine version that a connected node supports; 0 if it reported none."""
 
     def reached(self, node: str) -> tuple[str, str]:
-        """Return where clients and peers reach this node or a connected one, by its own word; "" where it has none."""
+        """Return the client and peer addresses that this node or a connected one advertises; "" for a missing one."""
 
     def admits(self, node: str) -> bool:
-        """Return whether a connected node says that it can let a machine in."""
+        """Return whether a connected node reports that it can admit new nodes."""
 
     def services(self) -> frozenset[str]:
-        """Names of the nodes whose services can be told something now."""
+        """Return the names of the nodes that `tell` can reach now."""
 
     def tell(self, peer: str, payload: bytes) -> bool:
-        """Tell another node's service something; False, and nothing happens, if it cannot be told that now."""
+        """Send a message to another node's service. Returns False, and sends nothing, if that is impossible now."""
 
     def set_peers(self, members: Sequence[Member]) -> None:
-        """Talk also with these nodes, of which some may be about to join; here is where each is reached by now."""
+        """Add these nodes as peers, or update their addresses. Some may be about to join."""

@@ -1,4 +1,4 @@
-"""Several shards asked at once: what they answer, and which of them cannot, for nobody leads them."""
+"""Queries several shards concurrently, and tolerates those that have no leader."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ Answer = TypeVar("Answer")
 async def ask_each(
     ask: Callable[[Shard], Awaitable[Answer]], shards: Sequence[Shard]
 ) -> tuple[dict[int, Answer], dict[int, Refused]]:
-    """Ask several shards at once; return the answers and the refusals, each by number and in the order of the shards.
+    """Query shards concurrently. Return the answers and the errors, each by shard number and in the given order.
 
-    One that does not answer is waited for once, whatever it leads.
+    An unresponsive node therefore costs one timeout, however many shards it leads.
     """
 
     async def asked(shard: Shard) -> Answer | Refused:
@@ -41,10 +41,10 @@ async def ask_each(
 async def known(
     cluster: leaderless.ClusterView, ask: Callable[[Shard], Awaitable[Answer]], shards: Sequence[Shard]
 ) -> tuple[dict[int, Answer], list[int]]:
-    """Ask several shards at once; return their answers by number, and which cannot answer, for nobody leads them.
+    """Query shards concurrently. Return the answers by shard number, and the shards that have long had no leader.
 
-    Raises Refused where one may answer if it is asked again. So it does without a leader of the metadata shard, which
-    all nodes have: then it is this one that is cut off, and others know more.
+    Raises Refused if a retry may succeed. That includes a leaderless metadata shard: all nodes have a replica of it, so
+    this node is probably the one that is partitioned, and another node knows more.
     """
     answers, refused = await ask_each(ask, shards)
     led_by_nobody = cluster.leaderless.for_ms(leaderless.CHOSEN_MS) - {METADATA_SHARD}

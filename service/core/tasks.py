@@ -1,4 +1,4 @@
-"""Tasks that belong to one owner, a stream or a scheduler: none is forgotten, and all end with the owner."""
+"""A set of tasks with one owner, such as a stream or a scheduler."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from tallymq.service.core.lifecycle import Draining
 
 
 class Tasks:
-    """Remembers tasks until they end. Used with `with`, it cancels what is left on leaving.
+    """Keeps a reference to each task until it ends. As a context manager, it cancels the remaining ones on exit.
 
-    `on_error` is told of the error of a task that was not waited for.
+    `on_error` is called with the exception of any task that fails.
     """
 
     def __init__(self, on_error: Callable[[BaseException], None] | None = None) -> None:
@@ -29,26 +29,26 @@ class Tasks:
         self.cancel()
 
     def start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Begin `work`."""
+        """Run `work` in a new task."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
         return task
 
     def cancel(self) -> None:
-        """End all that is under way."""
+        """Cancel all running tasks."""
         for task in list(self._tasks):
             task.cancel()
 
     async def wait(self) -> None:
-        """Return when all that is under way now has ended."""
+        """Return once the tasks that are running now have ended."""
         if self._tasks:
             await asyncio.wait(set(self._tasks))
 
     async def until_first(self, draining: Draining, *ends: asyncio.Future[Any], timeout_s: float | None = None) -> bool:
-        """Wait for the first of `ends`, or for the node to drain, or so long; return whether none of them ended.
+        """Wait until one of `ends` is done, the node drains, or the timeout passes. Return whether none is done.
 
-        Raises the error of the first that ended with one.
+        If any of `ends` failed, raises the exception of the first such one.
         """
         drain = self.start(_begun(draining))
         await asyncio.wait({drain, *ends}, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)

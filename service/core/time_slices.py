@@ -1,4 +1,4 @@
-"""How much is done in one turn of the loop: however much there is, heartbeats go out in between."""
+"""Limits the work done in one iteration of the event loop, so that Raft heartbeats are sent on time under load."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from collections.abc import Awaitable
 from typing import TypeVar
 
 TURN_BYTES_MAX = 4 << 20
-"""Of frames, as much as the largest has: the worst there are take a tenth of a second."""
+"""Frame bytes per iteration: the size of the largest frame. The worst case takes about 0.1 s."""
 TURN_S = 0.002
-"""Of work that looks at very many things."""
+"""Length of a time slice for long scans."""
 
 Answer = TypeVar("Answer")
 
 
 async def answer_of(asked: Answer | Awaitable[Answer]) -> Answer:
-    """Return an answer that is there at once, or takes several turns."""
+    """Return `asked`, awaiting it first if it is awaitable."""
     return await asked if isinstance(asked, Awaitable) else asked
 
 
 class Turns:
-    """Of one piece of work that looks at very many things: between them it calls `pause`."""
+    """Splits one long job into time slices. The job calls `pause` between its steps."""
 
     def __init__(self, turn_s: float) -> None:
         self._turn_s = turn_s
@@ -29,20 +29,20 @@ class Turns:
         self._began_s = self._now_s()
 
     async def pause(self) -> None:
-        """Let others have their turn if this one was long enough."""
+        """Yield to the event loop if the current slice is used up."""
         if self._now_s() - self._began_s >= self._turn_s:
             await asyncio.sleep(0)
             self._began_s = self._now_s()
 
 
 class SharedTurns:
-    """Of work that many ask for at once, some of it little and some much: before each piece of it they call `pause`."""
+    """One time slice per loop iteration, shared by many jobs of any size. Each calls `pause` before a step."""
 
     def __init__(self) -> None:
         self._until_s = 0.0
 
     async def pause(self) -> None:
-        """Return at once, or in a later turn if what was done in this one took long enough."""
+        """Return at once, or in a later iteration if this one's slice is used up."""
         loop = asyncio.get_running_loop()
         while self._until_s and loop.time() >= self._until_s:  # noqa: ASYNC110 - a turn is no event
             await asyncio.sleep(0)
@@ -55,14 +55,14 @@ class SharedTurns:
 
 
 class Pace:
-    """Of one node. First come, first served: a large frame that waits is not passed by small ones."""
+    """Limits the frame bytes that a node handles per iteration. FIFO, so small frames cannot starve a large one."""
 
     def __init__(self) -> None:
         self._taken = 0
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     async def wait(self, size: int) -> None:
-        """Return at once, or in a later turn if those of this one have enough to do."""
+        """Return at once, or in a later iteration if this one's byte budget is used up."""
         if self._waiting or not self._has_room(size):
             turn = asyncio.get_running_loop().create_future()
             self._waiting.append((size, turn))

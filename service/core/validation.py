@@ -1,4 +1,4 @@
-"""Limits of names, numbers and lists, as the proto files document them. Each check raises Refused or returns."""
+"""Limits on names, numbers and lists, as documented in the proto files. Each check raises Refused or returns."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from tallymq.txn.model.commands import LeasedRange
 
 NAME_BYTES_MAX = 255
 PRINCIPAL_BYTES_MAX = 256
-"""A common name has 64 characters at most (RFC 5280), of four bytes at most. It becomes part of keys."""
+"""A common name has at most 64 characters (RFC 5280) of at most four bytes each. It becomes part of state keys."""
 RECORDS_MAX = 16_384
 QUEUE_COUNT_MAX = 1_024
 LIMIT_DEFAULT, LIMIT_MAX = 100, 1_000
-"""How many things a list answers with."""
+"""Page size of list calls."""
 DECISIONS_MAX = 1_024
 RANGES_MAX = 1_024
 BITS_BYTES_MAX = 2_048
@@ -35,7 +35,7 @@ _NODE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
 
 def check_name(name: str, field: str) -> None:
-    """Refuse a missing or illegal topic or group name."""
+    """Reject a missing or invalid topic or group name."""
     if not name:
         raise Refused("MISSING_FIELD", field)
     if len(name) > NAME_BYTES_MAX or _NAME.fullmatch(name) is None:
@@ -43,17 +43,17 @@ def check_name(name: str, field: str) -> None:
 
 
 def check_optional_name(name: str, field: str) -> None:
-    """Refuse an illegal name; an empty one is allowed."""
+    """Reject an invalid name. An empty one is allowed."""
     if name:
         check_name(name, field)
 
 
 def check_node_name(name: str, field: str) -> None:
-    """Refuse a missing name, or one that no node may have."""
+    """Reject a missing or invalid node name."""
     if not name:
         raise Refused("MISSING_FIELD", field)
     if len(name) > NODE_BYTES_MAX or _NODE.fullmatch(name) is None:
-        # The table tells the rule for topics and groups, which allows what is refused here.
+        # The table's text describes topic and group names, which allow more.
         raise Refused(
             "ILLEGAL_NAME",
             field,
@@ -64,7 +64,7 @@ def check_node_name(name: str, field: str) -> None:
 
 
 def check_range(value: int, low: int, high: int, field: str, zero: bool = False) -> None:
-    """Refuse a number outside [low, high]; `zero` allows 0, which stands for a default."""
+    """Reject a number outside [low, high]. `zero` also allows 0, which selects a default."""
     if zero and value == 0:
         return
     if not low <= value <= high:
@@ -72,19 +72,19 @@ def check_range(value: int, low: int, high: int, field: str, zero: bool = False)
 
 
 def check_present(value: int, field: str) -> None:
-    """Refuse a number that must not be 0."""
+    """Reject 0."""
     if value == 0:
         raise Refused("MISSING_FIELD", field)
 
 
 def check_items(count: int, low: int, high: int, field: str) -> None:
-    """Refuse a list with fewer or more items than allowed."""
+    """Reject a list with too few or too many items."""
     if not low <= count <= high:
         raise Refused("TOO_MANY_ITEMS", f"{field} has {count} items, allowed are {low} to {high}")
 
 
 def check_text(text: str, low: int, high: int, field: str) -> None:
-    """Refuse a text of fewer or more bytes than allowed."""
+    """Reject a text whose size in UTF-8 is outside [low, high]."""
     size = len(text.encode())
     if size < low:
         raise Refused("MISSING_FIELD", field)
@@ -93,13 +93,13 @@ def check_text(text: str, low: int, high: int, field: str) -> None:
 
 
 def check_id(value: bytes, field: str) -> None:
-    """Refuse an id that is not 16 bytes."""
+    """Reject an id that is not 16 bytes long."""
     if len(value) != ID_BYTES:
         raise Refused("ILLEGAL_ID", f"{field} has {len(value)} bytes")
 
 
 def check_ranges(ranges: Sequence[LeasedRange]) -> None:
-    """Refuse an illegal list of leased ranges."""
+    """Reject an invalid list of leased ranges."""
     check_items(len(ranges), 1, RANGES_MAX, "ranges")
     for leased in ranges:
         check_name(leased.topic, "ranges.topic")
@@ -110,12 +110,12 @@ def check_ranges(ranges: Sequence[LeasedRange]) -> None:
 
 
 def bits_of(raw: bytes, field: str) -> int:
-    """Return a bit set of the wire as an integer; refuse one that is longer than any batch."""
+    """Decode a little-endian bit set. Reject one that is longer than any batch."""
     if len(raw) > BITS_BYTES_MAX:
         raise Refused("OUT_OF_RANGE", f"{field} has {len(raw)} bytes, at most {BITS_BYTES_MAX} are allowed")
     return int.from_bytes(raw, "little")
 
 
 def bits_to_bytes(bits: int) -> bytes:
-    """Return a bit set as the wire carries it."""
+    """Encode a bit set as little-endian bytes."""
     return bits.to_bytes((bits.bit_length() + 7) // 8, "little")

@@ -15,10 +15,10 @@ class StartFailedError(Exception):
 
 
 async def refuse_taken_port(listen: Address, key: str = "listen") -> Exception | None:
-    """Raise if the port is taken or forbidden: gRPC would print lines of its own, and not say why.
+    """Raise if the port is in use or forbidden. gRPC would print its own lines and not give the reason.
 
-    Returns any other error, such as an unknown host: gRPC may still be able to listen there.
-    Raises StartFailedError, SettingsError.
+    Returns any other error, such as an unknown host, because gRPC may still be able to listen there. Raises
+    StartFailedError or SettingsError.
     """
     try:
         listener = await asyncio.get_running_loop().create_server(asyncio.Protocol, listen.host, listen.port)

@@ -1,4 +1,4 @@
-"""What the page of metrics shows of a node as it is when it is read: its shards, its disk, its log, and its clients."""
+"""The gauges of a node, computed when metrics are scraped: shards, disk, log and clients."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def add_gauges(
     group_lags: GroupLags,
     retention: Retention,
 ) -> None:
-    """Show what the parts of the service know."""
+    """Register the gauges of the service's components."""
     _add_shard_gauges(metrics, cluster, sessions, consumers)
     _add_lag_gauges(metrics, group_lags)
     _add_disk_gauges(metrics, cluster)
@@ -37,7 +37,7 @@ def _add_shard_gauges(metrics: Metrics, cluster: Cluster, sessions: Sessions, co
             yield {"shard": str(shard.number)}, lookup.unanswered_total(shard.view)
 
     def untold() -> Samples:
-        # Their leaders tell them: another copy may hear late that it was done.
+        # Only for led shards: a follower may learn late that a decision was delivered.
         for shard in cluster.led():
             since_ms = cross_shard.untold_since_ms(shard.view)
             yield {"shard": str(shard.number)}, (shard.clock_ms - since_ms) / 1_000 if since_ms else 0
@@ -105,31 +105,31 @@ def _add_retention_gauges(metrics: Metrics, cluster: Cluster, retention: Retenti
 
 
 class LogFigures(Protocol):
-    """What a host says of the room its log takes."""
+    """The host's statistics on log space."""
 
     @property
     def log_bytes(self) -> int:
-        """Bytes of all files."""
+        """Total size of the log files."""
 
     @property
     def freed_bytes(self) -> int:
-        """Bytes given back since the start."""
+        """Bytes reclaimed since startup."""
 
     @property
     def start_read_bytes(self) -> int:
-        """Bytes that the start had to read."""
+        """Bytes replayed at startup."""
 
     @property
     def carried_bytes(self) -> int:
-        """Bytes copied since the start to give others back."""
+        """Bytes copied by segment compaction since startup."""
 
     @property
     def damaged_segment(self) -> int:
-        """A file that is kept because needed bytes in it are damaged, 0 if there is none."""
+        """A segment that cannot be reclaimed because live data in it is damaged; 0 if there is none."""
 
 
 def add_log_gauges(metrics: Metrics, figures: LogFigures) -> None:
-    """Show how much room the log takes, and what became free."""
+    """Register the gauges of log space."""
     metrics.gauge("tallymq_log_bytes", "Room that the log takes", lambda: [({}, figures.log_bytes)])
     metrics.gauge("tallymq_log_freed_bytes", "Log given back since the start", lambda: [({}, figures.freed_bytes)])
     read_again = "Log read and applied again at the start"
@@ -145,7 +145,7 @@ def add_log_gauges(metrics: Metrics, figures: LogFigures) -> None:
 
 
 class ScrubFigures(Protocol):
-    """What a host says of the search for damage in its log."""
+    """The host's statistics on log scrubbing."""
 
     @property
     def read_bytes(self) -> int:
@@ -161,15 +161,15 @@ class ScrubFigures(Protocol):
 
 
 class RepairFigures(Protocol):
-    """What a host says of bodies that other nodes had whole."""
+    """The host's statistics on repairs from other replicas."""
 
     @property
     def repaired_bodies(self) -> int:
-        """Since the start."""
+        """Bodies repaired since startup."""
 
 
 def add_scrub_gauges(metrics: Metrics, scrub: ScrubFigures, repair: RepairFigures) -> None:
-    """Show what was searched for damage, what was found, and what was repaired."""
+    """Register the gauges of scrubbing and repair."""
     metrics.gauge("tallymq_scrub_read_bytes", "Log searched for damage", lambda: [({}, scrub.read_bytes)])
     metrics.gauge("tallymq_scrub_damaged_bodies", "Damaged bodies found", lambda: [({}, scrub.damaged_bodies)])
     metrics.gauge(

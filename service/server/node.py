@@ -1,4 +1,4 @@
-"""One node: ports bound first, then the host, then the services; stopped in the other order, after draining."""
+"""One node: binds its ports, starts the Raft host, then serves. It drains, then stops in reverse order."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ from tallymq.txn.model.types import Effect
 LAST_S = 0.5
 """Time for the last replies to be sent after the last call has ended."""
 READY_S_MAX = 2.5
-"""How long a single node waits for its shards to elect it before it says that it is ready."""
+"""How long a standalone node waits to lead its shards before it reports that it is ready."""
 
 
 StartHost = Callable[[HostSettings, HostListener, str], Awaitable[Any]]
 
 
 class Node:
-    """Starts, tells when it failed, stops."""
+    """Starts and stops a node. `failed` resolves to the reason if the node has to exit."""
 
     def __init__(self, settings: ServerSettings, start_host: StartHost = Host.start) -> None:
         self.settings = settings
@@ -56,10 +56,10 @@ class Node:
         self._is_draining = False
 
     async def start(self) -> None:
-        """Return once clients are served; raises StartFailedError, SettingsError, or what the host raises."""
+        """Return once clients are served. Raises StartFailedError, SettingsError, or an error of the host."""
         told = host_settings(self.settings)
         if told.tls is not None:
-            # Before anything is made: with another node's certificate every peer would refuse this one.
+            # Check before any file is created: with another node's certificate, every peer would reject this node.
             check_own(told.tls, told.node)
         try:
             self._authority = open_authority(self.settings)
@@ -81,7 +81,7 @@ class Node:
             raise
 
     async def drain(self, grace_s: float) -> None:
-        """Take nothing new, and let what is under way finish, for so long at most."""
+        """Reject new calls, and wait up to `grace_s` for those in flight."""
         self._is_draining = True
         for front in self._fronts:
             await front.drain()
@@ -92,7 +92,7 @@ class Node:
                     await self.parts.draining.idle.wait()
 
     async def stop(self, grace_s: float | None = None) -> None:
-        """Drain, close streams, stop the host."""
+        """Drain, then stop the fronts, the background work and the host."""
         if grace_s is None:
             grace_s = self.settings.drain_ms_max / 1_000
         await self.drain(grace_s)
@@ -104,35 +104,35 @@ class Node:
         if self.host is not None:
             await self.host.stop()
 
-    # What the host tells (HostListener)
+    # HostListener
 
     def effects(self, shard: int, effects: Sequence[Effect]) -> None:
-        """Pass on the notices of an applied entry; before the parts exist nobody waits for any."""
+        """Forward the effects of an applied entry. Before the components exist, nothing waits for them."""
         if self.parts is not None:
             self.parts.effects(shard, effects)
 
     def leadership(self, shard: int, is_leader: bool) -> None:
-        """Pass on who leads."""
+        """Forward a leadership change."""
         if self.parts is not None:
             self.parts.leadership(shard, is_leader)
 
     def peer_connected(self, peer: str) -> None:
-        """Pass on that another node's service can be told something."""
+        """Forward a new connection to a peer's service."""
         if self.parts is not None:
             self.parts.peer_connected(peer)
 
     def peer_disconnected(self, peer: str) -> None:
-        """Pass on that it cannot."""
+        """Forward the loss of that connection."""
         if self.parts is not None:
             self.parts.peer_disconnected(peer)
 
     def peer_told(self, peer: str, payload: bytes | memoryview) -> None:
-        """Pass on what it told."""
+        """Forward a message from a peer's service."""
         if self.parts is not None:
             self.parts.peer_told(peer, payload)
 
     def membership_changed(self, shard: int) -> None:
-        """Pass on that a shard has other members."""
+        """Forward a membership change."""
         if self.parts is not None:
             self.parts.membership_changed(shard)
 
@@ -141,12 +141,13 @@ class Node:
         if not self.failed.done():
             self.failed.set_result(reason)
 
-    # Inside
+    # Internals
 
     async def _wait_for_leadership(self) -> None:
-        """A node on its own leads every shard in a moment; clients should not see it before.
+        """Wait until a standalone node leads all its shards, so that clients never see it without leaders.
 
-        Not where its cluster has grown since: the other nodes tell it who leads at once, and nobody would hear that.
+        Skipped if its cluster has grown since: peers announce their leadership on connecting, and the components must
+        exist by then to receive that.
         """
         has_grown = any(len(shard.configuration.places) > 1 for shard in self.host.shards.values())
         if has_grown or len(self.settings.members) > 1 or self.settings.joins:
@@ -173,7 +174,7 @@ class Node:
         settings = self.settings
         if not settings.members:
             client = settings.advertise or self.address
-            # On its own it has no port for peers.
+            # A standalone node has no peer port.
             return [NodeAddress(settings.node, dialable(str(client)), "")]
         return [
             NodeAddress(member.node, dialable(str(member.client)), dialable(str(member.peer)), member.zone)
@@ -181,10 +182,10 @@ class Node:
         ]
 
     def _report(self) -> tuple[bool, dict[str, Any]]:
-        """Return whether all copies that are here serve, and details: who leads no shard here is not at fault for it.
+        """Return whether all local replicas are healthy, and details. A node need not lead any shard.
 
-        A node that refuses writes is well: it serves what it has, and lets others lead. Why it does is in `refusal`.
-        One that was removed is not: it has nothing to serve.
+        A node that rejects writes is healthy: it serves reads and lets other nodes lead, and `refusal` gives the
+        reason. A removed node is not, because it has nothing to serve.
         """
         if self.parts is None or self._is_draining:
             return False, {"node": self.settings.node, "state": "stopping" if self._is_draining else "starting"}
@@ -201,7 +202,7 @@ class Node:
 
 
 def _health(shard: Shard, cluster: Cluster) -> str:
-    """Return how this node's copy of a shard is, if it has one, or that nothing can be written there."""
+    """Return the health of the local replica, if there is one, or that the shard has no leader."""
     health = shard.health if cluster.holds(shard) else HEALTHY
     return health if shard.leader or health != HEALTHY else "no leader"
 
@@ -212,7 +213,7 @@ def now_ms() -> int:
 
 
 def host_settings(settings: ServerSettings) -> HostSettings:
-    """Return what the host is told."""
+    """Return the Raft host's settings."""
     tls = None
     if settings.peer_certificate is not None and settings.peer_key is not None and settings.peer_ca is not None:
         tls = TlsFiles(settings.peer_certificate, settings.peer_key, settings.peer_ca, signs_clients(settings))

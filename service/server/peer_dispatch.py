@@ -1,4 +1,4 @@
-"""What the services of other nodes say, given to the part of this one that it is for."""
+"""Dispatches the messages of other nodes' services to the local components."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ log = structlog.get_logger("tallymq.service.server.peer_dispatch")
 
 
 def hear(node: str, payload: bytes | memoryview, relay: Relay, errands: Errands, elsewhere: Elsewhere) -> None:
-    """Take what another node said; what makes no sense changes nothing, nor does what one says that is gone."""
+    """Handle a peer's message. Invalid messages and those from a disconnected peer are dropped."""
     if not relay.is_connected(node):
-        # It would be believed until that node is back.
+        # State from this message would never be cleared until the peer reconnects.
         return
     try:
         told = decode(relay_pb2.Relay, bytes(payload), bytes_max=RECEIVE_BYTES_MAX)

@@ -1,4 +1,4 @@
-"""The parts of the service put together over a host, and told what happens in it."""
+"""Builds the broker and the controllers on top of a Raft host, and passes the host's events to them."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ from tallymq.service.server.peer_dispatch import hear
 from tallymq.txn.model.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, TimersDue
 
 QUESTIONS = (*replica_queries.QUESTIONS, *transaction_queries.QUESTIONS)
-"""All that one node may ask another about its copies."""
+"""The queries that a node may send to the replicas of another."""
 
 
 @dataclass
 class Parts:
-    """Everything that serves clients of one node."""
+    """The components of one node's service."""
 
     cluster: Cluster
     metrics: Metrics
@@ -70,7 +70,7 @@ class Parts:
     broker: Broker
 
     def start(self) -> None:
-        """Begin what goes on without being asked: checks, timers, comparing shards."""
+        """Start the background work: schedulers and controllers."""
         self.elsewhere.start()
         self.checks.start()
         self.timers.start()
@@ -84,7 +84,7 @@ class Parts:
         self.balancing.start()
 
     def stop(self) -> None:
-        """End what goes on without being asked."""
+        """Stop the background work."""
         self.elsewhere.close()
         self.checks.stop()
         self.timers.stop()
@@ -98,7 +98,7 @@ class Parts:
         self.balancing.stop()
 
     def effects(self, shard: int, effects: Sequence[Effect]) -> None:
-        """Pass on what an applied entry brought about; quick, on the loop."""
+        """Dispatch the effects of an applied entry. Runs on the event loop and must be fast."""
         for effect in effects:
             if isinstance(effect, QueueGrew):
                 self.delivery.grew(effect.topic, effect.queue, effect.group)
@@ -117,13 +117,13 @@ class Parts:
                 self.placing.metadata_changed()
 
     def peer_connected(self, node: str) -> None:
-        """Another node's service can be told something."""
+        """Handle a new connection to a peer's service."""
         self.checks.relay.peer_connected(node)
         self.elsewhere.peer_connected(node)
         self.placing.peer_connected()
 
     def peer_disconnected(self, node: str) -> None:
-        """It cannot."""
+        """Handle the loss of that connection."""
         self.checks.relay.peer_disconnected(node)
         self.elsewhere.peer_disconnected(node)
         self.joint.peer_disconnected(node)
@@ -131,11 +131,11 @@ class Parts:
         self.balancing.peer_disconnected(node)
 
     def peer_told(self, node: str, payload: bytes | memoryview) -> None:
-        """It said something."""
+        """Handle a message from a peer's service."""
         hear(node, payload, self.checks.relay, self.errands, self.elsewhere)
 
     def leadership(self, shard: int, is_leader: bool) -> None:
-        """Tell who leads a shard, and look after it where this node does from now on."""
+        """Announce a leadership change, and take over the shard's duties if this node is the new leader."""
         self.elsewhere.leadership_changed(shard)
         if is_leader:
             self.delivery.wake_shard(shard)
@@ -147,7 +147,7 @@ class Parts:
             self.placing.wake_shard(shard)
 
     def membership_changed(self, shard: int) -> None:
-        """Go on with a shard whose members have changed."""
+        """Resume the work that waits for a shard's membership to change."""
         self.cluster.membership_changed()
         if shard == METADATA_SHARD:
             self.placing.wake()
@@ -158,7 +158,7 @@ class Parts:
 def put_together(
     cluster: Cluster, settings: ServerSettings, metrics: Metrics, random: Random, authority: Authority | None = None
 ) -> Parts:
-    """Return the parts of a node; nothing runs yet."""
+    """Return the components of a node, not yet started."""
     draining = Draining()
     sessions = Sessions()
     elsewhere = Elsewhere(cluster, QUESTIONS, random)

@@ -1,4 +1,4 @@
-"""Subscribe and Fetch: consumers that are sent messages as their credit allows, and those that ask for some."""
+"""Subscriptions, which are pushed messages as their credit allows, and fetches, which pull them."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ from tallymq.txn.model.answers import TopicInfo
 
 RECORDS_DEFAULT = 1_024
 GATHER_S = 0.25
-"""How long a fetch takes more once it has something, or its time is over: on a busy topic there always is more, and the
-leases of what came first do not wait."""
+"""How long a fetch keeps leasing after its first message or its deadline. A busy topic always has more, and the first
+leases are already running."""
 LOOK_S = 5.0
-"""How often it is looked for consumers that read nothing."""
+"""Interval of the scan for stalled consumers."""
 
 log = structlog.get_logger("tallymq.service.core.consume.consumers")
 
 
 class Consumers:
-    """Everyone who consumes from this node."""
+    """The subscriptions and fetches of one node."""
 
     def __init__(self, cluster: Cluster, delivery: Delivery, leases: Leases, draining: Draining) -> None:
         self._cluster = cluster
@@ -134,7 +134,7 @@ class Consumers:
         self._looking = loop.call_later(LOOK_S, self._look_for_stalled) if self._subscriptions else None
 
     def metadata_changed(self) -> None:
-        """End the subscriptions and fetches of topics that are gone."""
+        """End the subscriptions and fetches of deleted topics."""
         for subscription in list(self._subscriptions):
             if self._is_gone(subscription.member.topic, subscription.topic_id):
                 subscription.end(Refused("UNKNOWN_TOPIC", subscription.member.topic))
@@ -164,7 +164,7 @@ class Consumers:
         self._fetches[settled] = topic
         is_answered = False
         try:
-            # The lanes' tasks begin first, so that a fetch that does not wait still gets what is there.
+            # Let the dispatchers' tasks start, so that a fetch without a wait still gets the available messages.
             await asyncio.sleep(0)
             await self._wait(member, topic, found, settled, wait_ms)
             is_answered = True
@@ -186,13 +186,13 @@ class Consumers:
         settled: asyncio.Event,
         wait_ms: int,
     ) -> None:
-        """Return when something was found and nothing more is under way, or the time is over, or the topic is gone."""
+        """Return once no lease is in flight and messages were found, or the wait, the topic or the node has ended."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_ms / 1_000
         last_lease = deadline + GATHER_S
         with Tasks() as tasks:
             drain = tasks.start(self._draining.begun.wait())
-            # What is leased must be returned, so commands under way are waited for even when the time is over.
+            # Leased messages must be returned, so commands in flight are awaited even after the deadline.
             while member.under_way or not (
                 found
                 or self._draining.begun.is_set()
@@ -222,7 +222,7 @@ class Consumers:
         try:
             await ensure_true_copy(self._cluster, name)
         except Refused as refused:
-            # The group is made again where it is used; the true copy follows when the metadata shard can be written.
+            # Each shard creates the group on first use, and the metadata shard adopts it once it is writable.
             log.info("group is not yet in the metadata shard", group=name, refusal=refused.name)
 
 

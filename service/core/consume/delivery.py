@@ -1,8 +1,8 @@
-"""Who waits for which queue. Messages are leased when somebody has room and there are some, or will be; nothing polls.
+"""Leases messages for waiting consumers. Driven by events; nothing polls.
 
-A lane is one group's way through one queue. It has at most one Lease command under way; the log joins the commands of
-many lanes into one entry. A lane works while there is something to lease and a member with room, then rests until the
-queue grows, a member gets room, or this node begins to lead the queue's shard.
+A dispatcher serves one group on one queue and has at most one Lease command in flight. The log batches the commands of
+many dispatchers into one entry. A dispatcher runs while there are messages and a member with capacity. Then it idles
+until the queue grows, a member gains capacity, or this node becomes the leader of the queue's shard.
 """
 
 from __future__ import annotations
@@ -32,22 +32,22 @@ from tallymq.txn.model.outcomes import Leased, LeasedPiece, Refusal
 from tallymq.txn.queries import lookup
 
 RETRY_S, RETRY_S_MAX = 0.2, 5.0
-"""Pause before a lane asks again after a refusal, or for a queue of its topic that its shard does not have.
+"""Backoff after a failed lease, or while the shard has not created the queue.
 
-It doubles until something is leased: while a disk is full, thousands of lanes are refused, and what makes room must
-come through.
+It doubles until a lease succeeds: a full disk rejects thousands of dispatchers, which must not crowd out the commands
+that free space.
 """
 LANES_AT_ONCE = 32
-"""Of thousands of groups that wait for one queue, or of queues that this node begins to lead, so many look for news in
-one turn of the loop. Each that finds some leases it in the next turn."""
+"""Dispatchers woken per loop iteration. Thousands may wait for one queue, or for a shard whose leader has changed. Each
+one that finds messages leases them in the next iteration."""
 READ_S_MAX = 0.005
-"""Others get a turn of the loop after so long: each message that was published or decided singly is read by itself."""
+"""Time slice for reading deliveries. Each individually published or decided message needs its own read."""
 
 log = structlog.get_logger("tallymq.service")
 
 
 class Lane:
-    """One group on one queue."""
+    """Leases the messages of one queue for the members of one group."""
 
     def __init__(
         self,
@@ -76,24 +76,25 @@ class Lane:
         self._can_refund = False
 
     def news(self) -> None:
-        """Look whether the queue has something, for it got something or may have."""
+        """Note that the queue may have new messages, and wake."""
         self._may_have = True
         self.wake()
 
     def wake(self) -> None:
-        """Look for something to lease, now or when the Lease command under way is answered.
+        """Look for messages to lease, now or after the Lease command in flight.
 
-        What was found empty is not looked at before there is news: all lanes of a member wake whenever it gets room.
+        A queue that was found empty is skipped until `notify`, because all of a member's dispatchers wake whenever it
+        gains capacity.
         """
         self._wanted = True
         if self._task is None and self._can_work():
             self._begin()
 
     def expect(self) -> None:
-        """Lease what is just being proposed for the queue, by the same entry.
+        """Lease the messages that are being proposed for the queue, in the same entry.
 
-        Not on a topic that is ordered by key: there a lease also comes to messages that it passes over, and how many
-        these are is known before only of what is stored already.
+        Not on a topic that is ordered by key: there a lease also visits messages that it skips, and their number is
+        known in advance only for stored messages.
         """
         if self._task is not None or self._retry is not None or self._is_ordered:
             return
@@ -103,7 +104,7 @@ class Lane:
             self._begin()
 
     def _begin(self) -> None:
-        # Credit is taken at once: of all lanes that wake with a member only those begin that find some.
+        # Credit is reserved synchronously, so of the dispatchers that a member wakes only those that get some start.
         self._task = asyncio.get_running_loop().create_task(self._work(self._reserve()))
         self._task.add_done_callback(self._rest)
 
@@ -125,7 +126,7 @@ class Lane:
         return any(member.has_room for member in self.members)
 
     def _reserve(self) -> tuple[Member, tuple[int, int]] | None:
-        """Take credit of a member with room, each in its turn; None if there is none."""
+        """Reserve credit from the next member with capacity, round robin. Return None if there is none."""
         for _ in range(len(self.members)):
             member = self.members[0]
             self.members.rotate(-1)
@@ -134,7 +135,7 @@ class Lane:
         return None
 
     def _has_something(self) -> bool:
-        """Return whether a Lease command would find anything, or give a new group its place on the queue."""
+        """Return whether a Lease command would find messages, or give a new group its position on the queue."""
         view = self.shard.view
         queue = lookup.queue(view, self.topic, self.queue)
         if queue is None or queue.topic_id != self.topic_id:
@@ -151,8 +152,8 @@ class Lane:
             try:
                 deliveries = await self._lease(member, reserved)
             except Refused:
-                # Before the credit is given back, which wakes lanes: this one pauses, whatever shard it was that
-                # refused (the group may have to be made on another one), and then looks again.
+                # Back off before returning the credit, which wakes dispatchers. This applies whichever shard rejected
+                # the command: the group may have had to be created on the metadata shard.
                 self._retry_soon()
                 return
             finally:
@@ -184,7 +185,7 @@ class Lane:
         return deliveries
 
     async def _count_attempt(self, unreadable: LeasedPiece, lease_ms: int) -> None:
-        """Let the lease of a suspect that cannot be read use an attempt; otherwise it would be refunded for ever."""
+        """Charge an attempt for an unreadable suspect message. Otherwise its lease would be refunded forever."""
         leased = LeasedRange(self.topic, self.queue, unreadable.lease, unreadable.first_offset, unreadable.count)
         await self._cluster.ask(self.shard, Extend(self.group, (leased,), lease_ms, begin_attempt=True))
 
@@ -224,7 +225,7 @@ class Lane:
 
 
 class Delivery:
-    """All lanes of this node, found by group, topic and queue."""
+    """The dispatchers of one node, by topic, queue and group."""
 
     def __init__(self, cluster: Cluster, metrics: Metrics) -> None:
         self._cluster = cluster
@@ -236,11 +237,12 @@ class Delivery:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether anybody waits for anything here."""
+        """Whether any consumer is waiting on this node."""
         return bool(self._lanes)
 
     def join(self, member: Member, topic: TopicInfo) -> None:
-        """Let a member wait on every queue of its topic; lanes of shards led elsewhere rest until led here."""
+        """Add a member to every queue of its topic. Dispatchers of shards led elsewhere idle until they are led
+        here."""
         self._turn += 1
         count = len(topic.queue_shards)
         for step in range(count):
@@ -248,7 +250,7 @@ class Delivery:
             lanes = self._lanes.setdefault((topic.name, queue), {})
             lane = lanes.get(member.group)
             if lane is None or lane.topic_id != topic.topic_id:
-                # A topic that was made again may have its queues elsewhere; who consumed the old one leaves by itself.
+                # A recreated topic may have its queues on other shards. Consumers of the old one leave by themselves.
                 lane = lanes[member.group] = Lane(
                     self._cluster, self._metrics, topic, queue, member.group, self._remove
                 )
@@ -257,14 +259,14 @@ class Delivery:
         member.wake()
 
     def leave(self, member: Member) -> None:
-        """Forget a member. What it holds stays leased until it is acknowledged or the lease ends."""
+        """Remove a member. Its messages stay leased until they are settled or their leases expire."""
         for lane in member.lanes:
             lane.remove(member)
         member.lanes.clear()
         member.close()
 
     def grew(self, topic: str, queue: int, group: str) -> None:
-        """Wake the lanes of a queue that has something new, for one group or (empty) for all."""
+        """Wake the dispatcher of one group, or of all groups if `group` is empty, for a queue with new messages."""
         lanes = self._lanes.get((topic, queue), {})
         if not group:
             self._wake(lanes.values())
@@ -272,16 +274,16 @@ class Delivery:
             self._wake([lanes[group]])
 
     def expect(self, topic: str, queue: int) -> None:
-        """Let who waits for this queue have what is proposed for it right after this call."""
+        """Piggyback leases on the command that is proposed for this queue right after this call."""
         for lane in islice(self._lanes.get((topic, queue), {}).values(), LANES_AT_ONCE):
             lane.expect()
 
     def wake_shard(self, shard: int) -> None:
-        """Wake all lanes of a shard that this node has begun to lead."""
+        """Wake the dispatchers of a shard whose leader this node has become."""
         self._wake(lane for lanes in self._lanes.values() for lane in lanes.values() if lane.shard.number == shard)
 
     def _wake(self, lanes: Iterable[Lane]) -> None:
-        """Tell lanes that there is news: at once, unless they are many."""
+        """Notify dispatchers: a few at once, the rest in later loop iterations."""
         self._to_wake.update(dict.fromkeys(lanes))
         if not self._is_waking:
             self._wake_some()
@@ -305,9 +307,9 @@ class Delivery:
 
 
 async def deliveries_of(shard: Shard, pieces: Sequence[LeasedPiece], ordered_by_key: bool = False) -> list[Delivered]:
-    """Return pieces with their bytes; a piece whose bytes are damaged is logged and left out, never served.
+    """Read the records of leased ranges. A range with damaged bytes is logged and omitted.
 
-    `ordered_by_key`: what comes after it of its keys is left out, too; it comes again when its lease has ended.
+    With `ordered_by_key`, later ranges that share its keys are omitted too, and redelivered when their leases expire.
     """
     left_out = set[int]()
     deliveries: list[Delivered] = []
@@ -320,7 +322,7 @@ async def deliveries_of(shard: Shard, pieces: Sequence[LeasedPiece], ordered_by_
             continue
         try:
             if piece.reference != reference:
-                # What was decided singly comes in pieces of one batch, which may have megabytes.
+                # Individually decided messages come as many ranges of one batch, which may have megabytes.
                 batch = Sliced(shard.read(piece.reference))
                 reference = piece.reference
             deliveries.append(delivery_of(piece, batch, ordered_by_key))
@@ -336,7 +338,7 @@ def _key_hashes(shard: Shard, piece: LeasedPiece) -> set[int]:
 
 
 def delivery_of(piece: LeasedPiece, batch: Sliced, ordered_by_key: bool = False) -> Delivered:
-    """Return one piece with exactly its records, of those of its batch."""
+    """Return the delivery of one range, with only its own records of the batch."""
     records, crc32c = batch.visible(piece.reference.crc32c, piece.reference.count, piece.selected)
     return Delivered(
         topic=piece.topic,

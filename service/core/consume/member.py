@@ -1,4 +1,4 @@
-"""A consumer as the lanes of its queues see it: how much it takes, and what it was given."""
+"""A consumer as the dispatchers of its queues see it: its credit, and what is leased for it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tallymq.txn.model.commands import LeasedRange
 
 LEASE_BYTES_MAX = 3 << 20
 LEASE_RECORDS_MAX = 1_024
-"""Of one Lease command. Messages that were published singly are found and read one by one, on all nodes of a shard."""
+"""Per Lease command. Every replica looks up and reads individually published messages one by one."""
 
 log = structlog.get_logger("tallymq.service.core.consume.consumers")
 
@@ -31,7 +31,7 @@ class Source(Protocol):
 
 
 class Member:
-    """A consumer that waits: how much it takes, and what it was given. Its owner writes `on_delivery`."""
+    """Flow control for one subscription or fetch. Leased messages are passed to `on_delivery`."""
 
     def __init__(
         self,
@@ -72,21 +72,21 @@ class Member:
 
     @property
     def has_room(self) -> bool:
-        """Whether a lane may lease for this member."""
+        """Whether a dispatcher may lease for this member."""
         if self.unsent_bytes and self._unsent.is_much:
             self._was_held_up = True
             return False
         return not self.is_paused and self.credit_bytes > 0 and self._room() > 0
 
     def _room(self) -> int:
-        """Return how many records a lane may lease: as the credit allows and, if it answers late, the allowance."""
+        """Return how many records may be leased now, given the credit and the window."""
         wanted = min(self.credit_records, self.delivery_records_max)
         if not self._allowance.is_limited:
             return wanted
         return min(wanted, self._allowance.room(_now_s(), wanted + self._reserved) - self._reserved)
 
     def add_credit(self, records: int, record_bytes: int) -> None:
-        """Take more; lanes rest only where nothing is to be leased or nobody has room, so they are woken only then."""
+        """Add credit. If the member already had capacity, its idle dispatchers have nothing to lease and stay idle."""
         had_room = self.has_room
         self.credit_records += records
         self.credit_bytes += record_bytes
@@ -94,7 +94,7 @@ class Member:
             self.wake()
 
     def reserve(self, lane: Source) -> tuple[int, int]:
-        """Take credit for one Lease command: records, bytes. Next time the other lanes come before this one."""
+        """Reserve records and bytes for one Lease command, and move its dispatcher to the back of the rotation."""
         self.lanes.remove(lane)
         self.lanes.append(lane)
         records = self._room()
@@ -107,7 +107,7 @@ class Member:
         return records, size
 
     def settle(self, reserved: tuple[int, int], deliveries: list[Delivered], clock_ms: int) -> None:
-        """Hand over what a Lease command brought and give unused credit back; `clock_ms`: the shard's."""
+        """Deliver the result of a Lease command and return the unused credit. `clock_ms` is the shard's clock."""
         had_room = self.has_room
         self.under_way -= 1
         self._reserved -= reserved[0]
@@ -132,12 +132,12 @@ class Member:
             await self._settled.wait()
 
     def taken(self, size: int) -> None:
-        """Its connection has taken so many bytes of what it was given."""
+        """Note that the connection has taken `size` bytes of the deliveries."""
         self._hold(-size)
         self._go_on()
 
     def _go_on(self) -> None:
-        """Wake the lanes that had no room because of what all consumers hold: who else made some does not know them."""
+        """Wake the dispatchers that the node-wide limit blocked. Other members that free bytes cannot wake them."""
         if self._was_held_up:
             self._was_held_up = False
             self.wake()
@@ -147,7 +147,7 @@ class Member:
         self._unsent.add(size)
 
     def answered(self, ranges: Sequence[LeasedRange], held: Sequence[bool]) -> None:
-        """Take note of what became of answers to what this member was given."""
+        """Adapt the window to whether the answered leases were still held."""
         had_room, was_limited = self.has_room, self._allowance.is_limited
         for leased, was_held in zip(ranges, held, strict=True):
             lease = (leased.topic, leased.queue, leased.lease)
@@ -165,7 +165,7 @@ class Member:
         if not had_room:
             self.wake()
         if self._timer is None and self.lanes and not self.has_room and (end_s := self._allowance.end_s) is not None:
-            # What is never answered makes room again when its lease ends.
+            # An unanswered lease frees its part of the window when it expires.
             self._timer = asyncio.get_running_loop().call_at(end_s, self._ended)
 
     def _ended(self) -> None:
@@ -173,9 +173,9 @@ class Member:
         self._wake_if_there_is_room_now(had_room=False)
 
     def wake(self) -> None:
-        """Let the lanes look again, as long as there is room: first those whose last turn is longest ago.
+        """Wake dispatchers while there is capacity, least recently served first.
 
-        Else one queue with a long backlog would keep a consumer from all others until it is through.
+        In a fixed order, one queue with a long backlog would starve the others.
         """
         for lane in [*self.lanes] if self.has_room else ():
             under_way = self.under_way
@@ -184,9 +184,9 @@ class Member:
                 return
 
     def close(self) -> None:
-        """Forget the timer, and what it was given and has not taken."""
+        """Cancel the timer and stop counting this member's unsent bytes."""
         self._hold(-self.unsent_bytes)
-        # Of what is still under way nothing will be held.
+        # Leases that are still in flight must not count against the node's limit.
         self._unsent = Unsent()
         if self._timer is not None:
             self._timer.cancel()

@@ -1,23 +1,23 @@
-"""Messages that were leased, or are about to be, and that no consumer's connection has taken: how much a node holds.
+"""A node-wide limit on bytes that are leased, or reserved for a lease, but not yet taken by a consumer's connection.
 
-Each subscription may have some megabytes of them, and a node thousands of subscriptions. Consumers that hang, or read
-nothing on purpose, would fill its memory together, whatever each of them may have.
+Each subscription may buffer megabytes and a node may have thousands, so consumers that stop reading could exhaust its
+memory together. While the limit is reached:
 
-Rule 1: while it is much, whoever has something of it is given no more, and the others are given little at a time.
-Rule 2: while it is much, whoever has taken nothing for `STALLED_S` is sent away.
+- A consumer with unsent bytes gets no more, and the others get small leases.
+- A consumer that has read nothing for `STALLED_S` is disconnected.
 """
 
 from __future__ import annotations
 
 UNSENT_BYTES_MAX = 128 << 20
-"""Of one node, for all consumers."""
+"""For all consumers of a node."""
 LITTLE_BYTES = 64 << 10
 STALLED_S = 30.0
-"""The lease of what it was given has ended by then, unless it asked for a longer one."""
+"""By then the consumer's leases have expired, unless it asked for longer ones."""
 
 
 class Unsent:
-    """Of one node."""
+    """The unsent bytes of one node."""
 
     def __init__(self, bytes_max: int = UNSENT_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
@@ -25,9 +25,9 @@ class Unsent:
 
     @property
     def is_much(self) -> bool:
-        """Whether the node should hold no more."""
+        """Whether the limit is reached."""
         return self._bytes >= self._bytes_max
 
     def add(self, size: int) -> None:
-        """Count bytes that are leased; a negative number: that are not held any more."""
+        """Add to the count, or subtract with a negative `size`."""
         self._bytes += size

@@ -1,15 +1,14 @@
-"""How much a consumer may hold that answers too late: less each time, more again as it answers in time.
+"""An AIMD window that limits the unanswered messages of a consumer that answers too late.
 
-A consumer holds what it was leased and has not answered. If that is more than it, the network and this node get through
-within a lease, every answer is refused, everything comes again, and nothing is ever done: work without end, for as long
-as the node is busy with it. So whoever answers late is given less, as TCP sends less on a path that loses packets.
+If a consumer holds more than it, the network and this node can process within a lease, every answer arrives late and
+every message is redelivered, without end. So the window shrinks after late answers, as in TCP congestion control:
 
-Rule 1: who was never late is neither limited nor watched.
-Rule 2: a late answer halves what may be held, but once a lease: all that is on its way at that moment comes late.
-Rule 3: answers in time let it grow: by what they answer if they took a quarter of their lease at most, so that it
-doubles with each round; else by one for all that is held. One message may always be held.
+- A consumer that was never late is neither limited nor tracked.
+- A late answer halves the window, but only once per lease duration, because everything then in flight is late too.
+- An answer within 25% of the lease grows the window by the answered count (slow start). Slower answers in time grow it
+  by one per full window. The window is never below one message.
 
-Pure: times are seconds of any clock that goes on by itself.
+This module reads no clock. Times are seconds on any monotonic clock.
 """
 
 from __future__ import annotations
@@ -18,15 +17,15 @@ from collections import OrderedDict
 from collections.abc import Hashable
 
 LIMIT_FIRST = 64
-"""Records held at most after the first late answer."""
+"""The window, in records, after the first late answer."""
 LIMIT_MAX = 4_096
-"""Records; who may hold so many is not limited any more. It bounds what is remembered, too."""
+"""A window of this many records is lifted. This also bounds the number of tracked leases."""
 QUICK = 0.25
-"""Of a lease: an answer within it shows that there is time to spare."""
+"""An answer within this fraction of the lease shows that the consumer has time to spare."""
 
 
 class _Held:
-    """What one lease still holds, and from when until when."""
+    """The unanswered records of one lease, and its deadlines."""
 
     __slots__ = ("count", "quick_s", "until_s")
 
@@ -37,7 +36,7 @@ class _Held:
 
 
 class Allowance:
-    """Of one consumer's subscription."""
+    """The window of one subscription."""
 
     def __init__(self) -> None:
         self._limit = 0.0
@@ -47,12 +46,12 @@ class Allowance:
 
     @property
     def is_limited(self) -> bool:
-        """Whether it answered late, and has not made good for it."""
+        """Whether the consumer has answered late and not yet recovered."""
         return self._limit > 0
 
     @property
     def end_s(self) -> float | None:
-        """When the first lease of those not answered ends, None if there is none."""
+        """When the oldest unanswered lease expires, or None if there is none."""
         return next((held.until_s for held in self._leases.values()), None)
 
     def room(self, now_s: float, wanted: int) -> int:
@@ -63,13 +62,13 @@ class Allowance:
         return min(wanted, max(int(self._limit) - self._held, 0))
 
     def given(self, lease: Hashable, count: int, now_s: float, lease_s: float) -> None:
-        """Note what was leased, from now on for `lease_s`."""
+        """Record a lease that runs for `lease_s` from now."""
         if self.is_limited:
             self._leases.setdefault(lease, _Held(now_s, lease_s)).count += count
             self._held += count
 
     def answered_in_time(self, lease: Hashable, count: int, now_s: float) -> None:
-        """Note an answer that took."""
+        """Record an answer that arrived while its lease was held."""
         if not self.is_limited:
             return
         held = self._take(lease, count)
@@ -81,7 +80,7 @@ class Allowance:
             self._held = 0
 
     def answered_late(self, lease: Hashable, count: int, now_s: float, lease_s: float) -> None:
-        """Note an answer that came when the lease had ended; leases last `lease_s`."""
+        """Record an answer that arrived after its lease expired. Leases last `lease_s`."""
         self._take(lease, count)
         if self.is_limited and now_s < self._again_s:
             return
@@ -99,7 +98,7 @@ class Allowance:
         return held
 
     def _forget_ended(self, now_s: float) -> None:
-        # In the order given, which is nearly that of their ends: one of another length is forgotten a little late.
+        # Insertion order is nearly expiry order. A lease of another duration is dropped a little late.
         while self._leases and next(iter(self._leases.values())).until_s <= now_s:
             _, held = self._leases.popitem(last=False)
             self._held -= held.count

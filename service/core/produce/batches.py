@@ -1,7 +1,7 @@
-"""Record batches as they arrive: refused when garbage, miscounted or over a limit; never encoded again.
+"""Validates incoming record batches without re-encoding them.
 
-Python's cost must be per batch, not per record: a batch is parsed by the protobuf library, its lengths are compared as
-lists, and single records are looked at only where their size, or a rare field, makes a violation possible.
+The cost in Python must be per batch, not per record. The protobuf library parses a batch and its lengths are compared
+as lists. Single records are inspected only if their size or a rare field makes a violation possible.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ HEADERS_MAX = 128
 HEADER_NAME_BYTES_MAX = 255
 HEADERS_BYTES_MAX = 32 * 1024
 FRAME_HEADERS_MAX = 1_024 * HEADERS_MAX
-"""Each is looked at by itself, in one turn of the node's loop: of 1,024 records with all that they may have."""
+"""Headers are checked one by one without yielding to the event loop. This allows 1,024 records with the maximum
+each."""
 LARGE_BATCH_BYTES = 1 << 16
 PRIORITY_MAX = 9
 
@@ -72,7 +73,7 @@ def check_batch(batch: EncodedBatch, validate_records: bool) -> int:
 
 
 def hashes_of_keys(topic: str, records: bytes) -> tuple[int, ...]:
-    """Return the hash of each record's key, for a topic that is ordered by key; raises Refused."""
+    """Return the hash of each record's key, for a topic that is ordered by key. Raises Refused."""
     try:
         return key_hashes(records)
     except KeyMissingError:
@@ -104,12 +105,12 @@ def _check_delivery_times(batch: EncodedBatch) -> None:
 
 
 def _check_lengths(batch: EncodedBatch) -> None:
-    """Refuse a batch that is not exactly so many records of the stated lengths."""
+    """Reject a batch unless it consists of exactly the records of the stated lengths."""
     records, stated = batch.records, list(batch.record_lengths)
     if not 1 <= len(stated) <= RECORDS_MAX:
         raise Refused("WRONG_RECORD_COUNT", f"{len(stated)} record lengths")
     if len(records) > LARGE_BATCH_BYTES and encoded_size(stated) != len(records):
-        # Said before it is parsed: it may be millions of records.
+        # Rejected before parsing, because it may hold millions of records.
         raise Refused("WRONG_RECORD_LENGTHS", batch.topic)
     try:
         raw = frames_pb2.RawRecordBatch.FromString(records)
@@ -136,19 +137,19 @@ def _varint_size(value: int) -> int:
 
 
 def _check_records(records: bytes, count: int) -> int:
-    """Refuse records over a limit; return how many headers they have.
+    """Reject records that exceed a limit. Return their number of headers.
 
-    The bodies, which have no limit of their own, are dropped first, all in the library.
+    The bodies have no limit of their own, so the protobuf library strips them first.
     """
     try:
         bare = frames_pb2.BareRecordBatch.FromString(records)
         bare.DiscardUnknownFields()
         bodiless = bare.SerializeToString()
         if len(bodiless) > 2 * FRAME_HEADERS_MAX:
-            # Fewer bytes cannot hold too many.
+            # A smaller batch cannot exceed the header limit.
             _refuse_crowd(bare)
-        # Text that is none, and headers that are none, are found here: in the records as consumers will read them, for
-        # a field that comes twice has left no trace of the first in those without bodies.
+        # This finds invalid UTF-8 and malformed headers. It parses the original records, as consumers will, because the
+        # stripped ones keep only the last value of a field that occurs twice.
         typed = messaging_pb2.RecordBatch.FromString(records)
         if len(bodiless) == 2 * count:
             return 0
@@ -172,7 +173,7 @@ def _check_header_count(headers: int) -> None:
 
 
 def _refuse_crowd(bare: frames_pb2.BareRecordBatch) -> None:
-    """Refuse millions of headers or search keys before they are looked at by themselves."""
+    """Reject millions of headers or search keys before they are checked one by one."""
     _check_header_count(sum([len(record.headers) for record in bare.records]))
     keys = max([len(record.keys) for record in bare.records])
     if keys > SEARCH_KEYS_MAX:
@@ -180,7 +181,7 @@ def _refuse_crowd(bare: frames_pb2.BareRecordBatch) -> None:
 
 
 def _uses_rare_fields(bodiless: bytes, count: int) -> bool:
-    """Return whether any record has search keys, headers, a priority or compression: all in the library, no loop."""
+    """Return whether any record has search keys, headers, a priority or compression, without a Python loop."""
     rare = frames_pb2.RareRecordBatch.FromString(bodiless)
     rare.DiscardUnknownFields()
     return rare.ByteSize() != 2 * count

@@ -1,4 +1,4 @@
-"""Frames of a transaction over several half batches: checked, and said in the words of the rules."""
+"""Validates the frames of cross-shard transactions and builds their commands."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ PARTICIPANTS_MAX = 1_024
 
 
 def _check_effort(shard: Shard, participants: Sequence[Participant]) -> None:
-    """Refuse a transaction that would keep its coordinator's shard too long: it is decided there in one entry."""
+    """Reject a transaction whose decision, a single entry, would take the coordinator's shard too long to apply."""
     if not shard.is_leader:
-        # Whoever does not lead may lack what is listed, and takes nothing.
+        # A follower may lack the listed participants, and rejects the proposal anyway.
         return
     own = [one for one in participants if one.shard == shard.number]
     for one in own:
         if one.index > shard.applied_index:
-            # Whoever lists it had an answer about it, so it was applied: here, or where this shard was led before.
+            # A producer learns an index from a reply, so this leader or an earlier one has applied any valid index.
             raise Refused("WRONG_HANDLE", f"index {one.index} is not stored yet")
     moved = effort_of_participants(shard.view, own)
     check_items(moved, 0, TRANSACTION_EFFORT_MAX, "participants.halves on the coordinator's shard, by their records,")
@@ -52,6 +52,6 @@ def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain:
         _check_effort(shard, participants)
         command = PrepareCoordinator(*fields, participants)
     if not cluster.members_know(shard, rules_version([command])):
-        # A copy of an earlier version would stop at it.
+        # A replica of an older version would halt at this command.
         raise Refused("JOINT_UNSUPPORTED", f"shard {shard.number}")
     return command

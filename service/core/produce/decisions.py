@@ -1,4 +1,4 @@
-"""Decisions on their way to a shard: as one entry, or as several where they move more than one may hold."""
+"""Proposes decisions as one entry, or in chunks if they exceed the apply cost of one entry."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _EXPIRED = DecisionOutcome(0, 0, Refusal.HANDLE_EXPIRED)
 
 
 def propose_decisions(cluster: Cluster, shard: Shard, command: Decide) -> asyncio.Future[Result]:
-    """Propose decisions, or raise Refused for what certainly did not happen. The future may raise errors of raftlog."""
+    """Propose decisions. Raises Refused if they certainly were not proposed; the future may raise raftlog errors."""
     if len(command.decisions) == 1 or not shard.is_leader:
         return cluster.propose(shard, command)
     if all(decision.index <= shard.applied_index for decision in command.decisions):
@@ -29,10 +29,10 @@ def propose_decisions(cluster: Cluster, shard: Shard, command: Decide) -> asynci
 
 
 async def _propose_known(cluster: Cluster, shard: Shard, command: Decide) -> Decided:
-    """Propose what is known here, and answer what is not: each of these might need an entry of its own.
+    """Propose the decisions on applied indexes, and answer the others as expired: each might need its own entry.
 
-    Whoever knows of a half batch had an answer about it, so it was applied where this shard was led. A majority is
-    asked whether that is still here.
+    A producer learns an index from a reply, so a leader has applied every valid one. The read barrier confirms that
+    this node is still the leader.
     """
     await shard.read_barrier()
     stored = [decision.index <= shard.applied_index for decision in command.decisions]
@@ -49,7 +49,7 @@ def _propose_stored(cluster: Cluster, shard: Shard, command: Decide) -> asyncio.
     if len(first) == len(command.decisions):
         return cluster.propose(shard, command)
     if contradicted(command.decisions):
-        # The rules look for it within an entry.
+        # The state machine detects contradictions only within one entry.
         raise Refused("CONTRADICTION")
     begun = cluster.propose(shard, replace(command, decisions=first))
     return asyncio.ensure_future(_go_on(cluster, shard, begun, command, portions))
@@ -62,7 +62,7 @@ async def _go_on(
     command: Decide,
     portions: Iterator[tuple[Decision, ...]],
 ) -> Decided:
-    """Propose each portion once the one before it is decided; return the outcomes of all."""
+    """Propose each chunk after the previous one is applied. Return the outcomes of all."""
     result = await begun
     assert isinstance(result, Decided), "what the rules answer to it"
     outcomes = result.outcomes
@@ -72,6 +72,6 @@ async def _go_on(
             assert isinstance(result, Decided), "what the rules answer to it"
             outcomes += result.outcomes
     except Exception as error:
-        # Not that it certainly did not happen: some of it did. To say it again is fine.
+        # Some chunks were applied, so the error must not be definite. Retrying is safe.
         raise OutcomeUnknown(f"{len(outcomes)} of {len(command.decisions)} decisions are made") from error
     return Decided(outcomes)

@@ -1,4 +1,4 @@
-"""Identities for frames of clients that have none of their own."""
+"""Assigns identities to frames whose producers provide none."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from random import Random
 from tallymq.txn.model.types import Identity
 
 DEADLINE_MS_DEFAULT = 60_000
-"""By the clock of the shard that stores the frame: it is the one that compares."""
+"""Measured on the clock of the shard that stores the frame, because that shard checks the deadline."""
 SEQUENCE_MAX = (1 << 32) - 1
 
 
 class Identities:
-    """Gives every frame an identity: its own, or one of this server process, drawn anew before sequences wrap."""
+    """Numbers frames under a random instance id of this process, which is replaced before the sequence wraps."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -20,7 +20,7 @@ class Identities:
         self._sequence = SEQUENCE_MAX
 
     def of(self, given: Identity) -> Identity:
-        """Return the identity of a frame; its deadline is 0 if the client gave none."""
+        """Return `given` if it has an instance, otherwise a new identity. The deadline is kept, even if it is 0."""
         if given.instance:
             return given
         if self._sequence == SEQUENCE_MAX:

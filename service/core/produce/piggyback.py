@@ -1,7 +1,7 @@
-"""Messages that are about to become visible: who waits for them leases them in the round that stores or commits them.
+"""Piggybacks leases on the group commit that stores or commits messages for which consumers are waiting.
 
-A lease that comes after is a round of its own, with all that costs every node, and the message reaches its consumer
-only after both. Now and then such a lease finds nothing: a frame came twice, or was refused by the rules.
+A separate lease would cost every replica a second group commit and delay the delivery by as much. Sometimes a
+piggybacked lease finds nothing, because the frame was a duplicate or the state machine rejected it.
 """
 
 from __future__ import annotations
@@ -16,27 +16,27 @@ from tallymq.txn.model.types import Batch
 from tallymq.txn.queries.transactions import half
 
 LOOKED_AT_MAX = 8
-"""Decisions of one call of which the queues are looked up: many bring so much that a round more hardly counts."""
+"""Decisions per call whose queues are looked up. For a larger call, one more group commit hardly matters."""
 
 
 class Expected:
-    """Called right before the command is proposed, so that the leases follow it into the same entry."""
+    """Call right before the command is proposed, so that the leases follow it into the same entry."""
 
     def __init__(self, cluster: Cluster, delivery: Delivery) -> None:
         self._cluster = cluster
         self._delivery = delivery
 
     def published(self, batches: Sequence[Batch]) -> None:
-        """Batches are about to be stored."""
+        """Lease from the queues that these batches are about to be stored in."""
         if not self._delivery.is_awaited or self._cluster.host.refusal is not None:
-            # On a full disk messages are refused and leases are not: each try would cost some of the room that is left.
+            # A full disk rejects messages but accepts leases, so each attempt would use some of the remaining space.
             return
         for batch in batches:
             if not batch.delivery_times_ms:
                 self._delivery.expect(batch.topic, batch.queue)
 
     def decided(self, shard: Shard, decisions: Sequence[Decision]) -> None:
-        """Half messages are about to be decided."""
+        """Lease from the queues in which half messages are about to be committed."""
         if not self._delivery.is_awaited or not shard.is_leader:
             return
         for decision in decisions[:LOOKED_AT_MAX]:

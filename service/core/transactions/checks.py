@@ -1,8 +1,8 @@
-"""Asking producers about transactions in doubt: sessions, the schedulers of the shards, and what follows from answers.
+"""Transaction checks: connects producer sessions to the shards' check schedulers, and applies the answers.
 
-First the instance that prepared a half batch, on whichever node its session is; once it has had none anywhere for the
-orphan grace, any producer of its group. Nothing is ever dropped: a half batch is asked about again and again, ever more
-rarely, until somebody decides.
+A check goes to the instance that prepared the half batch, on whichever node it has a session. Once that instance has
+had no session for the orphan grace period, any producer of its group is asked. A half batch is never dropped: it is
+checked with growing backoff until it is decided.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ log = structlog.get_logger("tallymq.service.core.transactions.checks")
 
 
 class Checks:
-    """Sessions of producers, here and elsewhere, and the check scheduler of every shard."""
+    """The local and remote producer sessions, and the check scheduler of every shard."""
 
     def __init__(
         self,
@@ -66,14 +66,14 @@ class Checks:
         self._tasks = Tasks(lambda error: log.error("check task failed", exc_info=error))
 
     def start(self) -> None:
-        """Begin to ask."""
+        """Start the schedulers."""
         for node in self._cluster.host.services():
             self.relay.peer_connected(node)
         for shard in self._shards.values():
             self._tasks.start(shard.run())
 
     def stop(self) -> None:
-        """Ask nothing more."""
+        """Stop the schedulers and the relay."""
         self._tasks.cancel()
         self.relay.close()
         for shard in self._shards.values():
@@ -84,7 +84,7 @@ class Checks:
         self._shards[shard].due(line, due_ms)
 
     def began_to_lead(self, shard: int) -> None:
-        """Look after a shard that this node leads from now on."""
+        """Take over a shard whose leader this node has become."""
         self._shards[shard].began_to_lead()
 
     @contextmanager
@@ -119,7 +119,7 @@ class Checks:
             shard.room_made(line)
 
     def _ended(self, asked: Asked, is_closed: bool) -> None:
-        """A check will not be answered: whoever was asked has gone, or says nothing."""
+        """Handle a check that timed out, or whose session closed."""
         was_missed = self.producers.done(asked)
         if is_closed:
             self._shards[asked.shard].left(asked)
@@ -141,7 +141,7 @@ class Checks:
         try:
             result = await self._cluster.require(self._cluster.shards[asked.shard], command)
         except Refused as refused:
-            # As many as there are answers: a shard may store nothing for days. Its scheduler says what it waits for.
+            # Debug level: a shard may reject every answer for days, and its scheduler already logs why.
             log.debug("answer to a check was not taken", shard=asked.shard, refusal=refused.name)
             self._shards[asked.shard].not_stored(asked)
             return

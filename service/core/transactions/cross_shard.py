@@ -1,8 +1,8 @@
-"""Transactions over several half batches: what each led shard has to say to the others, until all of it is done.
+"""Completes cross-shard transactions: delivers decisions to participants and inquires at coordinators.
 
-What is to be done stands in the shard's state, in lines by the other shard: whoever leads next goes on from there. To
-each other shard one errand is under way at a time, of at most 256 parts, and one that came to nothing is sent again
-after a pause that doubles; so a shard that nobody leads costs little, and holds up no other.
+The pending work is in the shard's state, grouped by the other shard, so a new leader resumes it. Per other shard and
+direction, one RPC of at most 256 parts is in flight, and a failed one is retried with exponential backoff. A shard
+without a leader therefore costs little and blocks no other.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from tallymq.txn.model.types import RULES_VERSION_KEPT
 from tallymq.txn.queries import cross_shard
 
 PAUSE_MS_MIN, PAUSE_MS_MAX = 100, 30_000
-"""The first is over before an election is, and a lost errand is hardly felt; with the last, a shard that is gone for a
-day costs two errands a minute, and one that is back is told within half a minute."""
+"""The minimum is shorter than an election, so a lost RPC is hardly noticed. At the maximum, an unavailable shard costs
+two RPCs a minute, and one that recovers is reached within half a minute."""
 ROUND_MS = 1_000
-"""How often to ask what members know, until all have told: at a start, and while versions are exchanged."""
+"""Interval for checking whether all members have reported the required version, at startup and during upgrades."""
 FOLLOWED_MS = 1_000
-"""Between two looks at a shard that another node leads."""
+"""Minimum interval between scans of a shard that another node leads."""
 
 log = structlog.get_logger("tallymq.service.core.transactions.cross_shard")
 
 
 class _Way(Enum):
-    """What is said to another shard: to participants how they are decided, or questions to coordinators."""
+    """The kind of RPC: decisions for participants, or inquiries for coordinators."""
 
     TELL = 1
     ASK = 2
@@ -47,7 +47,7 @@ class _Way(Enum):
 
 @dataclass
 class _Line:
-    """What is said to one other shard, in one way. `until_ms`: nothing before then."""
+    """Retry state for one other shard and one direction. Nothing is sent before `until_ms`."""
 
     under_way: bool = False
     failures: int = 0
@@ -55,7 +55,7 @@ class _Line:
 
 
 class ShardJoint:
-    """Of one shard: says what is to be said while this node leads it, and only looks while another one does."""
+    """Sends one shard's RPCs while this node leads it. On a follower it only scans."""
 
     def __init__(self, cluster: Cluster, shard: Shard, errands: Errands, random: Random) -> None:
         self.alarm = Alarm(lambda: shard.clock_ms)
@@ -68,18 +68,18 @@ class ShardJoint:
         self._tasks = Tasks(lambda error: log.error("joint task failed", exc_info=error))
 
     def due(self, due_ms: int) -> None:
-        """Note that something is to be said from `due_ms` on; of a busy shard nearly every entry has something."""
+        """Note that an RPC is due at `due_ms`. On a busy shard nearly every entry causes a call."""
         self.alarm.set_due(due_ms if self._shard.is_leader else max(due_ms, self._next_look_ms))
 
     async def run(self) -> None:
-        """Say what is to be said, for ever."""
+        """Send RPCs as they become due, until cancelled."""
         with self._tasks:
             await self.alarm.serve(self._work, log.bind(work="joint", shard=self._shard.number))
 
     async def _work(self) -> None:
         if self._shard.is_leader:
             await self._raise_rules()
-        # Looked at where another node leads, too: whoever leads next is not to pass over all that was said until then.
+        # Followers scan too, so that a new leader does not have to skip everything that was delivered until then.
         to_tell, to_ask = cross_shard.shards_to_tell(self._shard.view), cross_shard.inquiry_lines(self._shard.view)
         if not self._shard.is_leader:
             self._lines = {name: line for name, line in self._lines.items() if line.under_way}
@@ -98,7 +98,7 @@ class ShardJoint:
         self._lines = {name: line for name, line in self._lines.items() if line.under_way or name in wanted}
 
     async def _raise_rules(self) -> None:
-        """Have it kept that all members know these rules: later a node that is away holds no transaction up."""
+        """Record that all members support cross-shard transactions, so that a node that is down cannot block them."""
         if cross_shard.rules_known(self._shard.view) >= RULES_VERSION_KEPT:
             return
         if self._cluster.members_know(self._shard, RULES_VERSION_KEPT):
@@ -121,7 +121,7 @@ class ShardJoint:
         try:
             is_done = await work(number)
         except Refused as refused:
-            # Another node leads by now, or nobody does: whoever does goes on.
+            # Leadership has moved or is vacant. The next leader resumes the work.
             log.info("waits", shard=self._shard.number, refusal=refused.name)
         finally:
             line.under_way = False
@@ -132,19 +132,19 @@ class ShardJoint:
             self.alarm.ring()
 
     async def _tell(self, number: int) -> bool:
-        """Tell participants on a shard how they are decided, and note that they know."""
+        """Deliver decisions to the participants on a shard, and record the delivery. Return whether it succeeded."""
         page = cross_shard.tellings(self._shard.view, self._shard.number, number, PARTS_MAX)
         if not page:
             return True
         outcomes = await self._errands.run(number, Resolve(tuple(each.resolution for each in page)))
         if outcomes is None:
             return False
-        # What was refused is refused for ever: there is nobody to be told.
+        # A rejection is permanent, so rejected decisions are confirmed too.
         await self._cluster.require(self._shard, Confirm(tuple(each.confirmation for each in page)))
         return True
 
     async def _ask(self, number: int) -> bool:
-        """Ask about participants here whose coordinators are on a shard."""
+        """Inquire about local participants whose coordinators are on a shard. Return whether it succeeded."""
         due = cross_shard.inquiries(self._shard.view, number, self._shard.clock_ms, PARTS_MAX)
         if not due:
             return True
@@ -160,14 +160,14 @@ class ShardJoint:
         return True
 
     def _again(self, half: HalfInfo) -> CheckSent:
-        """Its coordinator is in doubt itself, and tells once it is not: asking again is for what gets lost."""
+        """Schedule the next inquiry. It is only a fallback: the coordinator delivers its decision once it has one."""
         now_ms = self._shard.clock_ms
         wait_ms = back_off_ms(half.prepared_ms, now_ms, self._random.random(), TOLD_WAIT_MS_MAX)
         return CheckSent(half.index, half.batch, now_ms + wait_ms, counted=False, answered=True)
 
 
 class Joint:
-    """Of every shard of this node."""
+    """The resolvers of all shards of this node."""
 
     def __init__(self, cluster: Cluster, errands: Errands, random: Random) -> None:
         self._errands = errands
@@ -175,25 +175,25 @@ class Joint:
         self._tasks = Tasks(lambda error: log.error("joint task failed", exc_info=error))
 
     def start(self) -> None:
-        """Begin to tell and to ask."""
+        """Start the resolvers."""
         for shard in self._shards.values():
             self._tasks.start(shard.run())
 
     def stop(self) -> None:
-        """Say nothing more."""
+        """Stop the resolvers and their RPCs."""
         self._tasks.cancel()
         self._errands.close()
         for shard in self._shards.values():
             shard.alarm.close()
 
     def peer_disconnected(self, node: str) -> None:
-        """What another node was to do for shards here is told again, to whoever leads then."""
+        """Fail the RPCs in flight to a peer, so that they are retried with the current leaders."""
         self._errands.peer_disconnected(node)
 
     def due(self, shard: int, due_ms: int) -> None:
-        """Note that a shard has something to say from `due_ms` on."""
+        """Note that a shard has an RPC due at `due_ms`."""
         self._shards[shard].due(due_ms)
 
     def began_to_lead(self, shard: int) -> None:
-        """Look after a shard that this node leads from now on."""
+        """Take over a shard whose leader this node has become."""
         self._shards[shard].alarm.ring()

@@ -1,7 +1,7 @@
-"""Who can be asked about transactions: every open session, on whichever node, by the group and principal it is of.
+"""The directory of check sessions on all nodes, by producer group and principal.
 
-A process has a session at every node it reaches. For each instance one session is asked: one of this node if there is
-one, else one of another. Those that may be asked more are kept in a ring, so that nobody is searched for.
+A producer has a session on every node that it reaches. Checks use one session per instance, preferably a local one.
+Sessions with capacity are kept in a ring, so that picking one needs no search.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from tallymq.service.core.transactions.model import Check
 
 INSTANCES_REMEMBERED_MAX = 100_000
 WAITS_MAX = 10
-"""So many times half a minute an answer that does not come takes room, whatever else its producer answers."""
+"""An unanswered check keeps its slot for at most this many timeouts, even if its producer answers other checks."""
 WHO_BYTES_MAX = 160
 
 Line = tuple[str, str]
-"""Producer group and principal: whose half batches wait for the same producers."""
+"""Producer group and principal. The half batches of one check queue are answered by the same producers."""
 Place = tuple[int, int, int]
 """Shard, index and batch of a half batch."""
 
 
 @dataclass(frozen=True)
 class Asked:
-    """A check under way: the half batch and the transactions it asks about."""
+    """A check in flight: the half batch, and the bit set of the transactions asked about."""
 
     shard: int
     index: int
@@ -38,31 +38,31 @@ class Asked:
 
     @property
     def place(self) -> Place:
-        """The half batch."""
+        """The location of the half batch."""
         return self.shard, self.index, self.batch
 
 
 @dataclass
 class Patience:
-    """How long a check takes room that is not answered in time.
+    """Decides how long a timed-out check keeps its slot.
 
-    Longer if its producer answers others: such a one is slow, and would only have ever more to do. For one that says
-    nothing at all it ends at once, for that must not keep all others of its transactions from being asked about.
+    If the producer answers other checks, it is merely slow and more checks would add to its backlog, so the slot stays
+    taken. If it answers nothing, the slot is freed at once, so that its other transactions can be checked.
     """
 
     answers: int
-    """What the producer had answered when the wait began."""
+    """The producer's count of answers when the current wait began."""
     waits: int = 0
 
     def lasts(self, answers: int) -> bool:
-        """Return whether to wait as long again, now that the producer has answered so many."""
+        """Return whether to wait for another timeout, given the producer's current count of answers."""
         is_slow, self.answers = answers > self.answers, answers
         self.waits += 1
         return is_slow and self.waits < WAITS_MAX
 
 
 class Party(Protocol):
-    """A session that can be asked, here or on another node."""
+    """A local or remote check session."""
 
     line: Line
     instance: int
@@ -73,25 +73,25 @@ class Party(Protocol):
 
     @property
     def has_room(self) -> bool:
-        """Whether it may be asked more: it answers, and takes what it is sent."""
+        """Whether it can take another check."""
 
     def ask(self, asked: Asked, check: Check) -> bool:
-        """Send a check, whose number is filled in; False, and nothing happens, if it cannot be sent now."""
+        """Send a check. Returns False, and does nothing, if it cannot be sent now."""
 
 
 def who(party: Party) -> str:
-    """Return how a producer that is asked, or has answered, is told of: at most 160 bytes."""
+    """Describe a producer for the transaction's timeline, in at most `DESCRIPTION_BYTES_MAX` bytes."""
     client = f" ({party.client})" if party.client else ""
     return clipped(f"instance {party.instance:016x} at {party.node}{client}", WHO_BYTES_MAX)
 
 
 class _Ring:
-    """The sessions of one line."""
+    """The sessions of one check queue."""
 
     def __init__(self) -> None:
         self.instances: dict[int, list[Party]] = {}
         self.opened_at = 0.0
-        # In order, and each found at once: with a node thousands of them go in one turn of the loop.
+        # An ordered set with O(1) removal: when a node disconnects, thousands of sessions go in one loop iteration.
         self._ready: OrderedDict[Party, None] = OrderedDict()
 
     def front(self, instance: int) -> Party | None:
@@ -104,7 +104,7 @@ class _Ring:
         self.offer(parties[0])
 
     def remove(self, party: Party) -> bool:
-        """Return whether that was its instance's last."""
+        """Remove a session. Return whether it was the last one of its instance."""
         parties = self.instances[party.instance]
         parties.remove(party)
         self._ready.pop(party, None)
@@ -129,7 +129,7 @@ class _Ring:
 
 
 class Producers:
-    """All sessions that this node knows of. `on_opened` hears of a line somebody can be asked about again."""
+    """All sessions known to this node, and the checks in flight. The `on_*` callbacks report changes per queue."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
@@ -142,11 +142,11 @@ class Producers:
         self.on_room: Callable[[Line], None] = lambda line: None
 
     def lines(self) -> Iterable[Line]:
-        """Return every line that somebody can be asked about."""
+        """Return the check queues that have a session."""
         return list(self._rings)
 
     def has(self, line: Line) -> bool:
-        """Return whether there is a session of a line, on whichever node."""
+        """Return whether a check queue has a session on any node."""
         return line in self._rings
 
     def instances(self, group: str) -> int:
@@ -154,14 +154,14 @@ class Producers:
         return sum(len(ring.instances) for line, ring in self._rings.items() if line[0] == group)
 
     def add(self, party: Party) -> None:
-        """A session was opened."""
+        """Register an opened session."""
         ring = self._rings.setdefault(party.line, _Ring())
         ring.opened_at = self._now_s()
         ring.add(party)
         self.on_opened(party.line)
 
     def remove(self, party: Party) -> None:
-        """A session was closed; when its instance was last seen is remembered."""
+        """Unregister a closed session, and remember when its instance was last connected."""
         ring = self._rings[party.line]
         if ring.remove(party):
             self._left_at[party.instance] = self._now_s()
@@ -169,52 +169,52 @@ class Producers:
             if len(self._left_at) > INSTANCES_REMEMBERED_MAX:
                 self._left_at.popitem(last=False)
         elif ring.instances[party.instance][0].has_room:
-            # The session that is asked in its place may have room where it had none.
+            # The instance's next session may have capacity where the closed one had none.
             self.on_room(party.line)
         if not ring.instances:
             del self._rings[party.line]
             self.on_emptied(party.line)
 
     def room_made(self, party: Party) -> None:
-        """A session may be asked more."""
+        """Note that a session can take more checks."""
         ring = self._rings.get(party.line)
         if ring is not None and party in ring.instances.get(party.instance, ()):
             ring.offer(party)
             self.on_room(party.line)
 
     def own(self, line: Line, instance: int) -> Party | None:
-        """Return the session of the instance that prepared something: of this node if it has one here."""
+        """Return the session of the instance that prepared a half batch, preferably a local one."""
         ring = self._rings.get(line)
         return None if ring is None else ring.front(instance)
 
     def anybody(self, line: Line) -> Party | None:
-        """Return a session of a line that may be asked more, each in its turn."""
+        """Return the next session of a check queue that has capacity, round robin."""
         ring = self._rings.get(line)
         return None if ring is None else ring.next_ready()
 
     def opened_ago_s(self, line: Line) -> float:
-        """Return how long ago the newest session of a line was opened; there must be one."""
+        """Return the time since the newest session of a check queue was opened. The queue must have a session."""
         return self._now_s() - self._rings[line].opened_at
 
     def since_left_s(self, instance: int) -> float | None:
-        """Return how long an instance has had no session anywhere, None if that is not remembered."""
+        """Return how long an instance has had no session on any node, or None if that is unknown."""
         left_at = self._left_at.get(instance)
         return None if left_at is None else self._now_s() - left_at
 
     def miss(self, place: Place) -> bool:
-        """Return whether a check about this half batch is open, and if so note that another was due: see `done`."""
+        """Return whether a check of this half batch is in flight. If so, remember that another was due; see `done`."""
         is_open = place in self._open
         if is_open:
             self._missed.add(place)
         return is_open
 
     def asked(self, asked: Asked) -> None:
-        """A check was sent."""
+        """Record a check as in flight."""
         self._open[asked.place] = asked
 
     def done(self, asked: Asked) -> bool:
-        """It was answered, or nobody waits for the answer any more; return whether another was missed."""
-        # An answer may come after that, when the next check is under way.
+        """End a check that was answered or timed out. Return whether another one became due meanwhile."""
+        # A late answer may arrive when the next check is already in flight.
         if self._open.get(asked.place) is not asked:
             return False
         del self._open[asked.place]

@@ -1,8 +1,8 @@
-"""Sessions at other nodes: who is told of them, and how a check gets there and its answer back.
+"""Announces check sessions to other nodes, and relays checks and answers between nodes.
 
-Each node tells every other one which sessions it has, from the first word of a connection on, so whoever leads a shard
-knows all producers that any node can reach. What is still to be told is a set of numbers, no larger than the sessions
-are many, however slow a connection is. A check that does not arrive comes again by itself, as any other.
+Each node announces all its sessions to every peer as soon as they connect, so a shard's leader knows every producer
+that any node can reach. Pending announcements are a set of session numbers, which stays bounded however slow the
+connection is. A lost check is simply sent again on its schedule.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from tallymq.service.core.transactions.sessions import ANSWER_WAIT_S, Session, S
 from tallymq.service.core.validation import bits_of, bits_to_bytes
 
 ASKED_MAX = 16
-"""Checks that this node has open at one session elsewhere: so many from each node may wait there for their turn."""
+"""Checks that this node has in flight to one remote session. That many from each node may queue there."""
 NEWS_MAX = 500
-"""Sessions in one frame."""
+"""Sessions announced per message."""
 LATE_MAX = 10_000
-"""Questions of this node that are remembered when nobody waits for them any more, for answers that come late."""
+"""Timed-out checks that this node remembers, so that late answers can be matched."""
 REPLIES_MAX = 4_096
-"""Replies that wait for one slow connection; the oldest goes first, for whoever asked waits for it no longer."""
+"""Replies queued for one slow connection. The oldest is dropped first, because its check has timed out."""
 REMOTE_MAX = 1_000_000
-"""Sessions of one other node that are remembered."""
+"""Sessions remembered per peer."""
 RETRY_S = 0.1
-"""Pause before a connection that was too slow is told the rest."""
+"""Delay before sending is retried on a congested connection."""
 
 log = structlog.get_logger("tallymq.service.core.transactions.relay")
 
@@ -43,7 +43,7 @@ Answered = Callable[["RemoteSession", Asked, int, int], "asyncio.Future[None] | 
 
 
 class RemoteSession:
-    """A session at another node."""
+    """A session on another node."""
 
     is_here = False
 
@@ -62,17 +62,17 @@ class RemoteSession:
 
     @property
     def has_room(self) -> bool:
-        """Whether this node may ask it more."""
+        """Whether this node may send it another check."""
         return self.open < self._checks_max
 
     def ask(self, asked: Asked, check: Check) -> bool:
-        """Have its node send a check; False if that node cannot be told now."""
+        """Relay a check through the session's node. Returns False if that node cannot be reached now."""
         return self._relay.question(self, asked, check)
 
 
 @dataclass
 class _Peer:
-    """Another node: what it is to be told, and its sessions."""
+    """A peer's sessions, and what is still to be sent to it."""
 
     changed: set[int]
     anew: bool = True
@@ -90,7 +90,7 @@ class _Question:
 
 
 class Relay:
-    """What this node tells the others of its sessions, and hears of theirs."""
+    """Exchanges session announcements, checks and answers with the peers."""
 
     def __init__(
         self,
@@ -112,23 +112,23 @@ class Relay:
         self._random = random
 
     def close(self) -> None:
-        """Say nothing more."""
+        """Cancel all timers."""
         for peer in self._peers.values():
             if peer.retry is not None:
                 peer.retry.cancel()
         for question in self._questions.values():
             question.timer.cancel()
 
-    # What the host tells
+    # Connections
 
     def peer_connected(self, node: str) -> None:
-        """Tell it everything."""
+        """Announce all local sessions to a peer."""
         self.peer_disconnected(node)
         self._peers[node] = _Peer(set(self._sessions.numbers()))
         self._say_rest(node)
 
     def peer_disconnected(self, node: str) -> None:
-        """Nobody there can be asked."""
+        """Drop a peer's sessions."""
         peer = self._peers.pop(node, None)
         if peer is None:
             return
@@ -138,19 +138,19 @@ class Relay:
             self._forget(peer, session)
 
     def is_connected(self, node: str) -> bool:
-        """Return whether another node's service can be told something, and is heard."""
+        """Return whether a peer's service is connected."""
         return node in self._peers
 
     # Sessions
 
     def changed(self, session: Session) -> None:
-        """A session of this node was opened or closed."""
+        """Announce that a local session was opened or closed."""
         for node, peer in self._peers.items():
             peer.changed.add(session.number)
             self._say_rest(node)
 
     def _say_rest(self, node: str) -> None:
-        """Say what is still to be said; what a slow connection does not take now is said again until it does."""
+        """Send the pending replies and announcements. Retry later if the connection is congested."""
         peer = self._peers.get(node)
         if peer is None or peer.retry is not None:
             return
@@ -158,7 +158,7 @@ class Relay:
             peer.retry = asyncio.get_running_loop().call_later(RETRY_S, self._say_again, node, peer)
 
     def _say_replies(self, node: str, peer: _Peer) -> bool:
-        """First: once a session is known to be closed, nobody waits for what it answered."""
+        """Replies go before announcements, because a peer ignores the answers of a session that it knows is closed."""
         while peer.replies:
             if not self._say(node, relay_pb2.Relay(reply=peer.replies[0])):
                 return False
@@ -198,7 +198,7 @@ class Relay:
         return news
 
     def heard(self, node: str, news: relay_pb2.News) -> None:
-        """Take note of sessions that a connected node has, or has no more."""
+        """Apply a connected peer's announcement of opened and closed sessions."""
         peer = self._peers[node]
         for number in list(peer.sessions) if news.anew else news.closed:
             if number in peer.sessions:
@@ -214,11 +214,11 @@ class Relay:
         for number in list(session.questions):
             self._gone(number)
 
-    # Checks that go out
+    # Outgoing checks
 
     def question(self, session: RemoteSession, asked: Asked, check: Check) -> bool:
-        """Ask a session of another node; False if that cannot be told now."""
-        # Random, so that an answer to the process before this one, however late, is not taken for one to this.
+        """Send a check to a remote session. Returns False if its node cannot be reached now."""
+        # Random, so that a late answer to an earlier process of this node is not mistaken for an answer to this one.
         number = self._random.getrandbits(64)
         encoded = check_message(check).SerializeToString()
         question = relay_pb2.Question(question=number, session=session.number, check=encoded)
@@ -230,7 +230,7 @@ class Relay:
         return True
 
     def _take(self, number: int) -> _Question | None:
-        """Wait for an answer no more."""
+        """Remove a check from those in flight."""
         found = self._questions.pop(number, None)
         if found is not None:
             found.session.questions.remove(number)
@@ -240,7 +240,7 @@ class Relay:
         return asyncio.get_running_loop().call_later(ANSWER_WAIT_S, self._waited, number)
 
     def _waited(self, number: int) -> None:
-        """Nobody waits for this answer any more, though it counts when it comes."""
+        """Handle a check's timeout. A later answer still counts."""
         found = self._questions[number]
         self._ended(found.asked, False)
         if found.patience.lasts(found.session.answers):
@@ -264,7 +264,7 @@ class Relay:
         self._producers.room_made(session)
 
     def was_answered(self, node: str, reply: relay_pb2.Reply) -> None:
-        """Take what came of a check that another node was to send; raises Refused for what makes no sense."""
+        """Handle a peer's reply to a relayed check. Raises Refused if it is invalid."""
         found = self._questions.get(reply.question) or self._late.get(reply.question)
         if found is None or found.session.node != node:
             return
@@ -276,7 +276,7 @@ class Relay:
             raise Refused("UNKNOWN_CHECK", f"question {reply.question}")
         if self._take(reply.question) is None:
             del self._late[reply.question]
-            # It takes room again until it is stored.
+            # The late answer takes a slot again until it is stored.
             found.session.open += 1
         found.timer.cancel()
         found.session.answers += 1
@@ -286,16 +286,16 @@ class Relay:
         else:
             storing.add_done_callback(lambda _: self._release(found.session))
 
-    # Checks that come in
+    # Incoming checks
 
     def was_asked(self, node: str, question: relay_pb2.Question) -> None:
-        """Send a check for another node; raises DecodeError or Refused for what makes no sense."""
+        """Pass a peer's check to a local session. Raises DecodeError or Refused if it is invalid."""
         check = parse_check(question.check)
         session = self._sessions.get(question.session)
         if session is None:
             self._reply(node, question.question, relay_pb2.OUTCOME_GONE)
             return
-        # Not the question, which has the records with it: it may be remembered for long.
+        # The callbacks may live long, so they must not capture the message, which holds the records.
         number = question.question
 
         def on_answer(commit: int, roll_back: int) -> None:

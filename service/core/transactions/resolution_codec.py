@@ -1,4 +1,4 @@
-"""Errands and what comes of them, between the words of the rules and those that nodes tell each other."""
+"""Converts resolve and inquire requests and their outcomes to and from peer messages."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ _OF_RESOLUTIONS = frozenset((DECIDED, REFUSED))
 
 
 def parts(errand: Errand) -> int:
-    """Return of how many an errand is."""
+    """Return the number of resolutions or questions in a request."""
     return len(errand.resolutions if isinstance(errand, Resolve) else errand.questions)
 
 
 def parts_said(said: relay_pb2.Errand) -> int:
-    """Return of how many the errand is that a message is of, before any of them is looked at."""
+    """Return the number of parts in a message without converting them."""
     return len(said.inquire.questions) if said.WhichOneof("what") == "inquire" else len(said.resolve.resolutions)
 
 
 def makes_sense(errand: Errand, shard: int) -> bool:
-    """Return whether a node may have this errand for a shard.
+    """Return whether a request is valid for a shard.
 
-    The rules cannot tell: they do not know their shard's number, and fence and roll back whatever they do not know.
-    The key of a fence has the principal in it.
+    The state machine cannot check this: it does not know its shard number, and it fences and rolls back any transaction
+    that it does not know. The principal becomes part of the fence's key.
     """
     return isinstance(errand, Resolve) or all(
         each.coordinator.shard == shard and len(each.principal.encode()) <= PRINCIPAL_BYTES_MAX
@@ -48,30 +48,30 @@ def makes_sense(errand: Errand, shard: int) -> bool:
 
 
 def answers_it(errand: Errand, outcomes: Sequence[int]) -> bool:
-    """Return whether these may be the outcomes of an errand: one for each part, each of those its kind has."""
+    """Return whether there is one outcome per part, each of the kind that the request expects."""
     kind = _OF_RESOLUTIONS if isinstance(errand, Resolve) else _OF_QUESTIONS.keys()
     return len(outcomes) == parts(errand) and set(outcomes) <= kind
 
 
 def state_of(outcome: int) -> TransactionState:
-    """Return what became of a question's transaction, by an outcome that `answers_it`."""
+    """Return the transaction state that a valid outcome of an inquiry stands for."""
     return _OF_QUESTIONS[outcome]
 
 
 def outcomes_of(result: Resolved | Answers) -> list[int]:
-    """Return the outcomes of an errand that a shard has done."""
+    """Return the wire outcomes of an applied request."""
     if isinstance(result, Answers):
         return [_STATES[state] for state in result.states]
     return [REFUSED if is_refused(refusal) else DECIDED for refusal in result.results]
 
 
 def is_refused(refusal: Refusal | None) -> bool:
-    """Return whether a participant is not decided as it was to be; one that is decided and forgotten was decided so."""
+    """Return whether a participant rejected its decision. An expired one was already decided that way."""
     return refusal not in (None, Refusal.HANDLE_EXPIRED)
 
 
 def errand_message(number: int, shard: int, errand: Errand) -> relay_pb2.Errand:
-    """Return an errand to a shard as it is told."""
+    """Return the peer message for a request to a shard."""
     said = relay_pb2.Errand(errand=number, shard=shard)
     if isinstance(errand, Resolve):
         for one in errand.resolutions:
@@ -102,17 +102,17 @@ def _coordinator_message(named: Coordinator) -> messaging_pb2.Coordinator:
 
 
 def coordinator_of(said: messaging_pb2.Coordinator) -> Coordinator:
-    """Return whom a message names."""
+    """Convert a coordinator reference."""
     return Coordinator(said.shard, said.instance, said.sequence, said.deadline_ms)
 
 
 def participant_of(said: messaging_pb2.Participant) -> Participant:
-    """Return the half batch that a message names."""
+    """Convert a participant reference."""
     return Participant(said.shard, said.index, said.batch)
 
 
 def errand_of(said: relay_pb2.Errand) -> Errand:
-    """Return the errand that a message is of."""
+    """Convert a peer message to its request."""
     if said.WhichOneof("what") == "inquire":
         return Inquire(
             tuple(

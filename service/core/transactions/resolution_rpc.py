@@ -1,7 +1,7 @@
-"""Errands: what the leader of one shard has the leader of another do, on whichever node that is.
+"""The resolve and inquire RPCs between the leaders of two shards, which may be on the same node.
 
-About transactions over several half batches alone: participants are to be decided, or coordinators are asked. Both may
-be said twice. An errand that gets lost is sent again by whoever keeps, in its shard's state, what is still to be done.
+Resolve decides participants of cross-shard transactions, and inquire asks coordinators for their decisions. Both are
+idempotent. A lost RPC is sent again, because the sender's shard keeps the pending work in its state.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from tallymq.txn.model.outcomes import Answers, Refusal, Resolved
 from tallymq.txn.queries.apply_cost import resolutions_in_portions
 
 PARTS_MAX = 256
-"""Of one errand: some 20 kB, and one entry that keeps the other shard a few milliseconds from what else it does."""
+"""Per RPC: about 20 kB, and one entry that takes the other shard a few milliseconds to apply."""
 ASKED_MAX = 64
-"""Errands under way to one node. Many, for each costs an entry there, and those of one moment are stored together."""
+"""RPCs in flight to one node. Each costs an entry there, and concurrent ones share a group commit."""
 
 log = structlog.get_logger("tallymq.service.core.transactions.resolution_rpc")
 
 
 class Errands:
-    """Of one node."""
+    """The client and the server side of these RPCs on one node."""
 
     def __init__(self, cluster: Cluster, random: Random, metrics: Metrics) -> None:
         self._cluster = cluster
@@ -50,15 +50,15 @@ class Errands:
         )
 
     def close(self) -> None:
-        """Do nothing more."""
+        """Cancel everything in flight."""
         self._asking.close()
 
     def peer_disconnected(self, node: str) -> None:
-        """What it was told may not have been done."""
+        """Fail the RPCs in flight to a peer. Their outcome is unknown."""
         self._asking.gone(node)
 
     async def run(self, number: int, errand: Errand) -> list[int] | None:
-        """Return an outcome for each part of an errand to the leader of a shard; None if it may not have been done."""
+        """Send a request to a shard's leader. Return one outcome per part, or None if the outcome is unknown."""
         shard = self._cluster.shards.get(number)
         if shard is None:
             return None
@@ -70,7 +70,7 @@ class Errands:
 
         def say(asked: int) -> bool:
             if shard.leader != leader:
-                # It was another's while this waited for its turn: whoever leads now is told when it is sent again.
+                # The leader changed while this request was queued. The retry goes to the new one.
                 return False
             said = relay_pb2.Relay(errand=errand_message(asked, number, errand))
             return self._cluster.host.tell(leader, said.SerializeToString())
@@ -79,11 +79,11 @@ class Errands:
         if report is None:
             return None
         outcomes = list(report.outcomes)
-        # What makes no sense is nothing that was done: it is sent again.
+        # An invalid reply counts as a failure, so the request is retried.
         return outcomes if answers_it(errand, outcomes) else None
 
     async def _do(self, shard: Shard, errand: Errand) -> list[int] | None:
-        """Have a shard do it, if it is led here; None if it may not have been done."""
+        """Execute a request on a shard that is led here. Return None if it may not have been applied."""
         if not shard.is_leader or not self._cluster.members_know(shard, rules_version([errand])):
             return None
         try:
@@ -96,7 +96,7 @@ class Errands:
         return outcomes_of(result) if isinstance(result, Answers) else None
 
     async def resolve(self, shard: Shard, resolutions: Sequence[Resolution]) -> Resolved:
-        """Have participants on a shard that is led here decided as their coordinators were; raises Refused."""
+        """Apply coordinators' decisions to participants on a shard that is led here. Raises Refused."""
         results: list[Refusal | None] = []
         for portion in resolutions_in_portions(shard.view, resolutions):
             resolved = await self._cluster.require(shard, Resolve(portion))
@@ -104,16 +104,16 @@ class Errands:
             results += resolved.results
         refused = [refusal.value for refusal in results if refusal is not None and is_refused(refusal)]
         if refused:
-            # Only a producer's own mistake does this: operators are to see it, but it may make as many as it likes.
+            # Only a faulty producer causes this. Operators should see it, but in one line however many there are.
             self._metrics.resolutions_refused.inc(len(refused))
             text = "a participant is not decided as its coordinator"
             log.error(text, shard=shard.number, refusal=refused[0], participants=len(refused))
         return Resolved(tuple(results))
 
-    # What other nodes say
+    # Messages from peers
 
     def was_asked(self, node: str, said: relay_pb2.Errand) -> None:
-        """Do what another node asks for, and report, also that it was not done: others there wait for their turn."""
+        """Execute a peer's request. Reply even if it fails, because the peer's other requests wait for the slot."""
         shard = self._cluster.shards.get(said.shard)
         if shard is None or not 0 < parts_said(said) <= PARTS_MAX:
             return
@@ -128,5 +128,5 @@ class Errands:
         self._cluster.host.tell(node, relay_pb2.Relay(report=report).SerializeToString())
 
     def was_answered(self, node: str, report: relay_pb2.Report) -> None:
-        """Take what came of an open errand, from the node that was told of it; of anything else nothing is made."""
+        """Complete an RPC in flight. A report is ignored unless it comes from the node that was called."""
         self._asking.answered(node, report.errand, report, report.shard)

@@ -1,4 +1,4 @@
-"""Producers' sessions at this node: streams on which checks go out and answers come in."""
+"""The check sessions of the producers that are connected to this node."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from tallymq.service.core.transactions.producers import Asked, Line, Patience
 from tallymq.service.core.validation import check_name, check_present, check_range, check_text
 
 ANSWER_WAIT_S = 30.0
-"""After this long nobody waits for an answer, though it counts when it comes."""
+"""Timeout of a check. A later answer still counts."""
 WAITING_MAX = 1_024
-"""Checks that wait for their turn at one session: far more than all nodes together may have open there."""
+"""Checks queued for one session: far more than all nodes together may have open on it."""
 LATE_MAX = 256
-"""Checks of one session that are remembered when they take no room any more, for answers that come late."""
+"""Timed-out checks remembered per session, so that late answers can be matched."""
 CLIENT_BYTES_MAX = 255
 CHECKS_MAX = 10_000
 
 OnAnswer = Callable[[int, int], "asyncio.Future[None] | None"]
-"""Called with the bits to commit and to roll back. The session has room again when what it returns is done."""
+"""Called with the bits to commit and to roll back. The check occupies its slot until the returned future is done."""
 
 
 @dataclass
 class _Open:
-    """A check that waits for its turn, then for its answer."""
+    """A check that is queued or waits for its answer."""
 
     bits: int
     on_answer: OnAnswer
@@ -40,7 +40,7 @@ class _Open:
 
 
 class Session:
-    """One open session stream. Checks come from the shards of this node, and from other nodes (`asks`)."""
+    """One producer's session. Checks come from local shards (`ask`) and from other nodes (`enqueue`)."""
 
     is_here = True
 
@@ -66,7 +66,7 @@ class Session:
 
     @property
     def has_room(self) -> bool:
-        """Whether it may be asked more: it answers, takes what it is sent, and what it said is stored."""
+        """Whether it can take another check. Unsent checks, unanswered ones and unstored answers all take slots."""
         return not self._waiting and self._has_turn
 
     @property
@@ -84,11 +84,10 @@ class Session:
         return True
 
     def asks(self, check: Check, bits: int, on_answer: OnAnswer, on_end: Callable[[bool], None]) -> None:
-        """Send a check when its turn has come; it counts against the budget until it is answered, or patience ends.
+        """Queue a check and send it when a slot is free. It keeps the slot until it is answered or given up.
 
-        `on_end` is called with False each time half a minute has passed, and with True when the session is closed
-        meanwhile; `on_answer` once at most, also for an answer that is late. Of too many that wait for their turn the
-        oldest goes: whoever asked has long given it up.
+        `on_end` is called with False at every timeout, and with True if the session closes first. `on_answer` is called
+        at most once, even for a late answer. A full queue drops its oldest check, which its sender gave up long ago.
         """
         self._waiting.append((check, _Open(bits, on_answer, on_end, Patience(0))))
         if len(self._waiting) > WAITING_MAX:
@@ -147,7 +146,7 @@ class Session:
         while True:
             while self._outbox:
                 await unless_stalled(send(self._outbox[0]))
-                # Only now: it may have become full while the client took nothing.
+                # Evaluated after the write, because the session may have filled up while it was blocked.
                 was_full = not self._has_turn
                 self._outbox.popleft()
                 if was_full:
@@ -156,7 +155,7 @@ class Session:
             await self._changed.wait()
 
     def close(self) -> None:
-        """What was asked will not be answered any more."""
+        """End all open and queued checks."""
         left = [*self._open.values(), *(each for _, each in self._waiting)]
         self._open.clear()
         self._late.clear()
@@ -183,7 +182,7 @@ def _cancel(check: _Open) -> None:
 
 
 class Sessions:
-    """All sessions at this node, by the numbers other nodes know them by."""
+    """The sessions of this node, by the numbers under which other nodes know them."""
 
     def __init__(self) -> None:
         self._last = 0
@@ -193,7 +192,7 @@ class Sessions:
         return len(self._open)
 
     def numbers(self) -> list[int]:
-        """Return the numbers of all that are open."""
+        """Return the numbers of all open sessions."""
         return list(self._open)
 
     def get(self, number: int) -> Session | None:
@@ -201,13 +200,13 @@ class Sessions:
         return self._open.get(number)
 
     def add(self, session: Session) -> None:
-        """Give an open session its number."""
+        """Register a session and assign its number."""
         self._last += 1
         session.number = self._last
         self._open[session.number] = session
 
     def remove(self, session: Session) -> None:
-        """Forget a session."""
+        """Unregister a session."""
         del self._open[session.number]
 
 

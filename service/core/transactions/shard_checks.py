@@ -1,10 +1,9 @@
-"""The check scheduler of one shard: who is asked next about what, while this node leads it.
+"""The check scheduler of one shard. It runs while this node leads the shard.
 
-The half batches of each line (producer group and principal) wait in the order of their due times, in the shard's state.
-Lines that somebody can be asked about are served as there is room: what waits is only read when somebody may be asked,
-so however much is in doubt, a producer is asked at the pace it answers, nothing is kept in memory, and no line holds up
-another. Lines that nobody can be asked about are swept, a few at a time: their checks count as not answered, with
-back-off, so that a group that stays away costs little, and is told of.
+The shard's state orders half batches by due time in one check queue per producer group and principal. A queue with
+sessions is read only when one of them has capacity. So a producer is checked at the rate at which it answers, the
+backlog takes no memory, and no queue blocks another. Queues without sessions are swept a few at a time: their checks
+count as unanswered and back off, so an absent group costs little and is reported.
 """
 
 from __future__ import annotations
@@ -32,21 +31,21 @@ from tallymq.txn.model.commands import CheckSent, RecordChecks, rules_version
 from tallymq.txn.queries import lookup
 
 AT_ONCE = 256
-"""Half batches of one look, and of one command."""
+"""Half batches per scan and per command."""
 PAGE = 32
-"""Half batches read at once: often there is room for few."""
+"""Half batches per read. Small, because there is often capacity for only a few."""
 GATHER_MS = 20
-"""What is answered, and who can be asked more, is seen to after so long, for many at once: each time costs an entry."""
+"""Answers and freed capacity are handled in batches after this delay, because each pass costs a log entry."""
 SERVED_AT_ONCE = 8
-"""Lines that are asked about at the same time, so that what is recorded of them is stored together: after an outage
-thousands have something due, and an entry for each, one after the other, took half a minute."""
+"""Queues served concurrently, so that their records share an entry. After an outage thousands are due, and one entry
+after another would take half a minute."""
 LINES_AT_ONCE = 64
 SWEEP_AT_ONCE, SWEEP_PAUSE_MS = 64, 400
-"""Half batches of one command about lines that nobody can be asked about, and the pause between two: 160 a second in
-each shard. More would take the node's time from those who publish while a million are in doubt."""
+"""Half batches per command for queues without sessions, and the pause between commands: 160 per second and shard. A
+higher rate would slow down producers while a million transactions are in doubt."""
 SWEEP_MS_MAX = 60_000
 BUSY_WAIT_MS = 5_000
-"""A half batch whose own producer has no room while others have some is out of their way for so long, twice at most."""
+"""If a half batch's own producer is busy while others have capacity, it is postponed by one to two times this."""
 NEXT_LOOK_MS = 100
 FOR_EVER_MS = 1 << 60
 
@@ -55,14 +54,14 @@ log = structlog.get_logger("tallymq.service.core.transactions.checks")
 
 @dataclass
 class _Walk:
-    """A line is asked again about all that nobody answered, from its beginning: somebody came back at `began_ms`."""
+    """A rescan of a queue for unanswered checks, started at `began_ms` because a producer connected."""
 
     began_ms: int
     after: tuple[int, int, int]
 
 
 class ShardChecks:
-    """Of one shard."""
+    """Decides which half batch of a shard is checked next, and with which session."""
 
     def __init__(
         self, cluster: Cluster, shard: Shard, producers: Producers, metrics: Metrics, random: Random, orphan_ms: int
@@ -79,7 +78,7 @@ class ShardChecks:
         self._full: set[Line] = set()
         self._walks: dict[Line, _Walk] = {}
         self._notes: list[CheckSent] = []
-        # One line in a turn of the loop: bodies may be read for it, a megabyte each.
+        # Serves one queue per loop iteration, because each check may read a megabyte of records.
         self._asking = asyncio.Lock()
         self._sweep_due_ms = 0
         self._sweep_next_ms = 0
@@ -87,10 +86,10 @@ class ShardChecks:
         self._stuck = LogThrottle()
         self._unreadable = LogThrottle()
 
-    # What is told to it
+    # Events
 
     def began_to_lead(self) -> None:
-        """Give producers the grace to connect, then ask about all that nobody answered."""
+        """Start the grace period for producers to connect, and rescan for unanswered checks."""
         self._leading_since_ms = self._shard.clock_ms
         self._sweep_due_ms = 0
         self._sweep_after = None
@@ -100,7 +99,7 @@ class ShardChecks:
         self.alarm.ring()
 
     def due(self, line: Line, due_ms: int) -> None:
-        """A check of a line becomes due at `due_ms`."""
+        """Note that a check in a queue becomes due at `due_ms`."""
         if not self._producers.has(line):
             self._sweep_due_ms = min(self._sweep_due_ms, due_ms)
         elif line not in self._full:
@@ -108,14 +107,14 @@ class ShardChecks:
         self.alarm.set_due(due_ms)
 
     def opened(self, line: Line) -> None:
-        """Somebody came who can be asked about a line."""
+        """Start a rescan of a queue that has a new session."""
         if self._shard.is_leader:
             now_ms = self._shard.clock_ms
             self._walks[line] = _Walk(now_ms, (now_ms, 0, 0))
             self._look_soon(line)
 
     def emptied(self, line: Line) -> None:
-        """The last one left who could be asked about a line."""
+        """Leave a queue whose last session has closed to the sweep."""
         self._due.pop(line, None)
         self._walks.pop(line, None)
         self._full.discard(line)
@@ -123,7 +122,7 @@ class ShardChecks:
         self.alarm.ring()
 
     def room_made(self, line: Line) -> None:
-        """Somebody may be asked more about a line."""
+        """Resume a queue that was waiting for capacity."""
         if line in self._full:
             self._look_soon(line)
 
@@ -136,31 +135,31 @@ class ShardChecks:
         self.alarm.set_due(self._shard.clock_ms + GATHER_MS)
 
     def unknown(self, asked: Asked) -> None:
-        """A producer answered, and left something in doubt."""
+        """Reschedule a check whose answer left some transactions in doubt."""
         wait_ms = unknown_wait_ms(self._random.random())
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + wait_ms, counted=False, answered=True))
 
     def again(self, asked: Asked) -> None:
-        """Whoever was asked says nothing, and a check was missed for that."""
+        """Reschedule a check that was skipped while an earlier one was in flight, and that one has timed out."""
         wait_ms = unknown_wait_ms(self._random.random())
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + wait_ms, counted=False))
 
     def left(self, asked: Asked) -> None:
-        """Whoever was asked has gone: others are asked after the grace."""
+        """Reschedule a check whose session closed, for after the grace period."""
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + self._orphan_ms, counted=False))
 
     def not_stored(self, asked: Asked) -> None:
-        """A producer answered, and that could not be stored: it is asked once more as soon as it can."""
+        """Reschedule a check whose answer could not be stored."""
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + RETRY_MS, counted=False))
 
     def _note(self, check: CheckSent) -> None:
         self._notes.append(check)
         self._work_soon()
 
-    # What it does
+    # Scheduling
 
     async def run(self) -> None:
-        """Ask what is due, for ever."""
+        """Send checks as they become due, until cancelled."""
         await self.alarm.serve(self._work, log.bind(work="checks", shard=self._shard.number))
 
     async def _work(self) -> None:
@@ -169,7 +168,7 @@ class ShardChecks:
             self._walks.clear()
             self._full.clear()
             self._notes.clear()
-            # Looked at here, too: whoever leads next is not to pass over all that was decided until then.
+            # Followers scan too, so that a new leader does not have to skip everything that was decided until then.
             page = lookup.check_lines(self._shard.view, self._sweep_after, LINES_AT_ONCE)
             self._sweep_after = (page[-1].producer_group, page[-1].principal) if page else None
             return
@@ -191,7 +190,7 @@ class ShardChecks:
             try:
                 await self._record(notes)
             except Refused:
-                # They stay few: until they are stored nothing more is asked.
+                # The list stays short: no more checks are sent until it is stored.
                 self._notes[:0] = notes
                 raise
 
@@ -199,12 +198,12 @@ class ShardChecks:
         if checks:
             command = RecordChecks(tuple(checks))
             if not self._cluster.members_know(self._shard, rules_version([command])):
-                # An earlier version in the midst of an upgrade would stop at it: who was asked is not kept then.
+                # During a rolling upgrade an older replica would halt at the new fields, so they are left out.
                 command = RecordChecks(tuple([CheckSent(c.index, c.batch, c.next_check_ms, c.counted) for c in checks]))
             await self._cluster.require(self._shard, command)
 
     async def _serve_line(self, line: Line) -> None:
-        """Ask about a line; what was asked and could not be stored is looked at again after a pause."""
+        """Serve a queue. If its checks cannot be recorded, retry after a pause."""
         walk = self._walks.get(line)
         walked_to = walk.after if walk is not None else (0, 0, 0)
         try:
@@ -213,18 +212,18 @@ class ShardChecks:
             if walk is not None:
                 walk.after = walked_to
             if self._producers.has(line):
-                # A pause, and not as soon as there is room: answers are refused too, and each of them makes room.
+                # Wait for the pause, not for capacity: answers are rejected too, and each one frees capacity.
                 self._full.discard(line)
                 self._due[line] = self._shard.clock_ms + RETRY_MS
             raise
 
     async def _ask_line(self, line: Line) -> None:
-        """Ask about a line as much as there is room for, first what is due, then what its walk finds."""
+        """Send checks for a queue while there is capacity: first the due ones, then those that its rescan finds."""
         now_ms = self._shard.clock_ms
         self._due.pop(line, None)
         async with self._asking:
             if not self._producers.has(line):
-                # Its last producer went before its turn came, and with it what is remembered of a line.
+                # The last session closed while this waited for the lock, and the queue's bookkeeping went with it.
                 return
             if self._producers.anybody(line) is None:
                 self._full.add(line)
@@ -238,7 +237,7 @@ class ShardChecks:
         if line in self._walks:
             next_ms = now_ms
         if next_ms:
-            # What could not be asked was put off: not more of it at once than so much in so long.
+            # Postponing needs no capacity, so limit its rate.
             parked = any(not sent.counted for sent in records)
             next_ms = max(next_ms, now_ms + NEXT_LOOK_MS) if parked else next_ms
             self._due[line] = min(self._due.get(line, next_ms), next_ms)
@@ -257,11 +256,11 @@ class ShardChecks:
         return records
 
     def _step(self, walk: _Walk, line: Line, records: list[CheckSent]) -> None:
-        """Ask about some more of what is not due yet because nobody answered."""
+        """Advance a rescan: check half batches that are not due only because they backed off unanswered."""
         is_over = True
         for half in self._waiting(line, FOR_EVER_MS, walk.after):
             is_over = False
-            # What was never asked about comes by itself, and what was since the walk began is behind it.
+            # Skip those without an unanswered check, which come due normally, and those checked since the rescan began.
             if half.unanswered and half.last_check_ms <= walk.began_ms and not self._misses(half):
                 sent = self._ask(half, line)
                 if sent is None:
@@ -273,7 +272,7 @@ class ShardChecks:
             del self._walks[line]
 
     def _waiting(self, line: Line, until_ms: int, after: tuple[int, int, int] = (0, 0, 0)) -> Iterator[HalfInfo]:
-        """Yield half batches of a line that are due by `until_ms`, in their order, `AT_ONCE` at most."""
+        """Yield up to `AT_ONCE` half batches of a queue that are due by `until_ms`, in order."""
         for _ in range(AT_ONCE // PAGE):
             page = lookup.line_due(self._shard.view, *line, until_ms, PAGE, after)
             yield from page
@@ -282,14 +281,14 @@ class ShardChecks:
             after = (page[-1].next_check_ms, page[-1].index, page[-1].batch)
 
     def _misses(self, half: HalfInfo) -> bool:
-        """Return whether a check about it is open: it is made up for if nobody answers that one."""
+        """Return whether a check of it is in flight. If that one times out, the skipped one is made up for."""
         return self._producers.miss((self._shard.number, half.index, half.batch))
 
     def _ask(self, half: HalfInfo, line: Line) -> CheckSent | None:
-        """Ask somebody; return what is to be recorded, None if nobody has room."""
+        """Send or postpone a check. Return what to record, or None if no session has capacity."""
         now_ms = self._shard.clock_ms
         if self._misses(half):
-            # Whoever was asked says nothing: as if asked again.
+            # The previous check is still unanswered. Count this one as sent.
             return self._counted(half, line, now_ms, half.asked)
         party = self._producers.own(line, half.instance)
         if party is not None and not party.has_room:
@@ -304,10 +303,10 @@ class ShardChecks:
                 return None
         check = check_of(self._shard, half, self._unreadable, with_records=party.wants_records)
         if check is None:
-            # As if nobody had been there to ask: it may never be readable, and others must not wait for it.
+            # Count it as unanswered: it may never become readable, and must not block the queue.
             return self._counted(half, line, now_ms, "")
         if not self._send(party, half, check):
-            # Its node cannot be told now, but soon.
+            # The session's node is unreachable for the moment.
             return self._put_off(half, now_ms + unknown_wait_ms(self._random.random()))
         return self._counted(half, line, now_ms, who(party))
 
@@ -315,7 +314,7 @@ class ShardChecks:
         return CheckSent(half.index, half.batch, next_check_ms, counted=False)
 
     def _counted(self, half: HalfInfo, line: Line, now_ms: int, asked: str) -> CheckSent:
-        """One more check: the wait doubles, from the start again since somebody came back."""
+        """Count a check and schedule the next. The backoff doubles, and restarts when a producer connects."""
         since_ms = half.prepared_ms
         if self._producers.has(line):
             since_ms = max(since_ms, now_ms - int(self._producers.opened_ago_s(line) * 1_000))
@@ -327,7 +326,7 @@ class ShardChecks:
         return CheckSent(half.index, half.batch, next_check_ms, asked=asked)
 
     def _warn(self, half: HalfInfo, now_ms: int) -> None:
-        """Say that something stays in doubt; of many one line, with their number."""
+        """Log that transactions stay in doubt. Throttled to one line with a count."""
         if transactions := self._stuck.count(half.in_doubt.bit_count(), now_ms):
             log.warning(
                 "transactions stay in doubt",
@@ -339,7 +338,7 @@ class ShardChecks:
             )
 
     def _grace_left_ms(self, instance: int) -> int:
-        """Return how long to wait for the preparing instance before others are asked."""
+        """Return how long to wait for the preparing instance before other producers are asked."""
         gone_s = self._producers.since_left_s(instance)
         if gone_s is not None:
             return self._orphan_ms - int(gone_s * 1_000)
@@ -355,7 +354,7 @@ class ShardChecks:
         return True
 
     async def _sweep(self, now_ms: int) -> None:
-        """Count what is due where there is nobody to ask, some lines at a time."""
+        """Count due checks as unanswered in queues without sessions, a few queues at a time."""
         if self._sweep_after is None:
             self._sweep_next_ms = now_ms + SWEEP_MS_MAX
         records: list[CheckSent] = []
@@ -367,10 +366,10 @@ class ShardChecks:
                     room = SWEEP_AT_ONCE - len(records)
                     due = lookup.line_due(self._shard.view, *line, now_ms, room)
                     records += [self._counted(half, line, now_ms, "") for half in due]
-                    # There may be more of it, or something else later.
+                    # The queue may have more that is due now or later.
                     self._sweep_next_ms = min(self._sweep_next_ms, now_ms + SWEEP_PAUSE_MS)
                     if len(due) == room:
-                        # Others have their turn, too, however long this one is.
+                        # Move on, so that a long queue does not starve the others.
                         self._sweep_after = line
                         break
                 else:

@@ -1,8 +1,8 @@
-"""A gRPC server that asks for many calls at a time: the one place that knows grpcio from inside (decision 0051).
+"""A gRPC server that accepts many calls per loop iteration. Only this module uses grpcio's internals.
 
-As it comes, `grpc.aio` asks its core for one call, and for the next only when that one has come through the polling
-thread and several turns of the loop. The busier the loop, the fewer calls begin a second: a few hundred on a crowded
-machine, and the others wait where nobody sees them.
+Stock `grpc.aio` requests one call from gRPC's core, and the next only after that one has passed through the polling
+thread and several loop iterations. The busier the loop, the fewer calls start per second: a few hundred on a
+CPU-contended machine, while the rest wait in a queue that no metric shows.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ import grpc
 from grpc._cython import cygrpc  # type: ignore[attr-defined]
 
 CALLS_AHEAD = 32
-"""How many are asked for, or have come and not begun. Their messages are read only when they begin."""
+"""Calls that are requested, or have arrived but not started. Their messages are read only when they start."""
 
 
 def make_server(options: Sequence[tuple[str, int]]) -> grpc.aio.Server:
-    """Return a server of `grpc.aio` with these channel options, not started, that asks for `CALLS_AHEAD` calls.
+    """Return an unstarted `grpc.aio` server with these channel options that requests `CALLS_AHEAD` calls at a time.
 
-    It takes generic handlers only.
+    It accepts generic handlers only.
     """
-    # There is no argument for it, and the class is looked up only here.
+    # grpcio has no parameter for the server class, and looks it up only during this call.
     stock, cygrpc.AioServer = cygrpc.AioServer, _Server
     try:
         return grpc.aio.server(options=options)
@@ -34,10 +34,10 @@ def make_server(options: Sequence[tuple[str, int]]) -> grpc.aio.Server:
 
 
 class NextCall(asyncio.Future[Any]):
-    """Who waits for one that is there already loses no turn of the loop: so all that have come begin in the same."""
+    """A future that costs no loop iteration if it is already done, so all arrived calls start in the same one."""
 
     def add_done_callback(self, callback: Callable[[Self], object], /, *, context: Context | None = None) -> None:
-        """Call back as any future does, but at once where it is done."""
+        """Call back at once if the future is done, otherwise as usual."""
         if self.done():
             callback(self)
         else:
@@ -45,7 +45,7 @@ class NextCall(asyncio.Future[Any]):
 
 
 class _Server(cygrpc.AioServer):  # type: ignore[misc]
-    """Feeds grpcio's own loop, which takes one call after the other, from many requests."""
+    """Feeds grpcio's main loop, which takes one call at a time, from many outstanding requests."""
 
     def __init__(self, *arguments: object) -> None:
         super().__init__(*arguments)
@@ -57,16 +57,16 @@ class _Server(cygrpc.AioServer):  # type: ignore[misc]
         try:
             await super()._server_main_loop(*arguments)
         finally:
-            # A call that is held here would keep the server from stopping; a failed request would be logged.
+            # A call held here would keep the server from stopping, and an unretrieved failure would be logged.
             for request in self._asked:
                 request.cancel()
             await asyncio.gather(*self._asked, *self._arrived, return_exceptions=True)
-            # Since Python 3.12 that takes no turn where all are done, and some may still be on their way to the queue.
+            # Since Python 3.12, gather does not yield if all are done, but callbacks may still be about to queue some.
             await asyncio.sleep(0)
             self._arrived.clear()
 
     def _make_request_call_future(self, method: bytes | None) -> asyncio.Future[Any]:
-        """Return the next call: whichever arrives first, for gRPC promises no order."""
+        """Return whichever call arrives first; gRPC guarantees no order."""
         assert method is None, "all handlers are generic ones, no method is registered"
         for _ in range(CALLS_AHEAD - len(self._asked) - len(self._arrived)):
             request = super()._make_request_call_future(None)

@@ -1,4 +1,4 @@
-"""How a gRPC call becomes a function of ours: raw bytes in, errors by the table, counted, refused while draining."""
+"""Wraps handlers as gRPC methods: decodes requests, identifies the caller, counts calls and maps errors."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from tallymq.service.observability.metrics import Metrics
 
 Context = grpc.aio.ServicerContext[Any, Any]
 GenericHandler = Any
-"""What gRPC calls a generic handler; the stubs for it differ between versions."""
+"""gRPC's generic handler. Its type stubs differ between versions."""
 END: Any = grpc.aio.EOF  # type: ignore[attr-defined]
-"""What reading a stream gives once the client has said all."""
+"""What a read returns once the client has half-closed the stream."""
 WRITE_S = 1.0
 FIRST_MESSAGE_S = 30.0
-"""How long a stream of somebody who is to be counted may say nothing."""
+"""Timeout for the first message of a stream, which already counts against the stream limit."""
 SMALL_REQUEST_BYTES = 4 << 10
-"""However many calls begin together, requests of so many are soon parsed; larger ones take turns."""
+"""Requests up to this size are parsed at once. Larger ones share a time slice per loop iteration."""
 ANONYMOUS = Principal()
 _Request = TypeVar("_Request", bound=Message)
 
@@ -40,7 +40,7 @@ log = structlog.get_logger("tallymq.service")
 
 
 def principal_of(context: Context) -> Principal:
-    """Return the common name of the client's certificate, "" without one; raises Refused."""
+    """Return the caller, named by its certificate's common name or anonymous without one. Raises Refused."""
     names = list(context.auth_context().get("x509_common_name", ()))
     if not names:
         return ANONYMOUS
@@ -50,14 +50,14 @@ def principal_of(context: Context) -> Principal:
 
 
 def check_cluster(context: Context, cluster: str) -> None:
-    """Raise Refused if a call is for another cluster, of which this node has got an address."""
+    """Raise Refused if a call is meant for another cluster, one of whose addresses this node now has."""
     for key, named in context.invocation_metadata() or ():
         if key == CLUSTER_KEY and named != cluster:
             raise Refused("OTHER_CLUSTER", f"it is of {cluster!r}, the call is for {named!r}")
 
 
 async def read_first(context: Context, request_type: type[_Request]) -> _Request:
-    """Return the first message of a stream, which says who begins it; raises Refused."""
+    """Return the first message of a stream, which identifies the client. Raises Refused."""
     try:
         async with asyncio.timeout(FIRST_MESSAGE_S):
             raw = await context.read()
@@ -69,14 +69,14 @@ async def read_first(context: Context, request_type: type[_Request]) -> _Request
 
 
 class Writer:
-    """Sends the messages of a stream, one after the other."""
+    """Writes the messages of a stream, one at a time."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._has_begun = False
 
     async def write(self, reply: bytes) -> None:
-        """Send a message: with nothing in between, for a stream carries one in so many turns of the loop."""
+        """Write a message. Later ones go directly to gRPC, because every extra loop iteration lowers throughput."""
         if self._has_begun:
             await self._context.write(reply)
         else:
@@ -84,12 +84,12 @@ class Writer:
             self._has_begun = True
 
     async def _write_first(self, reply: bytes) -> None:
-        """Send it. Cancelled, it ends only when gRPC has taken what it was given, or after `WRITE_S`.
+        """Write the first message. If cancelled, still wait up to `WRITE_S` for gRPC to take it.
 
-        A status sent beside a first message whose write was cancelled is lost, and the client waits for ever.
+        A status that is sent during a cancelled first write is lost, and the client would wait forever.
         """
         writing = asyncio.ensure_future(self._context.write(reply))
-        # Looked at, however often who waits is cancelled: should its client have gone it would be reported.
+        # Always retrieve the exception, even if this task is cancelled again. Otherwise a disconnect would be logged.
         writing.add_done_callback(lambda _: writing.cancelled() or writing.exception())
         try:
             await asyncio.wait({writing})
@@ -106,9 +106,9 @@ def serialize(message: Message) -> bytes:
 
 
 class Calls:
-    """Collects the methods of one gRPC service of a node of `cluster`.
+    """Collects the methods of one gRPC service. `cluster` is the name of this node's cluster.
 
-    `concurrent_calls_max`: by method, how many calls may be open at a time; more are refused with TOO_MANY_STREAMS.
+    `concurrent_calls_max` limits the open calls per method. Further calls fail with TOO_MANY_STREAMS.
     """
 
     def __init__(
@@ -162,7 +162,7 @@ class Calls:
                 with self._draining.call(), self._counted(name):
                     await run(context, principal_of(context))
             except grpc.aio.InternalError:
-                # gRPC's word for a message that was under way when the client went, unless it cancels the call first.
+                # gRPC raises this if the client disconnects during a write, unless it cancels the call first.
                 return
             except Exception as error:
                 await self._fail(name, context, error)
@@ -172,12 +172,12 @@ class Calls:
         self._methods[name] = grpc.stream_stream_rpc_method_handler(call, None, None)
 
     def handler(self) -> GenericHandler:
-        """Return what a gRPC server is given."""
+        """Return the handler to register with a gRPC server."""
         return grpc.method_handlers_generic_handler(self._service, self._methods)
 
     @contextmanager
     def _counted(self, name: str) -> Iterator[None]:
-        # Before anything is read: what says nothing takes room, too.
+        # Counted before the first read, because a silent call uses resources too.
         if self._concurrent_calls[name] >= self._concurrent_calls_max.get(name, sys.maxsize):
             raise Refused("TOO_MANY_STREAMS", f"{self._concurrent_calls[name]} calls of {name}")
         self._concurrent_calls[name] += 1

@@ -1,8 +1,7 @@
-"""Whether a request is one of ours: no larger than these are, and saying each thing once.
+"""Decodes protobuf requests, rejecting oversized ones and those that repeat a singular field.
 
-The wire format lets a singular field stand twice, and readers then differ. The cheap test comes first: a message that
-repeats nothing is exactly as long as the parsed message encoded again. Only when lengths differ is the request walked
-field by field.
+The wire format allows a singular field to occur twice, and parsers then disagree. The cheap test comes first: without
+repetition, a request is exactly as long as its re-encoding. It is walked field by field only if the lengths differ.
 """
 
 from __future__ import annotations
@@ -20,28 +19,28 @@ from tallymq.service.core.produce.batches import BATCHES_MAX
 _Message = TypeVar("_Message", bound=Message)
 
 RECEIVE_BYTES_MAX = 8 << 20
-"""Twice what a frame may have, so that a frame somewhat too large is refused by name instead of by the library."""
+"""Twice the frame limit, so that a slightly oversized frame gets our error instead of the library's."""
 REQUEST_BYTES_MAX = 1 << 20
-"""Of a request without records, three times what the largest takes: 1,024 ranges with the longest names."""
+"""For requests without records: three times the largest, which has 1,024 ranges with the longest names."""
 WAITING_REQUEST_BYTES_MAX = 4 << 10
-"""Of a request that may wait for something to come: thousands lie in memory, with all that a client put into them."""
+"""For requests that may wait. Thousands stay in memory, including any unknown fields that clients added."""
 
 FIELDS_MAX = 1 << 16
-"""Looked at in one request. No request of ours has two thirds of it: the most has a frame with a length and a delivery
-time for each of 16,384 records, in lists that are not packed."""
+"""Fields walked per request. The largest valid one has under two thirds of this: a frame with unpacked lists of lengths
+and delivery times for 16,384 records."""
 
 ITEMS_MAX = 2_048
-"""Fields of a request itself, and of what it has once. No request of ours has two thirds of it: the most has a frame
+"""Fields of a request and of its singular submessages. The largest valid request has under two thirds of this: a frame
 of 256 batches with 1,024 participants."""
 CROWDED_BYTES = 1 << 16
-"""Requests of more are looked at for their items before they are parsed: for millions that alone takes a second."""
+"""The items of larger requests are counted before parsing, because parsing millions would take a second."""
 
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 _VARINT_BITS_MAX = 70
 
 
 def no_singles(_message: Message) -> int:
-    """Return 0: for types without packed lists."""
+    """Return 0, for message types without packed lists."""
     return 0
 
 
@@ -51,10 +50,10 @@ def decode(
     singles: Callable[[_Message], int] = no_singles,
     bytes_max: int = REQUEST_BYTES_MAX,
 ) -> _Message:
-    """Return `raw` parsed; raises Refused MALFORMED_REQUEST or REPEATED_FIELD.
+    """Parse `raw`. Raises Refused MALFORMED_REQUEST or REPEATED_FIELD.
 
-    `singles` counts the packed lists of one item. Such a list may legally be written a byte shorter than canonical,
-    and a repetition takes two bytes or more: with two such lists the test of lengths could be deceived.
+    `singles` counts the packed lists with one item. Such a list may validly be encoded one byte shorter than canonical,
+    and a repeated field adds at least two bytes, so two such lists could defeat the length test.
     """
     if len(raw) > bytes_max:
         raise Refused("MALFORMED_REQUEST", f"{len(raw)} bytes, at most {bytes_max} are allowed")
@@ -81,7 +80,7 @@ def singles_of_produce(request: frames_pb2.ProduceRequest) -> int:
 
 
 def _singles(batches: Sequence[frames_pb2.Batch]) -> int:
-    # A frame of more is refused whatever they are, and may have millions.
+    # A frame with more batches is rejected anyway, and may have millions.
     headers = [batch.header for batch in batches[:BATCHES_MAX]]
     return sum((len(each.record_lengths) == 1) + (len(each.delivery_times_ms) == 1) for each in headers)
 
@@ -94,7 +93,7 @@ def _refuse_crowd(descriptor: Any, raw: bytes) -> None:  # noqa: ANN401 - two cl
 
 
 def _count_items(descriptor: Any, raw: memoryview, left: int) -> int:  # noqa: ANN401 - two classes
-    """Return how many more there may be after those of `raw`; raises Refused if these are too many already."""
+    """Count the items of `raw` against the budget `left` and return the rest. Raises Refused if it runs out."""
     for number, wire_type, start, end in _walk(raw):
         if left == 0:
             raise Refused("MALFORMED_REQUEST", f"more than {ITEMS_MAX} items")
@@ -107,15 +106,15 @@ def _count_items(descriptor: Any, raw: memoryview, left: int) -> int:  # noqa: A
 
 
 def refuse_repeated(descriptor: Any, raw: bytes) -> None:  # noqa: ANN401 - two classes
-    """Raise Refused REPEATED_FIELD if a singular field of `raw`, or of a message within it, stands twice.
+    """Raise Refused REPEATED_FIELD if a singular field occurs twice in `raw` or in a nested message.
 
-    Raises Refused MALFORMED_REQUEST if there are more fields than any request has.
+    Raises Refused MALFORMED_REQUEST if there are more than `FIELDS_MAX` fields.
     """
     _look_through(descriptor, raw, FIELDS_MAX)
 
 
 def _look_through(descriptor: Any, raw: bytes, left: int) -> int:  # noqa: ANN401 - two classes
-    """Look for what stands twice in at most `left` fields; return how many may be looked at after these."""
+    """Look for repeated singular fields within a budget of `left` fields. Return the rest of the budget."""
     seen: set[str] = set()
     for number, wire_type, start, end in _walk(raw):
         if left == 0:
@@ -132,7 +131,7 @@ def _look_through(descriptor: Any, raw: bytes, left: int) -> int:  # noqa: ANN40
 
 
 def _note(field: FieldDescriptor, seen: set[str]) -> None:
-    """Count members of one oneof as one field."""
+    """Record a field as seen. The members of a oneof count as one field."""
     slot = "oneof " + field.containing_oneof.name if field.containing_oneof is not None else field.name
     if slot in seen:
         raise Refused("REPEATED_FIELD", field.name)
@@ -144,9 +143,9 @@ def _holds_records(field: FieldDescriptor) -> bool:
 
 
 def _walk(raw: bytes | memoryview) -> Iterator[tuple[int, int, int, int]]:
-    """Yield number, wire type, and where the value lies, of each field of a message.
+    """Yield the number, the wire type, and the start and end of the value of each field.
 
-    Of one that cannot be parsed, some: then it may raise Refused MALFORMED_REQUEST or IndexError.
+    For a malformed message it may yield some fields and then raise Refused MALFORMED_REQUEST or IndexError.
     """
     position = 0
     while position < len(raw):

@@ -21,7 +21,7 @@ from tallymq.service.fronts.listening import listen_failure, refuse_taken_port
 GRPC_OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.max_receive_message_length", RECEIVE_BYTES_MAX),
     ("grpc.max_send_message_length", RECEIVE_BYTES_MAX),
-    # A port that another process holds must be an error, not shared.
+    # Fail instead of sharing a port that another process holds.
     ("grpc.so_reuseport", 0),
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),

@@ -1,7 +1,7 @@
-"""The services every gRPC server has: health, and reflection of the public schema, refusing what ours would refuse.
+"""The standard gRPC services: health checking and reflection.
 
-The libraries' own glue parses requests before any code of ours runs, and reports garbage as an error of the server; so
-only what answers is theirs, and bytes are parsed here.
+The libraries' own handlers parse requests before our code runs and report malformed ones as server errors. So only
+their servicers are used, and requests are decoded here, with the same checks as all others.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ log = structlog.get_logger("tallymq.service")
 
 
 class Standard:
-    """Health of the services `names`, and reflection."""
+    """Reports the health of the services `names`, and publishes the proto `files` by reflection."""
 
     def __init__(self, names: tuple[str, ...], files: Sequence[FileDescriptor]) -> None:
         self._names = names
@@ -43,13 +43,13 @@ class Standard:
         self._reflection = reflection_aio.ReflectionServicer(reflected, pool=pool)
 
     async def set_health(self, status: Status) -> None:
-        """Tell whoever asks, or watches, from now on."""
+        """Set the status of all services and notify watchers."""
         for service in ("", *self._names):
             self._statuses[service] = status
             await self._health.set(service, status)
 
     def handlers(self) -> tuple[GenericHandler, ...]:
-        """Return what a gRPC server is given."""
+        """Return the handlers to register with a gRPC server."""
         of_health = {
             "Check": grpc.unary_unary_rpc_method_handler(_guarded(self._check), None, serialize),
             "List": grpc.unary_unary_rpc_method_handler(_guarded(self._list), None, serialize),
@@ -90,7 +90,7 @@ class Standard:
 
 
 def _guarded(handle: Callable[[Any, Context], Awaitable[Any]]) -> Callable[[Any, Context], Awaitable[Any]]:
-    """Return `handle` with what it raises turned into a status by the table."""
+    """Wrap `handle` so that its exceptions become gRPC statuses from the error table."""
 
     async def call(request: Any, context: Context) -> Any:  # noqa: ANN401 - as each method has it
         try:

@@ -19,7 +19,7 @@ UNSENT = 'Failed "execute_batch"'
 
 
 def to_status(refused: Refused) -> status_pb2.Status:
-    """Return the refusal as `google.rpc.Status` with one ErrorInfo."""
+    """Return an error as a `google.rpc.Status` with one ErrorInfo."""
     row = refused.row
     info = error_details_pb2.ErrorInfo(
         reason=row.name,
@@ -40,15 +40,15 @@ def to_status(refused: Refused) -> status_pb2.Status:
 
 
 async def abort(context: grpc.aio.ServicerContext[Any, Any], refused: Refused) -> NoReturn:
-    """End a call with `refused`; does not return."""
+    """End a call with an error."""
     metadata = ((DETAILS_KEY, to_status(refused).SerializeToString()),)
     try:
         await context.abort(STATUS[refused.row.status], refused.message, trailing_metadata=metadata)
     except grpc.aio.InternalError as error:
         if not str(error).startswith(UNSENT):
-            # gRPC did not even try, and the client may be there, and wait: that is for the log.
+            # gRPC did not try to send the status, so the client may still be waiting. Let that be logged.
             raise
-        # Its client went before it was told, as some of thousands do when a node stops. gRPC itself ends a call of such
-        # a client in this way; of its own error it would log a traceback each time.
+        # The client disconnected first, as some do when a busy node stops. End the call as gRPC does for such clients;
+        # its own error would log a traceback each time.
         raise asyncio.CancelledError from None
     raise AssertionError("abort returned")
