@@ -53,23 +53,23 @@ class Alarm:
         A failure is logged once until the work succeeds or fails differently: a disk may be full for days, and a node
         has hundreds of alarms.
         """
-        said = ""
+        logged = ""
         self.ring()
         while True:
             await self.wait()
             try:
                 await work()
-                said = ""
+                logged = ""
             except Refused as refused:
-                if said != refused.name:
-                    log.info("waits", refusal=refused.name)
-                said = refused.name
+                if logged != refused.name:
+                    log.info("background work is delayed", refusal=refused.name)
+                logged = refused.name
                 self.set_due(self._now_ms() + RETRY_MS)
             except Exception as error:
                 # Whatever failed, the due work must still be retried.
-                if said != repr(error):
-                    log.exception("failed")
-                said = repr(error)
+                if logged != repr(error):
+                    log.exception("background work failed")
+                logged = repr(error)
                 self.set_due(self._now_ms() + RETRY_MS)
 
     def close(self) -> None:

@@ -16,7 +16,7 @@ from tallymq.service.core.errors import Refused, from_exception, from_outcome
 from tallymq.service.core.host import Host, Shard
 from tallymq.service.core.leaderless import Leaderless
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.time_slices import SharedTurns, answer_of
+from tallymq.service.core.time_slices import SharedTimeSlice, answer_of
 from tallymq.txn.model import outcomes
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Command, rules_version
@@ -73,7 +73,7 @@ class Cluster:
         self.copies = copies
         self.elsewhere: OtherNodes | None = None
         self.leaderless = Leaderless(host)
-        self.looks = SharedTurns()
+        self.looks = SharedTimeSlice()
         self.nodes: tuple[NodeAddress, ...] = ()
         self.now_ms = now_ms
         self._client_addresses: dict[str, str] = {}
@@ -82,7 +82,7 @@ class Cluster:
         self._metadata_changed = asyncio.Event()
         # Weak, so that an event goes with its last waiter: its queue may never grow again.
         self._growth = WeakValueDictionary[tuple[str, int], asyncio.Event]()
-        self._told_rules: dict[str, int] = {}
+        self._reported_versions: dict[str, int] = {}
         self._is_forgetting = False
 
     @property
@@ -135,7 +135,7 @@ class Cluster:
         self, question: Callable[[Shard, *Given], Answer | Awaitable[Answer]], shard: Shard, *arguments: *Given
     ) -> Answer:
         """Query a shard's leader on another node. Raises Refused; NOT_LEADER if there is none."""
-        assert self.elsewhere is not None, "whoever makes a cluster sets it"
+        assert self.elsewhere is not None, "set by the wiring"
         return await self.elsewhere.ask(question, shard, arguments)
 
     async def query_in_turn(
@@ -203,22 +203,24 @@ class Cluster:
         members = {*shard.voters, *shard.learners} - {self.node}
         connected = self.host.connected_peers()
         for each in members:
-            told = self.host.rules_version_of(each)
-            if told or each in connected:
-                self._told_rules[each] = told
-        return {each for each in members if self._told_rules.get(each, 0) < version}
+            reported = self.host.rules_version_of(each)
+            if reported or each in connected:
+                self._reported_versions[each] = reported
+        return {each for each in members if self._reported_versions.get(each, 0) < version}
 
     def membership_changed(self) -> None:
         """Forget the versions of nodes that belong to no local shard: they may return empty, with another version."""
         if not self._is_forgetting:
             # Coalesced: when a node joins or leaves, hundreds of shards change in one loop iteration.
             self._is_forgetting = True
-            asyncio.get_running_loop().call_soon(self._forget_strangers)
+            asyncio.get_running_loop().call_soon(self._forget_non_members)
 
-    def _forget_strangers(self) -> None:
+    def _forget_non_members(self) -> None:
         self._is_forgetting = False
         members = {each for shard in self.held() for each in (*shard.voters, *shard.learners)}
-        self._told_rules = {each: told for each, told in self._told_rules.items() if each in members}
+        self._reported_versions = {
+            each: reported for each, reported in self._reported_versions.items() if each in members
+        }
 
     def shard_of_handle(self, number: int) -> Shard:
         """Return the shard that a handle names. Raises Refused WRONG_HANDLE if there is none."""

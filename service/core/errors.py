@@ -96,25 +96,25 @@ def errors_page() -> str:
     lines = [
         "# Errors",
         "",
-        "Every refusal has a stable code and name. *Definite* means that what was asked certainly did not happen;",
-        "otherwise it may have happened, and the same request can be sent again: it is done once. *Retryable* means",
+        "Every error has a stable code and name. *Definite* means that the request certainly had no effect;",
+        "otherwise it may have had one, and resending it is safe: it is applied only once. *Retryable* means",
         "that the same request may succeed later. `tallymq explain CODE` prints the same on the command line.",
         "",
-        "A refusal speaks of one sending. A frame that was sent before, without an answer, may have been stored then.",
+        "An error describes one attempt. An earlier attempt that got no answer may still have stored the frame.",
         "",
         "On unary calls the status carries `google.rpc.ErrorInfo` (`reason` is the name, `domain` is `tallymq`,",
         "metadata `code`, `definite`, `retryable`, `hint`, `leader_address`, and `time_ms`, the shard's time, where a",
-        "deadline was refused); on streams a `Refusal` carries the same.",
+        "deadline was rejected); on streams a `Refusal` carries the same.",
         "",
-        "One refusal is gRPC's own and carries no `ErrorInfo`: a request above 8 MiB, twice what a frame may have, is",
+        "One error is gRPC's own and carries no `ErrorInfo`: a request above 8 MiB, twice what a frame may have, is",
         "ended with `RESOURCE_EXHAUSTED` and gRPC's text (`Received message larger than max`) before TallyMQ sees it.",
-        "It certainly did not happen, and will not if it is sent again: send less in one request. The Python client",
+        "It is definite and not retryable: send less in one request. The Python client",
         "and the command line call it `BATCH_TOO_LARGE`.",
         "",
     ]
     for row in REFUSALS:
         lines += _paragraphs(row, f"gRPC status `{row.status}`")
-    lines += ["# Errors of the Python client", "", "They are its own: no service sends them.", ""]
+    lines += ["# Errors of the Python client", "", "The client raises these itself; a server never sends them.", ""]
     for row in CLIENT:
         lines += _paragraphs(row, "Raised by the client")
     return "\n".join(lines).rstrip() + "\n"

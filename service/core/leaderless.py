@@ -66,19 +66,21 @@ class Absences:
         """Return the shards that have long had no leader, because too few of their replicas are reachable."""
         return self._cluster.leaderless.for_ms(AWAY_MS)
 
-    def given_up(self, goes: str) -> set[int]:
+    def given_up(self, leaving: str) -> set[int]:
         """Return the shards that an operation does not wait for. `leaving` is the node it removes, or empty.
 
         There are none while that node may return, because it may have a shard's only replica.
         """
-        return set() if goes and self.may_return(goes) else self.leaderless()
+        return set() if leaving and self.may_return(leaving) else self.leaderless()
 
 
-def leaderless_text(absences: Absences, goes: str) -> str:
+def leaderless_text(absences: Absences, leaving: str) -> str:
     """Return the leaderless shards and advice for the operator, or "" if there are none. `leaving` may be empty."""
     if not (shards := absences.leaderless()):
         return ""
-    start = f"nobody leads shard {shards_text(shards)}: start the nodes that have copies"
-    if absences.given_up(goes):
-        return f"{start}; nothing else waits for that"
-    return f"{start}; {goes} may have the last one, and goes without them only once it was stopped for a minute"
+    start = f"no leader for shard {shards_text(shards)}: start the nodes that have its replicas"
+    if absences.given_up(leaving):
+        return f"{start}; the rest of the operation does not wait for this"
+    return (
+        f"{start}; {leaving} may have the last replica; it is removed regardless once it has been stopped for a minute"
+    )

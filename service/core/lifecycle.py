@@ -16,7 +16,7 @@ class Draining:
 
     begun: asyncio.Event = field(default_factory=asyncio.Event)
     idle: asyncio.Event = field(default_factory=asyncio.Event)
-    under_way: int = 0
+    in_flight: int = 0
 
     def __post_init__(self) -> None:
         self.idle.set()
@@ -25,13 +25,13 @@ class Draining:
     def call(self) -> Iterator[None]:
         """Count a call as in flight. Raises Refused SHUTTING_DOWN once draining has begun."""
         self.check()
-        self.under_way += 1
+        self.in_flight += 1
         self.idle.clear()
         try:
             yield
         finally:
-            self.under_way -= 1
-            if self.under_way == 0:
+            self.in_flight -= 1
+            if self.in_flight == 0:
                 self.idle.set()
 
     def check(self) -> None:

@@ -47,8 +47,8 @@ async def known(
     this node is probably the one that is partitioned, and another node knows more.
     """
     answers, refused = await ask_each(ask, shards)
-    led_by_nobody = cluster.leaderless.for_ms(leaderless.CHOSEN_MS) - {METADATA_SHARD}
+    without_leader = cluster.leaderless.for_ms(leaderless.CHOSEN_MS) - {METADATA_SHARD}
     for number, refusal in refused.items():
-        if number not in led_by_nobody:
+        if number not in without_leader:
             raise refusal
     return answers, [*refused]

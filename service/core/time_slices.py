@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable
 from typing import TypeVar
 
-TURN_BYTES_MAX = 4 << 20
+ITERATION_BYTES_MAX = 4 << 20
 """Frame bytes per iteration: the size of the largest frame. The worst case takes about 0.1 s."""
 TURN_S = 0.002
 """Length of a time slice for long scans."""
@@ -23,19 +23,19 @@ async def answer_of(asked: Answer | Awaitable[Answer]) -> Answer:
 class Turns:
     """Splits one long job into time slices. The job calls `pause` between its steps."""
 
-    def __init__(self, turn_s: float) -> None:
-        self._turn_s = turn_s
+    def __init__(self, slice_s: float) -> None:
+        self._slice_s = slice_s
         self._now_s = asyncio.get_running_loop().time
         self._began_s = self._now_s()
 
     async def pause(self) -> None:
         """Yield to the event loop if the current slice is used up."""
-        if self._now_s() - self._began_s >= self._turn_s:
+        if self._now_s() - self._began_s >= self._slice_s:
             await asyncio.sleep(0)
             self._began_s = self._now_s()
 
 
-class SharedTurns:
+class SharedTimeSlice:
     """One time slice per loop iteration, shared by many jobs of any size. Each calls `pause` before a step."""
 
     def __init__(self) -> None:
@@ -48,9 +48,9 @@ class SharedTurns:
             await asyncio.sleep(0)
         if not self._until_s:
             self._until_s = loop.time() + TURN_S
-            loop.call_soon(self._next_turn)
+            loop.call_soon(self._next_iteration)
 
-    def _next_turn(self) -> None:
+    def _next_iteration(self) -> None:
         self._until_s = 0.0
 
 
@@ -63,25 +63,25 @@ class Pace:
 
     async def wait(self, size: int) -> None:
         """Return at once, or in a later iteration if this one's byte budget is used up."""
-        if self._waiting or not self._has_room(size):
-            turn = asyncio.get_running_loop().create_future()
-            self._waiting.append((size, turn))
-            await turn
+        if self._waiting or not self._has_capacity(size):
+            admitted = asyncio.get_running_loop().create_future()
+            self._waiting.append((size, admitted))
+            await admitted
         else:
             self._take(size)
 
-    def _has_room(self, size: int) -> bool:
-        return not self._taken or self._taken + size <= TURN_BYTES_MAX
+    def _has_capacity(self, size: int) -> bool:
+        return not self._taken or self._taken + size <= ITERATION_BYTES_MAX
 
     def _take(self, size: int) -> None:
         if not self._taken:
-            asyncio.get_running_loop().call_soon(self._next_turn)
+            asyncio.get_running_loop().call_soon(self._next_iteration)
         self._taken += max(size, 1)
 
-    def _next_turn(self) -> None:
+    def _next_iteration(self) -> None:
         self._taken = 0
-        while self._waiting and self._has_room(self._waiting[0][0]):
-            size, turn = self._waiting.popleft()
-            if not turn.done():
+        while self._waiting and self._has_capacity(self._waiting[0][0]):
+            size, admitted = self._waiting.popleft()
+            if not admitted.done():
                 self._take(size)
-                turn.set_result(None)
+                admitted.set_result(None)

@@ -36,7 +36,7 @@ def _add_shard_gauges(metrics: Metrics, cluster: Cluster, sessions: Sessions, co
         for shard in cluster.held():
             yield {"shard": str(shard.number)}, lookup.unanswered_total(shard.view)
 
-    def untold() -> Samples:
+    def undelivered() -> Samples:
         # Only for led shards: a follower may learn late that a decision was delivered.
         for shard in cluster.led():
             since_ms = cross_shard.untold_since_ms(shard.view)
@@ -51,17 +51,15 @@ def _add_shard_gauges(metrics: Metrics, cluster: Cluster, sessions: Sessions, co
     def applied() -> Samples:
         return [({"shard": str(shard.number)}, shard.applied_index) for shard in cluster.held()]
 
-    metrics.gauge("tallymq_transactions_in_doubt", "Transactions nobody has decided", in_doubt)
-    metrics.gauge(
-        "tallymq_transactions_unanswered", "Those about which 15 checks in a row were not answered", unanswered
-    )
+    metrics.gauge("tallymq_transactions_in_doubt", "Undecided transactions", in_doubt)
+    metrics.gauge("tallymq_transactions_unanswered", "Transactions with 15 unanswered checks in a row", unanswered)
     metrics.gauge(
         "tallymq_resolutions_untold_seconds",
-        "Age of the oldest decision that a participant is still to be told",
-        untold,
+        "Age of the oldest decision not yet delivered to a participant",
+        undelivered,
     )
-    metrics.gauge("tallymq_shard_leads", "1 where this node leads the shard", leads)
-    metrics.gauge("tallymq_shard_has_leader", "1 where this node knows who leads the shard", led)
+    metrics.gauge("tallymq_shard_leads", "1 if this node leads the shard", leads)
+    metrics.gauge("tallymq_shard_has_leader", "1 if this node knows the shard's leader", led)
     metrics.gauge("tallymq_shard_applied_index", "Highest Raft index applied here", applied)
     metrics.gauge("tallymq_sessions", "Producers' sessions open here", lambda: [({}, len(sessions))])
     metrics.gauge("tallymq_subscriptions", "Subscriptions open here", lambda: [({}, consumers.count())])
@@ -74,15 +72,15 @@ def _add_lag_gauges(metrics: Metrics, lags: GroupLags) -> None:
     def ages() -> Samples:
         return [({"group": lag.group, "topic": lag.topic}, lag.age_ms / 1_000) for lag in lags.shown]
 
-    metrics.gauge("tallymq_group_lag_messages", "Messages that a group has not done with", messages)
-    metrics.gauge("tallymq_group_lag_seconds", "Age of the oldest of them", ages)
+    metrics.gauge("tallymq_group_lag_messages", "Messages that a group has not finished", messages)
+    metrics.gauge("tallymq_group_lag_seconds", "Age of the oldest message that a group has not finished", ages)
 
 
 def _add_disk_gauges(metrics: Metrics, cluster: Cluster) -> None:
     host = cluster.host
     free = "Free space on the disk of the data directory"
     metrics.gauge("tallymq_disk_free_bytes", free, lambda: [({}, host.free_bytes)])
-    refused = "1 where this node refuses writes"
+    refused = "1 if this node rejects writes"
     metrics.gauge("tallymq_writes_refused", refused, lambda: [({}, float(host.refusal is not None))])
 
 
@@ -97,7 +95,7 @@ def _add_retention_gauges(metrics: Metrics, cluster: Cluster, retention: Retenti
 
     metrics.gauge("tallymq_oldest_needed_index", "Oldest Raft index whose bytes are needed, 0 if none is", oldest)
     metrics.gauge(
-        "tallymq_retention_held_messages", "Messages past their retention that a group has not done with", held
+        "tallymq_retention_held_messages", "Messages past their retention that a group has not finished", held
     )
     metrics.gauge(
         "tallymq_trimmed_batches", "Batches trimmed since the start", lambda: [({}, retention.trimmed_batches)]
@@ -130,16 +128,16 @@ class LogFigures(Protocol):
 
 def add_log_gauges(metrics: Metrics, figures: LogFigures) -> None:
     """Register the gauges of log space."""
-    metrics.gauge("tallymq_log_bytes", "Room that the log takes", lambda: [({}, figures.log_bytes)])
-    metrics.gauge("tallymq_log_freed_bytes", "Log given back since the start", lambda: [({}, figures.freed_bytes)])
-    read_again = "Log read and applied again at the start"
-    metrics.gauge("tallymq_log_start_read_bytes", read_again, lambda: [({}, figures.start_read_bytes)])
+    metrics.gauge("tallymq_log_bytes", "Disk space used by the log", lambda: [({}, figures.log_bytes)])
+    metrics.gauge("tallymq_log_freed_bytes", "Log space reclaimed since the start", lambda: [({}, figures.freed_bytes)])
+    replayed = "Log replayed at the start"
+    metrics.gauge("tallymq_log_start_read_bytes", replayed, lambda: [({}, figures.start_read_bytes)])
     metrics.gauge(
-        "tallymq_log_carried_bytes", "Bodies copied to free their files", lambda: [({}, figures.carried_bytes)]
+        "tallymq_log_carried_bytes", "Bytes copied by segment compaction", lambda: [({}, figures.carried_bytes)]
     )
     metrics.gauge(
         "tallymq_log_damaged_segment",
-        "File of the log kept because needed bytes in it are damaged, 0 if none is",
+        "Log segment kept because live data in it is damaged, 0 if there is none",
         lambda: [({}, figures.damaged_segment)],
     )
 
@@ -170,13 +168,13 @@ class RepairFigures(Protocol):
 
 def add_scrub_gauges(metrics: Metrics, scrub: ScrubFigures, repair: RepairFigures) -> None:
     """Register the gauges of scrubbing and repair."""
-    metrics.gauge("tallymq_scrub_read_bytes", "Log searched for damage", lambda: [({}, scrub.read_bytes)])
+    metrics.gauge("tallymq_scrub_read_bytes", "Log bytes scrubbed", lambda: [({}, scrub.read_bytes)])
     metrics.gauge("tallymq_scrub_damaged_bodies", "Damaged bodies found", lambda: [({}, scrub.damaged_bodies)])
     metrics.gauge(
         "tallymq_scrub_finished_seconds",
-        "When the whole log was last searched for damage, Unix time, 0 if it never was",
+        "When the last full scrub ended, Unix time, 0 if none has",
         lambda: [({}, scrub.finished_ms / 1000)],
     )
     metrics.gauge(
-        "tallymq_repaired_bodies", "Damaged bodies got from other nodes", lambda: [({}, repair.repaired_bodies)]
+        "tallymq_repaired_bodies", "Damaged bodies repaired from other replicas", lambda: [({}, repair.repaired_bodies)]
     )

@@ -25,7 +25,7 @@ from tallymq.service.observability.loop_lag import LoopLag
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.fronts import build_fronts
 from tallymq.service.server.gauges import add_log_gauges, add_scrub_gauges
-from tallymq.service.server.wiring import Parts, put_together
+from tallymq.service.server.wiring import Parts, build_parts
 from tallymq.txn.model.types import Effect
 
 LAST_S = 0.5
@@ -50,17 +50,17 @@ class Node:
         self._start_host = start_host
         self._metrics = Metrics()
         self._lag = LoopLag(self._metrics.note_lag)
-        spared = "Objects of the start, which the garbage collector passes over"
-        self._metrics.gauge("tallymq_collector_spared_objects", spared, lambda: [({}, gc.get_freeze_count())])
+        frozen = "Objects from startup that the garbage collector skips"
+        self._metrics.gauge("tallymq_collector_spared_objects", frozen, lambda: [({}, gc.get_freeze_count())])
         self._grpc, self._fronts = build_fronts(settings, Pages(self._metrics.page, self._report))
         self._is_draining = False
 
     async def start(self) -> None:
         """Return once clients are served. Raises StartFailedError, SettingsError, or an error of the host."""
-        told = host_settings(self.settings)
-        if told.tls is not None:
+        for_host = host_settings(self.settings)
+        if for_host.tls is not None:
             # Check before any file is created: with another node's certificate, every peer would reject this node.
-            check_own(told.tls, told.node)
+            check_own(for_host.tls, for_host.node)
         try:
             self._authority = open_authority(self.settings)
         except AuthorityUnusable as error:
@@ -69,9 +69,9 @@ class Node:
             for front in self._fronts:
                 await front.bind()
             self.address = self._grpc.address
-            self.host = await self._start_host(told, self, version("tallymq"))
+            self.host = await self._start_host(for_host, self, version("tallymq"))
             await self._wait_for_leadership()
-            self.parts = self._put_together()
+            self.parts = self._build_parts()
             self._lag.start()
             self.parts.start()
             for front in self._fronts:
@@ -157,7 +157,7 @@ class Node:
                 while not all(shard.is_leader for shard in self.host.shards.values()):  # noqa: ASYNC110 - once, at start
                     await asyncio.sleep(0.005)
 
-    def _put_together(self) -> Parts:
+    def _build_parts(self) -> Parts:
         cluster = Cluster(
             node=self.settings.node,
             name=self.settings.cluster,
@@ -168,7 +168,7 @@ class Node:
         )
         add_log_gauges(self._metrics, self.host.reclaiming)
         add_scrub_gauges(self._metrics, self.host.scrubbing, self.host.snapshots)
-        return put_together(cluster, self.settings, self._metrics, SystemRandom(), self._authority)
+        return build_parts(cluster, self.settings, self._metrics, SystemRandom(), self._authority)
 
     def _nodes(self) -> list[NodeAddress]:
         settings = self.settings
@@ -195,10 +195,10 @@ class Node:
             for shard in cluster.shards.values()
         ]
         host = cluster.host
-        is_well = not host.is_removed and all(_health(shard, cluster) == HEALTHY for shard in cluster.held())
+        is_healthy = not host.is_removed and all(_health(shard, cluster) == HEALTHY for shard in cluster.held())
         refusal = None if host.refusal is None else str(host.refusal)
         details = {"node": self.settings.node, "cluster": self.settings.cluster, "refusal": refusal, "shards": shards}
-        return is_well, details | ({"state": "removed"} if host.is_removed else {})
+        return is_healthy, details | ({"state": "removed"} if host.is_removed else {})
 
 
 def _health(shard: Shard, cluster: Cluster) -> str:

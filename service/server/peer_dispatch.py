@@ -8,40 +8,44 @@ from google.protobuf.message import DecodeError
 from tallymq.proto import relay_pb2
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.transactions.relay import Relay
-from tallymq.service.core.transactions.resolution_rpc import Errands
+from tallymq.service.core.transactions.resolution_rpc import ResolutionRpc
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode
 from tallymq.service.peers.remote_shards import Elsewhere
 
 log = structlog.get_logger("tallymq.service.server.peer_dispatch")
 
 
-def hear(node: str, payload: bytes | memoryview, relay: Relay, errands: Errands, elsewhere: Elsewhere) -> None:
+def dispatch_peer_message(
+    node: str, payload: bytes | memoryview, relay: Relay, resolution_rpc: ResolutionRpc, elsewhere: Elsewhere
+) -> None:
     """Handle a peer's message. Invalid messages and those from a disconnected peer are dropped."""
     if not relay.is_connected(node):
         # State from this message would never be cleared until the peer reconnects.
         return
     try:
-        told = decode(relay_pb2.Relay, bytes(payload), bytes_max=RECEIVE_BYTES_MAX)
-        _pass_on(node, told, relay, errands, elsewhere)
+        message = decode(relay_pb2.Relay, bytes(payload), bytes_max=RECEIVE_BYTES_MAX)
+        _dispatch(node, message, relay, resolution_rpc, elsewhere)
     except (DecodeError, Refused) as error:
-        log.warning("what another node said makes no sense", node=node, error=str(error))
+        log.warning("invalid message from a peer", node=node, error=str(error))
 
 
-def _pass_on(node: str, told: relay_pb2.Relay, relay: Relay, errands: Errands, elsewhere: Elsewhere) -> None:
-    match told.WhichOneof("what"):
+def _dispatch(
+    node: str, message: relay_pb2.Relay, relay: Relay, resolution_rpc: ResolutionRpc, elsewhere: Elsewhere
+) -> None:
+    match message.WhichOneof("what"):
         case "news":
-            relay.heard(node, told.news)
+            relay.announced(node, message.news)
         case "question":
-            relay.was_asked(node, told.question)
+            relay.was_asked(node, message.question)
         case "reply":
-            relay.was_answered(node, told.reply)
+            relay.was_answered(node, message.reply)
         case "errand":
-            errands.was_asked(node, told.errand)
+            resolution_rpc.was_asked(node, message.errand)
         case "report":
-            errands.was_answered(node, told.report)
+            resolution_rpc.was_answered(node, message.report)
         case "leads":
-            elsewhere.heard(node, told.leads)
+            elsewhere.heard(node, message.leads)
         case "query":
-            elsewhere.was_asked(node, told.query)
+            elsewhere.was_asked(node, message.query)
         case "query_reply":
-            elsewhere.was_answered(node, told.query_reply)
+            elsewhere.was_answered(node, message.query_reply)

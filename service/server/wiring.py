@@ -29,17 +29,17 @@ from tallymq.service.core.leaderless import Absences
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.identities import Identities
-from tallymq.service.core.produce.piggyback import Expected
+from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.service.core.transactions.checks import Checks
-from tallymq.service.core.transactions.cross_shard import Joint
+from tallymq.service.core.transactions.cross_shard import Resolvers
 from tallymq.service.core.transactions.producers import Producers
-from tallymq.service.core.transactions.resolution_rpc import Errands
+from tallymq.service.core.transactions.resolution_rpc import ResolutionRpc
 from tallymq.service.core.transactions.sessions import Sessions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers import replica_queries, transaction_queries
 from tallymq.service.peers.remote_shards import Elsewhere
 from tallymq.service.server.gauges import add_gauges
-from tallymq.service.server.peer_dispatch import hear
+from tallymq.service.server.peer_dispatch import dispatch_peer_message
 from tallymq.txn.model.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, TimersDue
 
 QUESTIONS = (*replica_queries.QUESTIONS, *transaction_queries.QUESTIONS)
@@ -54,12 +54,12 @@ class Parts:
     metrics: Metrics
     draining: Draining
     elsewhere: Elsewhere
-    errands: Errands
+    resolution_rpc: ResolutionRpc
     delivery: Delivery
     consumers: Consumers
     checks: Checks
     timers: Timers
-    joint: Joint
+    resolvers: Resolvers
     reconcile: Reconcile
     retention: Retention
     dead_letters: DeadLetters
@@ -74,7 +74,7 @@ class Parts:
         self.elsewhere.start()
         self.checks.start()
         self.timers.start()
-        self.joint.start()
+        self.resolvers.start()
         self.reconcile.start()
         self.retention.start()
         self.dead_letters.start()
@@ -88,7 +88,7 @@ class Parts:
         self.elsewhere.close()
         self.checks.stop()
         self.timers.stop()
-        self.joint.stop()
+        self.resolvers.stop()
         self.reconcile.stop()
         self.retention.stop()
         self.dead_letters.stop()
@@ -108,7 +108,7 @@ class Parts:
             elif isinstance(effect, TimersDue):
                 self.timers.due(shard, effect.due_ms)
             elif isinstance(effect, JointDue):
-                self.joint.due(shard, effect.due_ms)
+                self.resolvers.due(shard, effect.due_ms)
             elif isinstance(effect, MetadataChanged) and shard == METADATA_SHARD:
                 self.cluster.metadata_changed()
                 self.consumers.metadata_changed()
@@ -126,13 +126,13 @@ class Parts:
         """Handle the loss of that connection."""
         self.checks.relay.peer_disconnected(node)
         self.elsewhere.peer_disconnected(node)
-        self.joint.peer_disconnected(node)
+        self.resolvers.peer_disconnected(node)
         self.placing.peer_disconnected(node)
         self.balancing.peer_disconnected(node)
 
     def peer_told(self, node: str, payload: bytes | memoryview) -> None:
         """Handle a message from a peer's service."""
-        hear(node, payload, self.checks.relay, self.errands, self.elsewhere)
+        dispatch_peer_message(node, payload, self.checks.relay, self.resolution_rpc, self.elsewhere)
 
     def leadership(self, shard: int, is_leader: bool) -> None:
         """Announce a leadership change, and take over the shard's duties if this node is the new leader."""
@@ -141,7 +141,7 @@ class Parts:
             self.delivery.wake_shard(shard)
             self.checks.began_to_lead(shard)
             self.timers.began_to_lead(shard)
-            self.joint.began_to_lead(shard)
+            self.resolvers.began_to_lead(shard)
             self.reconcile.wake()
             self.registry.wake()
             self.placing.wake_shard(shard)
@@ -155,7 +155,7 @@ class Parts:
             self.placing.wake_shard(shard)
 
 
-def put_together(
+def build_parts(
     cluster: Cluster, settings: ServerSettings, metrics: Metrics, random: Random, authority: Authority | None = None
 ) -> Parts:
     """Return the components of a node, not yet started."""
@@ -163,7 +163,7 @@ def put_together(
     sessions = Sessions()
     elsewhere = Elsewhere(cluster, QUESTIONS, random)
     cluster.elsewhere = elsewhere
-    errands = Errands(cluster, random, metrics)
+    resolution_rpc = ResolutionRpc(cluster, random, metrics)
     checks = Checks(
         cluster,
         sessions,
@@ -179,7 +179,7 @@ def put_together(
     frames = Frames(
         cluster,
         Identities(random),
-        Expected(cluster, delivery),
+        Piggyback(cluster, delivery),
         validate_records=settings.validate_records,
         check_after_ms=settings.check_after_ms,
     )
@@ -205,12 +205,12 @@ def put_together(
         metrics,
         draining,
         elsewhere,
-        errands,
+        resolution_rpc,
         delivery,
         consumers,
         checks,
         Timers(cluster),
-        Joint(cluster, errands, random),
+        Resolvers(cluster, resolution_rpc, random),
         Reconcile(cluster),
         retention,
         DeadLetters(cluster, settings.dead_letters_kept_ms),

@@ -15,15 +15,15 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.model import SessionOptions
-from tallymq.service.core.transactions.producers import Asked, Producers
-from tallymq.service.core.transactions.resolution_codec import DECIDED, Errand, errand_message
-from tallymq.service.core.transactions.resolution_rpc import Errands
+from tallymq.service.core.transactions.producers import OpenCheck, Producers
+from tallymq.service.core.transactions.resolution_codec import DECIDED, ResolutionRequest, request_message
+from tallymq.service.core.transactions.resolution_rpc import ResolutionRpc
 from tallymq.service.core.transactions.sessions import Session, Sessions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers import replica_queries
 from tallymq.service.peers.remote_shards import Elsewhere, QueryCodec
 from tallymq.service.server import wiring
-from tallymq.service.server.peer_dispatch import hear
+from tallymq.service.server.peer_dispatch import dispatch_peer_message
 from tallymq.txn.model.commands import (
     EnsureQueue,
     Inquire,
@@ -46,7 +46,7 @@ HOME, HERE, AWAY = 0, 1, 2
 """Shards: this node leads the first two, of which one has a coordinator and the other its participant."""
 COORDINATOR = Coordinator(HOME, INSTANCE, 2, NOW_MS + 60_000)
 PARTICIPANT = Participant(HERE, 2, 0)
-ASKED = Asked(HERE, 3, 0, INSTANCE, 3, 0b11)
+ASKED = OpenCheck(HERE, 3, 0, INSTANCE, 3, 0b11)
 RESOLVE = Resolve((Resolution(PARTICIPANT.index, 0, COORDINATOR, GROUP, "", commit=True),))
 INQUIRE = Inquire((Question(PARTICIPANT, COORDINATOR, GROUP, ""),))
 QUESTIONS = [QueryCodec(each) for _, each in wiring.QUESTIONS]
@@ -81,7 +81,7 @@ class _Node:
         host.shards[AWAY].voters = (PEER,)
         cluster = Cluster(node="node-1", name="tests", host=host, nodes=(), now_ms=host.now_ms, copies=1)
         random, metrics = Random(1), _metrics()
-        self.errands = Errands(cluster, random, metrics)
+        self.rpc = ResolutionRpc(cluster, random, metrics)
         self.elsewhere = Elsewhere(cluster, (), random)
         self.elsewhere._queries = {WIRE_NAMES[each.function]: each for each in QUESTIONS}
         self.elsewhere._wire_names = WIRE_NAMES
@@ -103,10 +103,10 @@ class _Node:
         self.checks.relay.peer_connected(PEER)
         opened = relay_pb2.Opened(session=5, producer_group=GROUP, instance=INSTANCE, checks_max=64)
         self.hears(relay_pb2.Relay(news=relay_pb2.News(opened=[opened])).SerializeToString())
-        party = self.checks.producers.anybody((GROUP, ""))
+        party = self.checks.producers.next_ready((GROUP, ""))
         assert party is not None
         assert party.ask(ASKED, CHECK)
-        self._errand = asyncio.create_task(self.errands.run(AWAY, RESOLVE))
+        self._errand = asyncio.create_task(self.rpc.run(AWAY, RESOLVE))
         self._query = asyncio.create_task(self._ask())
         await asyncio.sleep(0)
 
@@ -117,7 +117,7 @@ class _Node:
 
     def hears(self, said: bytes) -> None:
         """Take what the other node says."""
-        hear(PEER, said, self.checks.relay, self.errands, self.elsewhere)
+        dispatch_peer_message(PEER, said, self.checks.relay, self.rpc, self.elsewhere)
 
     async def end(self) -> None:
         """Return when all that followed is done."""
@@ -128,7 +128,7 @@ class _Node:
             if asked.done():
                 asked.result()
         self.checks.stop()
-        self.errands.close()
+        self.rpc.close()
         self.elsewhere.close()
 
 
@@ -180,8 +180,8 @@ def service_seeds() -> list[bytes]:
         relay_pb2.Relay(leads=relay_pb2.Leads(led=[relay_pb2.Led(shard=AWAY, term=3)])),
         relay_pb2.Relay(query_reply=relay_pb2.QueryReply(query=query.query, answer=b'[["node-2"],[],true]')),
     ]
-    errands: list[tuple[int, Errand]] = [(HERE, RESOLVE), (HOME, INQUIRE)]
-    said += [relay_pb2.Relay(errand=errand_message(9, shard, each)) for shard, each in errands]
+    rpc: list[tuple[int, ResolutionRequest]] = [(HERE, RESOLVE), (HOME, INQUIRE)]
+    said += [relay_pb2.Relay(errand=request_message(9, shard, each)) for shard, each in rpc]
     asked = [(WIRE_NAMES[each.function], _sample_of(each.arguments)) for each in QUESTIONS] + [
         ("halves", b'["ALL",0,0]')
     ]

@@ -21,7 +21,7 @@ from tallymq.raftlog.transport.handshake import Greeting, Identity
 from tallymq.service.config.loading import load
 from tallymq.service.core.cluster import Cluster, NodeAddress
 from tallymq.service.observability.metrics import Metrics
-from tallymq.service.server.wiring import Parts, put_together
+from tallymq.service.server.wiring import Parts, build_parts
 from tallymq.txn.model.types import Effect
 from tests.hotpath.loop import CROSSING_S, VirtualCpuMonitor, VirtualWorker
 
@@ -133,7 +133,7 @@ class HotNode:
         self.host._rounds.wake()
         addresses = [NodeAddress(name, f"{name}:7070", f"{name}:7071") for name in NAMES]
         cluster = Cluster(node=self.settings.node, name="hot", host=self.host, nodes=addresses, now_ms=wall_ms)
-        self.parts = put_together(cluster, load(None, {}, {}), Metrics(), random.Random(SEED))
+        self.parts = build_parts(cluster, load(None, {}, {}), Metrics(), random.Random(SEED))
         self.parts.checks.start()
         self.parts.timers.start()
         self.parts.reconcile.start()

@@ -29,7 +29,7 @@ async def settle(node: Running) -> None:
     shards = node.host.shards
     for shard in shards:
         # It would look again by itself, a second later.
-        node.node.parts.joint.began_to_lead(shard)
+        node.node.parts.resolvers.began_to_lead(shard)
     await until(lambda: all(cross_shard.rules_known(shard.view) == RULES_VERSION_KEPT for shard in shards.values()))
     await until(lambda: len(lookup.nodes(view(node))) == 3)
 

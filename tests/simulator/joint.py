@@ -18,8 +18,8 @@ from structlog.testing import capture_logs
 from tallymq.proto import relay_pb2
 from tallymq.raftlog.errors import NotLeader
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.transactions.cross_shard import Joint
-from tallymq.service.core.transactions.resolution_rpc import Errands
+from tallymq.service.core.transactions.cross_shard import Resolvers
+from tallymq.service.core.transactions.resolution_rpc import ResolutionRpc
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import (
@@ -96,8 +96,8 @@ class Node:
     """One process: what it leads for, until it is killed."""
 
     cluster: Cluster
-    errands: Errands
-    joint: Joint
+    rpc: ResolutionRpc
+    joint: Resolvers
     lost: list[asyncio.Future[Result]] = field(default_factory=list)
 
 
@@ -212,8 +212,8 @@ class World:
             return
         host = Host(self, name)
         cluster = Cluster(node=name, name="sim", host=host, nodes=(), now_ms=lambda: self.now_ms)  # type: ignore[arg-type]
-        errands = Errands(cluster, self.errand_ids, Metrics())
-        node = self.nodes[name] = Node(cluster, errands, Joint(cluster, errands, self.random))
+        rpc = ResolutionRpc(cluster, self.errand_ids, Metrics())
+        node = self.nodes[name] = Node(cluster, rpc, Resolvers(cluster, rpc, self.random))
         node.joint.start()
 
     def _kill(self, name: str) -> None:
@@ -246,9 +246,9 @@ class World:
         if peer not in self.nodes:
             return
         if told.WhichOneof("what") == "errand":
-            self.nodes[peer].errands.was_asked(node, told.errand)
+            self.nodes[peer].rpc.was_asked(node, told.errand)
         else:
-            self.nodes[peer].errands.was_answered(node, told.report)
+            self.nodes[peer].rpc.was_answered(node, told.report)
 
     def propose(self, name: str, number: int, command: Command) -> asyncio.Future[Result]:
         future: asyncio.Future[Result] = self.loop.create_future()

@@ -16,7 +16,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import from_exception
 from tallymq.service.fronts.native.services import admin_service
 from tallymq.service.observability.metrics import Metrics
-from tallymq.service.server.wiring import put_together
+from tallymq.service.server.wiring import build_parts
 from tallymq.txn.model.types import RULES_VERSION
 from tests.simulator.handle import Handle
 from tests.simulator.network import SERVICE
@@ -70,11 +70,11 @@ class Service:
         )
         self._chance = node.world.random(f"service {node.name} {node.life}")
         self._asked: set[asyncio.Task[object]] = set()
-        self._loop.run(self._put_together)
+        self._loop.run(self._build_parts)
         self._loop.call_soon(self._reconcile.start)
 
-    def _put_together(self) -> None:
-        parts = self._parts = put_together(self._cluster, SETTINGS, Metrics(), self._chance)
+    def _build_parts(self) -> None:
+        parts = self._parts = build_parts(self._cluster, SETTINGS, Metrics(), self._chance)
         self.admin, self.consumers = admin_service(parts.broker, SETTINGS), parts.consumers
         self.broker = parts.broker
         self._reconcile = parts.reconcile

@@ -11,7 +11,7 @@ from tallymq.service.controllers.dead_letters import DROPPED_AT_ONCE
 from tallymq.service.controllers.watching import wait_until
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
-from tallymq.service.core.consume.groups import deletion_of, ensure_true_copy, is_news
+from tallymq.service.core.consume.groups import deletion_of, ensure_in_metadata, is_news
 from tallymq.service.core.consume.groups import put_group as to_command
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -241,7 +241,7 @@ class GroupAdmin:
 
     async def _put_topic_policy(self, name: str, policy: TopicPolicy, *, remove: bool) -> GroupUpdate:
         """Set or remove a group's policy for one topic. A new group gets default settings for its other topics."""
-        await ensure_true_copy(self._cluster, name)
+        await ensure_in_metadata(self._cluster, name)
         replaced = _group(await self._find(name), ()).topic_settings.get(policy.topic)
         await self._cluster.require(self._cluster.metadata, PutTopicPolicy(name, policy, remove=remove))
         return GroupUpdate(_group(await self._find(name), [policy.topic]), replaced=replaced)

@@ -11,7 +11,7 @@ import structlog
 
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import Delivery
-from tallymq.service.core.consume.groups import ensure_true_copy
+from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.model import ConsumerOptions, Delivered, Sink
@@ -39,7 +39,7 @@ RECORDS_DEFAULT = 1_024
 GATHER_S = 0.25
 """How long a fetch keeps leasing after its first message or its deadline. A busy topic always has more, and the first
 leases are already running."""
-LOOK_S = 5.0
+STALL_SCAN_S = 5.0
 """Interval of the scan for stalled consumers."""
 
 log = structlog.get_logger("tallymq.service.core.consume.consumers")
@@ -56,7 +56,7 @@ class Consumers:
         self._fetches: dict[asyncio.Event, TopicInfo] = {}
         self._unsent = Unsent()
         self._undelivered = Undelivered(cluster, leases, draining)
-        self._looking: asyncio.TimerHandle | None = None
+        self._stall_timer: asyncio.TimerHandle | None = None
 
     def count(self, group: str = "") -> int:
         """Return how many subscriptions are open on this node, of one group or of all."""
@@ -74,8 +74,8 @@ class Consumers:
         subscription = Subscription(partial(self._member, options), topic.topic_id, sink)
         member = subscription.member
         self._subscriptions.add(subscription)
-        if self._looking is None:
-            self._look_for_stalled()
+        if self._stall_timer is None:
+            self._end_stalled()
         self._delivery.join(member, topic)
         try:
             with Tasks(lambda error: log.error("joining a group failed", exc_info=error)) as tasks:
@@ -126,12 +126,12 @@ class Consumers:
             on_delivery=on_delivery,
         )
 
-    def _look_for_stalled(self) -> None:
-        if self._unsent.is_much:
+    def _end_stalled(self) -> None:
+        if self._unsent.is_full:
             for subscription in list(self._subscriptions):
                 subscription.end_if_stalled()
         loop = asyncio.get_running_loop()
-        self._looking = loop.call_later(LOOK_S, self._look_for_stalled) if self._subscriptions else None
+        self._stall_timer = loop.call_later(STALL_SCAN_S, self._end_stalled) if self._subscriptions else None
 
     def metadata_changed(self) -> None:
         """End the subscriptions and fetches of deleted topics."""
@@ -193,7 +193,7 @@ class Consumers:
         with Tasks() as tasks:
             drain = tasks.start(self._draining.begun.wait())
             # Leased messages must be returned, so commands in flight are awaited even after the deadline.
-            while member.under_way or not (
+            while member.in_flight or not (
                 found
                 or self._draining.begun.is_set()
                 or loop.time() >= deadline
@@ -201,7 +201,7 @@ class Consumers:
             ):
                 waiter = tasks.start(settled.wait())
                 waits = {waiter} if drain.done() else {waiter, drain}
-                left = None if member.under_way else deadline - loop.time()
+                left = None if member.in_flight else deadline - loop.time()
                 await asyncio.wait(waits, timeout=left, return_when=asyncio.FIRST_COMPLETED)
                 waiter.cancel()
                 settled.clear()
@@ -220,7 +220,7 @@ class Consumers:
 
     async def _ensure_group(self, name: str) -> None:
         try:
-            await ensure_true_copy(self._cluster, name)
+            await ensure_in_metadata(self._cluster, name)
         except Refused as refused:
             # Each shard creates the group on first use, and the metadata shard adopts it once it is writable.
             log.info("group is not yet in the metadata shard", group=name, refusal=refused.name)

@@ -37,7 +37,7 @@ RETRY_S, RETRY_S_MAX = 0.2, 5.0
 It doubles until a lease succeeds: a full disk rejects thousands of dispatchers, which must not crowd out the commands
 that free space.
 """
-LANES_AT_ONCE = 32
+DISPATCHERS_AT_ONCE = 32
 """Dispatchers woken per loop iteration. Thousands may wait for one queue, or for a shard whose leader has changed. Each
 one that finds messages leases them in the next iteration."""
 READ_S_MAX = 0.005
@@ -46,7 +46,7 @@ READ_S_MAX = 0.005
 log = structlog.get_logger("tallymq.service")
 
 
-class Lane:
+class Dispatcher:
     """Leases the messages of one queue for the members of one group."""
 
     def __init__(
@@ -56,7 +56,7 @@ class Lane:
         topic: TopicInfo,
         queue: int,
         group: str,
-        on_empty: Callable[[Lane], None],
+        on_empty: Callable[[Dispatcher], None],
     ) -> None:
         self._on_empty = on_empty
         self.shard = cluster.shard_of_queue(topic, queue)
@@ -75,7 +75,7 @@ class Lane:
         self._may_have = True
         self._can_refund = False
 
-    def news(self) -> None:
+    def notify(self) -> None:
         """Note that the queue may have new messages, and wake."""
         self._may_have = True
         self.wake()
@@ -100,13 +100,13 @@ class Lane:
             return
         topic = self._cluster.find_topic(self.topic)
         is_there = topic is not None and topic.topic_id == self.topic_id
-        if is_there and self.shard.is_leader and self._has_room():
+        if is_there and self.shard.is_leader and self._has_capacity():
             self._begin()
 
     def _begin(self) -> None:
         # Credit is reserved synchronously, so of the dispatchers that a member wakes only those that get some start.
         self._task = asyncio.get_running_loop().create_task(self._work(self._reserve()))
-        self._task.add_done_callback(self._rest)
+        self._task.add_done_callback(self._finished)
 
     def remove(self, member: Member) -> None:
         """Stop leasing for a member, and close after the last one. A command in flight finishes by itself."""
@@ -120,17 +120,17 @@ class Lane:
 
     def _can_work(self) -> bool:
         is_free = self._may_have and self._retry is None and self.shard.is_leader
-        return is_free and self._has_room() and self._has_something()
+        return is_free and self._has_capacity() and self._has_something()
 
-    def _has_room(self) -> bool:
-        return any(member.has_room for member in self.members)
+    def _has_capacity(self) -> bool:
+        return any(member.has_capacity for member in self.members)
 
     def _reserve(self) -> tuple[Member, tuple[int, int]] | None:
         """Reserve credit from the next member with capacity, round robin. Return None if there is none."""
         for _ in range(len(self.members)):
             member = self.members[0]
             self.members.rotate(-1)
-            if member.has_room:
+            if member.has_capacity:
                 return member, member.reserve(self)
         return None
 
@@ -206,10 +206,10 @@ class Lane:
             return replace(command, key_records_max=0)
         return command
 
-    def _rest(self, task: asyncio.Task[None]) -> None:
+    def _finished(self, task: asyncio.Task[None]) -> None:
         self._task = None
         if not task.cancelled() and (error := task.exception()) is not None:
-            log.error("lane failed", topic=self.topic, queue=self.queue, group=self.group, exc_info=error)
+            log.error("queue dispatcher failed", topic=self.topic, queue=self.queue, group=self.group, exc_info=error)
             self._retry_soon()
         elif self._wanted:
             self.wake()
@@ -221,7 +221,7 @@ class Lane:
 
     def _retry_now(self) -> None:
         self._retry = None
-        self.news()
+        self.notify()
 
 
 class Delivery:
@@ -230,15 +230,15 @@ class Delivery:
     def __init__(self, cluster: Cluster, metrics: Metrics) -> None:
         self._cluster = cluster
         self._metrics = metrics
-        self._lanes: dict[tuple[str, int], dict[str, Lane]] = {}
+        self._dispatchers: dict[tuple[str, int], dict[str, Dispatcher]] = {}
         self._turn = 0
-        self._to_wake: dict[Lane, None] = {}
+        self._to_wake: dict[Dispatcher, None] = {}
         self._is_waking = False
 
     @property
     def is_awaited(self) -> bool:
         """Whether any consumer is waiting on this node."""
-        return bool(self._lanes)
+        return bool(self._dispatchers)
 
     def join(self, member: Member, topic: TopicInfo) -> None:
         """Add a member to every queue of its topic. Dispatchers of shards led elsewhere idle until they are led
@@ -247,66 +247,71 @@ class Delivery:
         count = len(topic.queue_shards)
         for step in range(count):
             queue = (self._turn + step) % count
-            lanes = self._lanes.setdefault((topic.name, queue), {})
-            lane = lanes.get(member.group)
-            if lane is None or lane.topic_id != topic.topic_id:
+            dispatchers = self._dispatchers.setdefault((topic.name, queue), {})
+            dispatcher = dispatchers.get(member.group)
+            if dispatcher is None or dispatcher.topic_id != topic.topic_id:
                 # A recreated topic may have its queues on other shards. Consumers of the old one leave by themselves.
-                lane = lanes[member.group] = Lane(
+                dispatcher = dispatchers[member.group] = Dispatcher(
                     self._cluster, self._metrics, topic, queue, member.group, self._remove
                 )
-            lane.members.append(member)
-            member.lanes.append(lane)
+            dispatcher.members.append(member)
+            member.dispatchers.append(dispatcher)
         member.wake()
 
     def leave(self, member: Member) -> None:
         """Remove a member. Its messages stay leased until they are settled or their leases expire."""
-        for lane in member.lanes:
-            lane.remove(member)
-        member.lanes.clear()
+        for dispatcher in member.dispatchers:
+            dispatcher.remove(member)
+        member.dispatchers.clear()
         member.close()
 
     def grew(self, topic: str, queue: int, group: str) -> None:
         """Wake the dispatcher of one group, or of all groups if `group` is empty, for a queue with new messages."""
-        lanes = self._lanes.get((topic, queue), {})
+        dispatchers = self._dispatchers.get((topic, queue), {})
         if not group:
-            self._wake(lanes.values())
-        elif group in lanes:
-            self._wake([lanes[group]])
+            self._wake(dispatchers.values())
+        elif group in dispatchers:
+            self._wake([dispatchers[group]])
 
     def expect(self, topic: str, queue: int) -> None:
         """Piggyback leases on the command that is proposed for this queue right after this call."""
-        for lane in islice(self._lanes.get((topic, queue), {}).values(), LANES_AT_ONCE):
-            lane.expect()
+        for dispatcher in islice(self._dispatchers.get((topic, queue), {}).values(), DISPATCHERS_AT_ONCE):
+            dispatcher.expect()
 
     def wake_shard(self, shard: int) -> None:
         """Wake the dispatchers of a shard whose leader this node has become."""
-        self._wake(lane for lanes in self._lanes.values() for lane in lanes.values() if lane.shard.number == shard)
+        self._wake(
+            dispatcher
+            for dispatchers in self._dispatchers.values()
+            for dispatcher in dispatchers.values()
+            if dispatcher.shard.number == shard
+        )
 
-    def _wake(self, lanes: Iterable[Lane]) -> None:
+    def _wake(self, dispatchers: Iterable[Dispatcher]) -> None:
         """Notify dispatchers: a few at once, the rest in later loop iterations."""
-        self._to_wake.update(dict.fromkeys(lanes))
+        self._to_wake.update(dict.fromkeys(dispatchers))
         if not self._is_waking:
             self._wake_some()
 
     def _wake_some(self) -> None:
-        lanes = list(islice(self._to_wake, LANES_AT_ONCE))
-        for lane in lanes:
-            del self._to_wake[lane]
+        dispatchers = list(islice(self._to_wake, DISPATCHERS_AT_ONCE))
+        for dispatcher in dispatchers:
+            del self._to_wake[dispatcher]
         self._is_waking = bool(self._to_wake)
         if self._is_waking:
             asyncio.get_running_loop().call_soon(self._wake_some)
-        for lane in lanes:
-            lane.news()
+        for dispatcher in dispatchers:
+            dispatcher.notify()
 
-    def _remove(self, lane: Lane) -> None:
-        lanes = self._lanes.get((lane.topic, lane.queue), {})
-        if lanes.get(lane.group) is lane:
-            del lanes[lane.group]
-            if not lanes:
-                del self._lanes[lane.topic, lane.queue]
+    def _remove(self, dispatcher: Dispatcher) -> None:
+        dispatchers = self._dispatchers.get((dispatcher.topic, dispatcher.queue), {})
+        if dispatchers.get(dispatcher.group) is dispatcher:
+            del dispatchers[dispatcher.group]
+            if not dispatchers:
+                del self._dispatchers[dispatcher.topic, dispatcher.queue]
 
 
-async def deliveries_of(shard: Shard, pieces: Sequence[LeasedPiece], ordered_by_key: bool = False) -> list[Delivered]:
+async def deliveries_of(shard: Shard, runs: Sequence[LeasedPiece], ordered_by_key: bool = False) -> list[Delivered]:
     """Read the records of leased ranges. A range with damaged bytes is logged and omitted.
 
     With `ordered_by_key`, later ranges that share its keys are omitted too, and redelivered when their leases expire.
@@ -315,51 +320,51 @@ async def deliveries_of(shard: Shard, pieces: Sequence[LeasedPiece], ordered_by_
     deliveries: list[Delivered] = []
     reference, batch = None, Sliced(b"")
     turns = Turns(READ_S_MAX)
-    for piece in pieces:
+    for run in runs:
         await turns.pause()
-        if left_out and not left_out.isdisjoint(those := _key_hashes(shard, piece)):
+        if left_out and not left_out.isdisjoint(those := _key_hashes(shard, run)):
             left_out |= those
             continue
         try:
-            if piece.reference != reference:
+            if run.reference != reference:
                 # Individually decided messages come as many ranges of one batch, which may have megabytes.
-                batch = Sliced(shard.read(piece.reference))
-                reference = piece.reference
-            deliveries.append(delivery_of(piece, batch, ordered_by_key))
+                batch = Sliced(shard.read(run.reference))
+                reference = run.reference
+            deliveries.append(delivery_of(run, batch, ordered_by_key))
         except Exception as error:  # One unreadable batch must not hold up the others
-            log.error("stored batch cannot be served", shard=shard.number, index=piece.reference.index, exc_info=error)
+            log.error("stored batch cannot be served", shard=shard.number, index=run.reference.index, exc_info=error)
             if ordered_by_key:
-                left_out |= _key_hashes(shard, piece)
+                left_out |= _key_hashes(shard, run)
     return deliveries
 
 
-def _key_hashes(shard: Shard, piece: LeasedPiece) -> set[int]:
-    return lookup.key_hashes(shard.view, piece.topic, piece.queue, piece.first_offset, piece.count)
+def _key_hashes(shard: Shard, run: LeasedPiece) -> set[int]:
+    return lookup.key_hashes(shard.view, run.topic, run.queue, run.first_offset, run.count)
 
 
-def delivery_of(piece: LeasedPiece, batch: Sliced, ordered_by_key: bool = False) -> Delivered:
+def delivery_of(run: LeasedPiece, batch: Sliced, ordered_by_key: bool = False) -> Delivered:
     """Return the delivery of one range, with only its own records of the batch."""
-    records, crc32c = batch.visible(piece.reference.crc32c, piece.reference.count, piece.selected)
+    records, crc32c = batch.visible(run.reference.crc32c, run.reference.count, run.selected)
     return Delivered(
-        topic=piece.topic,
-        queue=piece.queue,
-        first_offset=piece.first_offset,
-        count=piece.count,
-        attempt=piece.attempt,
-        lease=piece.lease,
-        lease_until_ms=piece.lease_until_ms,
-        instance=piece.instance,
-        sequence=piece.sequence,
+        topic=run.topic,
+        queue=run.queue,
+        first_offset=run.first_offset,
+        count=run.count,
+        attempt=run.attempt,
+        lease=run.lease,
+        lease_until_ms=run.lease_until_ms,
+        instance=run.instance,
+        sequence=run.sequence,
         positions=(
             []
-            if are_consecutive(piece.selected)
-            else [piece.first_position + position for position in positions_of(piece.selected)]
+            if are_consecutive(run.selected)
+            else [run.first_position + position for position in positions_of(run.selected)]
         ),
-        first_position=piece.first_position + first(piece.selected),
-        visible_time_ms=piece.visible_ms,
+        first_position=run.first_position + first(run.selected),
+        visible_time_ms=run.visible_ms,
         crc32c=crc32c,
         records=records,
         ordered_by_key=ordered_by_key,
-        suspect=piece.suspect,
-        refundable=piece.refundable,
+        suspect=run.suspect,
+        refundable=run.refundable,
     )

@@ -37,7 +37,7 @@ def deletion_of(metadata: Shard, name: str) -> int:
     return 0 if known is None else known.deletion
 
 
-async def ensure_true_copy(cluster: Cluster, name: str) -> None:
+async def ensure_in_metadata(cluster: Cluster, name: str) -> None:
     """Create the group on the metadata shard if it is new and this node leads that shard. Raises Refused."""
     metadata = cluster.metadata
     if metadata.is_leader and lookup.group(metadata.view, name) is None:
@@ -46,7 +46,7 @@ async def ensure_true_copy(cluster: Cluster, name: str) -> None:
 
 async def ensure_on_shard(cluster: Cluster, shard: Shard, name: str) -> None:
     """Create the group on a shard that lacks it, with the settings from the metadata shard. Raises Refused."""
-    await ensure_true_copy(cluster, name)
+    await ensure_in_metadata(cluster, name)
     if lookup.group(shard.view, name) is None:
         known = lookup.group(cluster.metadata.view, name) or default_group(name)
         if known.policies:

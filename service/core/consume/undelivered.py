@@ -40,7 +40,7 @@ class Undelivered:
 
         Waits only while the node drains: it stops as soon as its last call has ended.
         """
-        if not member.under_way and not unwritten():
+        if not member.in_flight and not unwritten():
             return
         task = self._tasks.start(self._release(member, topic, unwritten))
         if self._draining.begun.is_set():

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 UNSENT_BYTES_MAX = 128 << 20
 """For all consumers of a node."""
-LITTLE_BYTES = 64 << 10
+SMALL_LEASE_BYTES = 64 << 10
 STALLED_S = 30.0
 """By then the consumer's leases have expired, unless it asked for longer ones."""
 
@@ -24,7 +24,7 @@ class Unsent:
         self._bytes = 0
 
     @property
-    def is_much(self) -> bool:
+    def is_full(self) -> bool:
         """Whether the limit is reached."""
         return self._bytes >= self._bytes_max
 

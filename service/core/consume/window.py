@@ -35,7 +35,7 @@ class _Held:
         self.until_s = now_s + lease_s
 
 
-class Allowance:
+class Window:
     """The window of one subscription."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class Allowance:
         """When the oldest unanswered lease expires, or None if there is none."""
         return next((held.until_s for held in self._leases.values()), None)
 
-    def room(self, now_s: float, wanted: int) -> int:
+    def capacity(self, now_s: float, wanted: int) -> int:
         """Return how many of `wanted` records may be leased now."""
         if not self.is_limited:
             return wanted

@@ -122,7 +122,7 @@ def _check_lengths(batch: EncodedBatch) -> None:
     if lengths != stated:
         raise Refused("WRONG_RECORD_LENGTHS", batch.topic)
     if encoded_size(lengths) != len(records):
-        raise Refused("MALFORMED_BATCH", "something other than records, or a length in more bytes than it needs")
+        raise Refused("MALFORMED_BATCH", "a field other than records, or an overlong length prefix")
 
 
 def encoded_size(lengths: Sequence[int]) -> int:
@@ -147,7 +147,7 @@ def _check_records(records: bytes, count: int) -> int:
         bodiless = bare.SerializeToString()
         if len(bodiless) > 2 * FRAME_HEADERS_MAX:
             # A smaller batch cannot exceed the header limit.
-            _refuse_crowd(bare)
+            _check_counts(bare)
         # This finds invalid UTF-8 and malformed headers. It parses the original records, as consumers will, because the
         # stripped ones keep only the last value of a field that occurs twice.
         typed = messaging_pb2.RecordBatch.FromString(records)
@@ -172,7 +172,7 @@ def _check_header_count(headers: int) -> None:
         raise Refused("TOO_MANY_HEADERS", f"{headers} headers in one frame")
 
 
-def _refuse_crowd(bare: frames_pb2.BareRecordBatch) -> None:
+def _check_counts(bare: frames_pb2.BareRecordBatch) -> None:
     """Reject millions of headers or search keys before they are checked one by one."""
     _check_header_count(sum([len(record.headers) for record in bare.records]))
     keys = max([len(record.keys) for record in bare.records])

@@ -16,7 +16,7 @@ from tallymq.txn.queries.apply_cost import TRANSACTION_EFFORT_MAX, effort_of_par
 PARTICIPANTS_MAX = 1_024
 
 
-def _check_effort(shard: Shard, participants: Sequence[Participant]) -> None:
+def _check_apply_cost(shard: Shard, participants: Sequence[Participant]) -> None:
     """Reject a transaction whose decision, a single entry, would take the coordinator's shard too long to apply."""
     if not shard.is_leader:
         # A follower may lack the listed participants, and rejects the proposal anyway.
@@ -26,8 +26,8 @@ def _check_effort(shard: Shard, participants: Sequence[Participant]) -> None:
         if one.index > shard.applied_index:
             # A producer learns an index from a reply, so this leader or an earlier one has applied any valid index.
             raise Refused("WRONG_HANDLE", f"index {one.index} is not stored yet")
-    moved = effort_of_participants(shard.view, own)
-    check_items(moved, 0, TRANSACTION_EFFORT_MAX, "participants.halves on the coordinator's shard, by their records,")
+    cost = effort_of_participants(shard.view, own)
+    check_items(cost, 0, TRANSACTION_EFFORT_MAX, "participants.halves on the coordinator's shard (counted in records)")
 
 
 def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain: Prepare) -> Prepare:
@@ -49,7 +49,7 @@ def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain:
             check_present(frame.identity.deadline_ms, "identity.deadline_ms")
         for number in {participant.shard for participant in participants}:
             cluster.shard_of_handle(number)
-        _check_effort(shard, participants)
+        _check_apply_cost(shard, participants)
         command = PrepareCoordinator(*fields, participants)
     if not cluster.members_know(shard, rules_version([command])):
         # A replica of an older version would halt at this command.

@@ -38,40 +38,40 @@ async def _propose_known(cluster: Cluster, shard: Shard, command: Decide) -> Dec
     stored = [decision.index <= shard.applied_index for decision in command.decisions]
     known = tuple([decision for decision, is_stored in zip(command.decisions, stored, strict=True) if is_stored])
     result = await _propose_stored(cluster, shard, replace(command, decisions=known)) if known else Decided(())
-    assert isinstance(result, Decided), "what the rules answer to it"
+    assert isinstance(result, Decided), "the result type of Decide"
     outcomes = iter(result.outcomes)
     return Decided(tuple([next(outcomes) if is_stored else _EXPIRED for is_stored in stored]))
 
 
 def _propose_stored(cluster: Cluster, shard: Shard, command: Decide) -> asyncio.Future[Result]:
-    portions = decisions_in_portions(shard.view, command, shard.applied_index)
-    first = next(portions)
+    chunks = decisions_in_portions(shard.view, command, shard.applied_index)
+    first = next(chunks)
     if len(first) == len(command.decisions):
         return cluster.propose(shard, command)
     if contradicted(command.decisions):
         # The state machine detects contradictions only within one entry.
         raise Refused("CONTRADICTION")
     begun = cluster.propose(shard, replace(command, decisions=first))
-    return asyncio.ensure_future(_go_on(cluster, shard, begun, command, portions))
+    return asyncio.ensure_future(_propose_rest(cluster, shard, begun, command, chunks))
 
 
-async def _go_on(
+async def _propose_rest(
     cluster: Cluster,
     shard: Shard,
     begun: asyncio.Future[Result],
     command: Decide,
-    portions: Iterator[tuple[Decision, ...]],
+    chunks: Iterator[tuple[Decision, ...]],
 ) -> Decided:
     """Propose each chunk after the previous one is applied. Return the outcomes of all."""
     result = await begun
-    assert isinstance(result, Decided), "what the rules answer to it"
+    assert isinstance(result, Decided), "the result type of Decide"
     outcomes = result.outcomes
     try:
-        for portion in portions:
-            result = await cluster.propose(shard, replace(command, decisions=portion))
-            assert isinstance(result, Decided), "what the rules answer to it"
+        for chunk in chunks:
+            result = await cluster.propose(shard, replace(command, decisions=chunk))
+            assert isinstance(result, Decided), "the result type of Decide"
             outcomes += result.outcomes
     except Exception as error:
         # Some chunks were applied, so the error must not be definite. Retrying is safe.
-        raise OutcomeUnknown(f"{len(outcomes)} of {len(command.decisions)} decisions are made") from error
+        raise OutcomeUnknown(f"{len(outcomes)} of {len(command.decisions)} decisions were applied") from error
     return Decided(outcomes)

@@ -18,7 +18,7 @@ from tallymq.service.core.produce.decisions import propose_decisions
 from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
 from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame, Handle
 from tallymq.service.core.produce.pending import Pending
-from tallymq.service.core.produce.piggyback import Expected
+from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.service.core.validation import (
     CHECK_AFTER_MS_MAX,
     CHECK_AFTER_MS_MIN,
@@ -53,7 +53,7 @@ class Frames:
         self,
         cluster: Cluster,
         identities: Identities,
-        piggyback: Expected,
+        piggyback: Piggyback,
         *,
         validate_records: bool,
         check_after_ms: int,
@@ -96,7 +96,7 @@ class Frames:
         for decision in command.decisions:
             if decision.commit & decision.roll_back:
                 raise Refused("CONTRADICTION")
-        check_items(records_of(command), 0, RECORDS_MAX, "decisions, by the records they name,")
+        check_items(records_of(command), 0, RECORDS_MAX, "decisions (counted in records)")
         return Pending(self._cluster, shard, self._propose_decisions(shard, command), _outcomes)
 
     def decide_handles(self, principal: str, group: str, handles: Sequence[Handle], *, commit: bool) -> Pending[None]:

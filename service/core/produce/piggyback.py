@@ -19,7 +19,7 @@ LOOKED_AT_MAX = 8
 """Decisions per call whose queues are looked up. For a larger call, one more group commit hardly matters."""
 
 
-class Expected:
+class Piggyback:
     """Call right before the command is proposed, so that the leases follow it into the same entry."""
 
     def __init__(self, cluster: Cluster, delivery: Delivery) -> None:

@@ -18,7 +18,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.model import SessionOptions
-from tallymq.service.core.transactions.producers import Asked, Line, Party, Producers, who
+from tallymq.service.core.transactions.producers import AnySession, CheckQueue, OpenCheck, Producers, describe
 from tallymq.service.core.transactions.relay import Relay
 from tallymq.service.core.transactions.sessions import Session, Sessions, check_options
 from tallymq.service.core.transactions.shard_checks import ShardChecks
@@ -46,7 +46,7 @@ class Checks:
         self.sessions = sessions
         self.producers = producers
         self.relay = Relay(
-            lambda node, said: cluster.host.tell(node, said),
+            lambda node, payload: cluster.host.tell(node, payload),
             sessions,
             producers,
             self._answered,
@@ -62,7 +62,7 @@ class Checks:
         }
         producers.on_opened = self._opened
         producers.on_emptied = self._emptied
-        producers.on_room = self._room_made
+        producers.on_capacity = self._capacity_freed
         self._tasks = Tasks(lambda error: log.error("check task failed", exc_info=error))
 
     def start(self) -> None:
@@ -79,9 +79,9 @@ class Checks:
         for shard in self._shards.values():
             shard.alarm.close()
 
-    def due(self, shard: int, line: Line, due_ms: int) -> None:
+    def due(self, shard: int, check_queue: CheckQueue, due_ms: int) -> None:
         """Note that a check of a shard becomes due at `due_ms`."""
-        self._shards[shard].due(line, due_ms)
+        self._shards[shard].due(check_queue, due_ms)
 
     def began_to_lead(self, shard: int) -> None:
         """Take over a shard whose leader this node has become."""
@@ -93,7 +93,7 @@ class Checks:
         check_options(options)
         session = Session(options, principal, self._cluster.node, self._budget)
         self.sessions.add(session)
-        session.on_room = lambda: self.producers.room_made(session)
+        session.on_capacity = lambda: self.producers.capacity_freed(session)
         session.answered_here = lambda asked, commit, roll_back: self._answered(session, asked, commit, roll_back)
         session.ended_here = self._ended
         self.producers.add(session)
@@ -106,19 +106,19 @@ class Checks:
             self.relay.changed(session)
             session.close()
 
-    def _opened(self, line: Line) -> None:
+    def _opened(self, check_queue: CheckQueue) -> None:
         for shard in self._shards.values():
-            shard.opened(line)
+            shard.opened(check_queue)
 
-    def _emptied(self, line: Line) -> None:
+    def _emptied(self, check_queue: CheckQueue) -> None:
         for shard in self._shards.values():
-            shard.emptied(line)
+            shard.emptied(check_queue)
 
-    def _room_made(self, line: Line) -> None:
+    def _capacity_freed(self, check_queue: CheckQueue) -> None:
         for shard in self._shards.values():
-            shard.room_made(line)
+            shard.capacity_freed(check_queue)
 
-    def _ended(self, asked: Asked, is_closed: bool) -> None:
+    def _ended(self, asked: OpenCheck, is_closed: bool) -> None:
         """Handle a check that timed out, or whose session closed."""
         was_missed = self.producers.done(asked)
         if is_closed:
@@ -126,27 +126,29 @@ class Checks:
         elif was_missed:
             self._shards[asked.shard].again(asked)
 
-    def _answered(self, party: Party, asked: Asked, commit: int, roll_back: int) -> asyncio.Future[None] | None:
+    def _answered(
+        self, session: AnySession, asked: OpenCheck, commit: int, roll_back: int
+    ) -> asyncio.Future[None] | None:
         self.producers.done(asked)
         if asked.bits & ~(commit | roll_back):
             self._metrics.checks_answered.labels("unknown").inc()
             self._shards[asked.shard].unknown(asked)
         if commit | roll_back:
-            return self._tasks.start(self._decide(party, asked, commit, roll_back))
+            return self._tasks.start(self._decide(session, asked, commit, roll_back))
         return None
 
-    async def _decide(self, party: Party, asked: Asked, commit: int, roll_back: int) -> None:
+    async def _decide(self, session: AnySession, asked: OpenCheck, commit: int, roll_back: int) -> None:
         decision = Decision(asked.index, asked.batch, asked.instance, asked.sequence, commit, roll_back)
-        command = Decide(*party.line, f"check {who(party)}", (decision,))
+        command = Decide(*session.check_queue, f"check {describe(session)}", (decision,))
         try:
             result = await self._cluster.require(self._cluster.shards[asked.shard], command)
         except Refused as refused:
             # Debug level: a shard may reject every answer for days, and its scheduler already logs why.
-            log.debug("answer to a check was not taken", shard=asked.shard, refusal=refused.name)
+            log.debug("answer to a check was not stored", shard=asked.shard, refusal=refused.name)
             self._shards[asked.shard].not_stored(asked)
             return
         if isinstance(result, Decided) and result.outcomes[0].refusal is not None:
-            log.debug("answer to a check was not taken", shard=asked.shard, refusal=result.outcomes[0].refusal.value)
+            log.debug("answer to a check was not stored", shard=asked.shard, refusal=result.outcomes[0].refusal.value)
             return
         self._metrics.checks_answered.labels("commit").inc(commit.bit_count())
         self._metrics.checks_answered.labels("roll_back").inc(roll_back.bit_count())

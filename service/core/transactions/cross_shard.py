@@ -20,7 +20,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions import resolution_codec
-from tallymq.service.core.transactions.resolution_rpc import PARTS_MAX, Errands
+from tallymq.service.core.transactions.resolution_rpc import PARTS_MAX, ResolutionRpc
 from tallymq.txn.messages.check_backoff import TOLD_WAIT_MS_MAX, back_off_ms
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.commands import CheckSent, Confirm, Inquire, RaiseRules, RecordChecks, Resolve
@@ -30,131 +30,134 @@ from tallymq.txn.queries import cross_shard
 PAUSE_MS_MIN, PAUSE_MS_MAX = 100, 30_000
 """The minimum is shorter than an election, so a lost RPC is hardly noticed. At the maximum, an unavailable shard costs
 two RPCs a minute, and one that recovers is reached within half a minute."""
-ROUND_MS = 1_000
+VERSION_POLL_MS = 1_000
 """Interval for checking whether all members have reported the required version, at startup and during upgrades."""
-FOLLOWED_MS = 1_000
+FOLLOWER_SCAN_MS = 1_000
 """Minimum interval between scans of a shard that another node leads."""
 
 log = structlog.get_logger("tallymq.service.core.transactions.cross_shard")
 
 
-class _Way(Enum):
+class _Direction(Enum):
     """The kind of RPC: decisions for participants, or inquiries for coordinators."""
 
-    TELL = 1
-    ASK = 2
+    RESOLVE = 1
+    INQUIRE = 2
 
 
 @dataclass
-class _Line:
+class _RetryState:
     """Retry state for one other shard and one direction. Nothing is sent before `until_ms`."""
 
-    under_way: bool = False
+    in_flight: bool = False
     failures: int = 0
     until_ms: int = 0
 
 
-class ShardJoint:
+class Resolver:
     """Sends one shard's RPCs while this node leads it. On a follower it only scans."""
 
-    def __init__(self, cluster: Cluster, shard: Shard, errands: Errands, random: Random) -> None:
+    def __init__(self, cluster: Cluster, shard: Shard, rpc: ResolutionRpc, random: Random) -> None:
         self.alarm = Alarm(lambda: shard.clock_ms)
         self._cluster = cluster
         self._shard = shard
-        self._errands = errands
+        self._rpc = rpc
         self._random = random
-        self._lines: dict[tuple[_Way, int], _Line] = {}
-        self._next_look_ms = 0
-        self._tasks = Tasks(lambda error: log.error("joint task failed", exc_info=error))
+        self._retries: dict[tuple[_Direction, int], _RetryState] = {}
+        self._next_scan_ms = 0
+        self._tasks = Tasks(lambda error: log.error("cross-shard resolution failed", exc_info=error))
 
     def due(self, due_ms: int) -> None:
         """Note that an RPC is due at `due_ms`. On a busy shard nearly every entry causes a call."""
-        self.alarm.set_due(due_ms if self._shard.is_leader else max(due_ms, self._next_look_ms))
+        self.alarm.set_due(due_ms if self._shard.is_leader else max(due_ms, self._next_scan_ms))
 
     async def run(self) -> None:
         """Send RPCs as they become due, until cancelled."""
         with self._tasks:
-            await self.alarm.serve(self._work, log.bind(work="joint", shard=self._shard.number))
+            await self.alarm.serve(self._work, log.bind(work="cross-shard", shard=self._shard.number))
 
     async def _work(self) -> None:
         if self._shard.is_leader:
-            await self._raise_rules()
+            await self._record_version()
         # Followers scan too, so that a new leader does not have to skip everything that was delivered until then.
-        to_tell, to_ask = cross_shard.shards_to_tell(self._shard.view), cross_shard.inquiry_lines(self._shard.view)
+        to_resolve, to_inquire = (
+            cross_shard.shards_to_tell(self._shard.view),
+            cross_shard.inquiry_lines(self._shard.view),
+        )
         if not self._shard.is_leader:
-            self._lines = {name: line for name, line in self._lines.items() if line.under_way}
-            self._next_look_ms = self._shard.clock_ms + FOLLOWED_MS
+            self._retries = {name: state for name, state in self._retries.items() if state.in_flight}
+            self._next_scan_ms = self._shard.clock_ms + FOLLOWER_SCAN_MS
             return
-        wanted = set[tuple[_Way, int]]()
-        for number in to_tell:
-            wanted.add((_Way.TELL, number))
-            self._begin(_Way.TELL, number, self._tell)
-        for waiting in to_ask:
-            wanted.add((_Way.ASK, waiting.shard))
+        wanted = set[tuple[_Direction, int]]()
+        for number in to_resolve:
+            wanted.add((_Direction.RESOLVE, number))
+            self._begin(_Direction.RESOLVE, number, self._resolve)
+        for waiting in to_inquire:
+            wanted.add((_Direction.INQUIRE, waiting.shard))
             if waiting.next_ms <= self._shard.clock_ms:
-                self._begin(_Way.ASK, waiting.shard, self._ask)
+                self._begin(_Direction.INQUIRE, waiting.shard, self._inquire)
             else:
                 self.alarm.set_due(waiting.next_ms)
-        self._lines = {name: line for name, line in self._lines.items() if line.under_way or name in wanted}
+        self._retries = {name: state for name, state in self._retries.items() if state.in_flight or name in wanted}
 
-    async def _raise_rules(self) -> None:
+    async def _record_version(self) -> None:
         """Record that all members support cross-shard transactions, so that a node that is down cannot block them."""
         if cross_shard.rules_known(self._shard.view) >= RULES_VERSION_KEPT:
             return
         if self._cluster.members_know(self._shard, RULES_VERSION_KEPT):
             await self._cluster.require(self._shard, RaiseRules(RULES_VERSION_KEPT))
         else:
-            self.alarm.set_due(self._shard.clock_ms + ROUND_MS)
+            self.alarm.set_due(self._shard.clock_ms + VERSION_POLL_MS)
 
-    def _begin(self, way: _Way, number: int, work: Callable[[int], Awaitable[bool]]) -> None:
-        line = self._lines.setdefault((way, number), _Line())
-        if line.under_way:
+    def _begin(self, direction: _Direction, number: int, work: Callable[[int], Awaitable[bool]]) -> None:
+        state = self._retries.setdefault((direction, number), _RetryState())
+        if state.in_flight:
             return
-        if line.until_ms > self._shard.clock_ms:
-            self.alarm.set_due(line.until_ms)
+        if state.until_ms > self._shard.clock_ms:
+            self.alarm.set_due(state.until_ms)
             return
-        line.under_way = True
-        self._tasks.start(self._go(line, number, work))
+        state.in_flight = True
+        self._tasks.start(self._send(state, number, work))
 
-    async def _go(self, line: _Line, number: int, work: Callable[[int], Awaitable[bool]]) -> None:
+    async def _send(self, state: _RetryState, number: int, work: Callable[[int], Awaitable[bool]]) -> None:
         is_done = False
         try:
             is_done = await work(number)
         except Refused as refused:
             # Leadership has moved or is vacant. The next leader resumes the work.
-            log.info("waits", shard=self._shard.number, refusal=refused.name)
+            log.info("cross-shard resolution is delayed", shard=self._shard.number, refusal=refused.name)
         finally:
-            line.under_way = False
-            line.failures = 0 if is_done else line.failures + 1
+            state.in_flight = False
+            state.failures = 0 if is_done else state.failures + 1
             if not is_done:
-                pause_ms = min(PAUSE_MS_MIN << min(line.failures - 1, 10), PAUSE_MS_MAX)
-                line.until_ms = self._shard.clock_ms + int(pause_ms * (0.5 + 0.5 * self._random.random()))
+                pause_ms = min(PAUSE_MS_MIN << min(state.failures - 1, 10), PAUSE_MS_MAX)
+                state.until_ms = self._shard.clock_ms + int(pause_ms * (0.5 + 0.5 * self._random.random()))
             self.alarm.ring()
 
-    async def _tell(self, number: int) -> bool:
+    async def _resolve(self, number: int) -> bool:
         """Deliver decisions to the participants on a shard, and record the delivery. Return whether it succeeded."""
         page = cross_shard.tellings(self._shard.view, self._shard.number, number, PARTS_MAX)
         if not page:
             return True
-        outcomes = await self._errands.run(number, Resolve(tuple(each.resolution for each in page)))
+        outcomes = await self._rpc.run(number, Resolve(tuple(each.resolution for each in page)))
         if outcomes is None:
             return False
         # A rejection is permanent, so rejected decisions are confirmed too.
         await self._cluster.require(self._shard, Confirm(tuple(each.confirmation for each in page)))
         return True
 
-    async def _ask(self, number: int) -> bool:
+    async def _inquire(self, number: int) -> bool:
         """Inquire about local participants whose coordinators are on a shard. Return whether it succeeded."""
         due = cross_shard.inquiries(self._shard.view, number, self._shard.clock_ms, PARTS_MAX)
         if not due:
             return True
         questions = tuple(cross_shard.question(half, self._shard.number) for half in due)
-        outcomes = await self._errands.run(number, Inquire(questions))
+        outcomes = await self._rpc.run(number, Inquire(questions))
         if outcomes is None:
             return False
         decided, waiting = cross_shard.sort_answers(due, map(resolution_codec.state_of, outcomes))
         if decided:
-            await self._errands.resolve(self._shard, decided)
+            await self._rpc.resolve(self._shard, decided)
         if waiting:
             await self._cluster.require(self._shard, RecordChecks(tuple(map(self._again, waiting))))
         return True
@@ -166,13 +169,13 @@ class ShardJoint:
         return CheckSent(half.index, half.batch, now_ms + wait_ms, counted=False, answered=True)
 
 
-class Joint:
+class Resolvers:
     """The resolvers of all shards of this node."""
 
-    def __init__(self, cluster: Cluster, errands: Errands, random: Random) -> None:
-        self._errands = errands
-        self._shards = {number: ShardJoint(cluster, shard, errands, random) for number, shard in cluster.shards.items()}
-        self._tasks = Tasks(lambda error: log.error("joint task failed", exc_info=error))
+    def __init__(self, cluster: Cluster, rpc: ResolutionRpc, random: Random) -> None:
+        self._rpc = rpc
+        self._shards = {number: Resolver(cluster, shard, rpc, random) for number, shard in cluster.shards.items()}
+        self._tasks = Tasks(lambda error: log.error("cross-shard resolution failed", exc_info=error))
 
     def start(self) -> None:
         """Start the resolvers."""
@@ -182,13 +185,13 @@ class Joint:
     def stop(self) -> None:
         """Stop the resolvers and their RPCs."""
         self._tasks.cancel()
-        self._errands.close()
+        self._rpc.close()
         for shard in self._shards.values():
             shard.alarm.close()
 
     def peer_disconnected(self, node: str) -> None:
         """Fail the RPCs in flight to a peer, so that they are retried with the current leaders."""
-        self._errands.peer_disconnected(node)
+        self._rpc.peer_disconnected(node)
 
     def due(self, shard: int, due_ms: int) -> None:
         """Note that a shard has an RPC due at `due_ms`."""

@@ -17,16 +17,16 @@ from tallymq.service.core.transactions.model import Check
 INSTANCES_REMEMBERED_MAX = 100_000
 WAITS_MAX = 10
 """An unanswered check keeps its slot for at most this many timeouts, even if its producer answers other checks."""
-WHO_BYTES_MAX = 160
+DESCRIPTION_BYTES_MAX = 160
 
-Line = tuple[str, str]
+CheckQueue = tuple[str, str]
 """Producer group and principal. The half batches of one check queue are answered by the same producers."""
 Place = tuple[int, int, int]
 """Shard, index and batch of a half batch."""
 
 
 @dataclass(frozen=True)
-class Asked:
+class OpenCheck:
     """A check in flight: the half batch, and the bit set of the transactions asked about."""
 
     shard: int
@@ -43,7 +43,7 @@ class Asked:
 
 
 @dataclass
-class Patience:
+class CheckTimeout:
     """Decides how long a timed-out check keeps its slot.
 
     If the producer answers other checks, it is merely slow and more checks would add to its backlog, so the slot stays
@@ -61,10 +61,10 @@ class Patience:
         return is_slow and self.waits < WAITS_MAX
 
 
-class Party(Protocol):
+class AnySession(Protocol):
     """A local or remote check session."""
 
-    line: Line
+    check_queue: CheckQueue
     instance: int
     wants_records: bool
     client: str
@@ -72,59 +72,59 @@ class Party(Protocol):
     is_here: bool
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether it can take another check."""
 
-    def ask(self, asked: Asked, check: Check) -> bool:
+    def ask(self, asked: OpenCheck, check: Check) -> bool:
         """Send a check. Returns False, and does nothing, if it cannot be sent now."""
 
 
-def who(party: Party) -> str:
+def describe(session: AnySession) -> str:
     """Describe a producer for the transaction's timeline, in at most `DESCRIPTION_BYTES_MAX` bytes."""
-    client = f" ({party.client})" if party.client else ""
-    return clipped(f"instance {party.instance:016x} at {party.node}{client}", WHO_BYTES_MAX)
+    client = f" ({session.client})" if session.client else ""
+    return clipped(f"instance {session.instance:016x} at {session.node}{client}", DESCRIPTION_BYTES_MAX)
 
 
 class _Ring:
     """The sessions of one check queue."""
 
     def __init__(self) -> None:
-        self.instances: dict[int, list[Party]] = {}
+        self.instances: dict[int, list[AnySession]] = {}
         self.opened_at = 0.0
         # An ordered set with O(1) removal: when a node disconnects, thousands of sessions go in one loop iteration.
-        self._ready: OrderedDict[Party, None] = OrderedDict()
+        self._ready: OrderedDict[AnySession, None] = OrderedDict()
 
-    def front(self, instance: int) -> Party | None:
-        parties = self.instances.get(instance)
-        return parties[0] if parties else None
+    def front(self, instance: int) -> AnySession | None:
+        sessions = self.instances.get(instance)
+        return sessions[0] if sessions else None
 
-    def add(self, party: Party) -> None:
-        parties = self.instances.setdefault(party.instance, [])
-        parties.insert(0 if party.is_here else len(parties), party)
-        self.offer(parties[0])
+    def add(self, session: AnySession) -> None:
+        sessions = self.instances.setdefault(session.instance, [])
+        sessions.insert(0 if session.is_here else len(sessions), session)
+        self.offer(sessions[0])
 
-    def remove(self, party: Party) -> bool:
+    def remove(self, session: AnySession) -> bool:
         """Remove a session. Return whether it was the last one of its instance."""
-        parties = self.instances[party.instance]
-        parties.remove(party)
-        self._ready.pop(party, None)
-        if parties:
-            self.offer(parties[0])
+        sessions = self.instances[session.instance]
+        sessions.remove(session)
+        self._ready.pop(session, None)
+        if sessions:
+            self.offer(sessions[0])
             return False
-        del self.instances[party.instance]
+        del self.instances[session.instance]
         return True
 
-    def offer(self, party: Party) -> None:
-        if party.has_room and self.front(party.instance) is party:
-            self._ready.setdefault(party, None)
+    def offer(self, session: AnySession) -> None:
+        if session.has_capacity and self.front(session.instance) is session:
+            self._ready.setdefault(session, None)
 
-    def next_ready(self) -> Party | None:
+    def next_ready(self) -> AnySession | None:
         while self._ready:
-            party = next(iter(self._ready))
-            if party.has_room and self.front(party.instance) is party:
-                self._ready.move_to_end(party)
-                return party
-            del self._ready[party]
+            session = next(iter(self._ready))
+            if session.has_capacity and self.front(session.instance) is session:
+                self._ready.move_to_end(session)
+                return session
+            del self._ready[session]
         return None
 
 
@@ -133,68 +133,68 @@ class Producers:
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._rings: dict[Line, _Ring] = {}
+        self._rings: dict[CheckQueue, _Ring] = {}
         self._left_at: OrderedDict[int, float] = OrderedDict()
-        self._open: dict[Place, Asked] = {}
+        self._open: dict[Place, OpenCheck] = {}
         self._missed: set[Place] = set()
-        self.on_opened: Callable[[Line], None] = lambda line: None
-        self.on_emptied: Callable[[Line], None] = lambda line: None
-        self.on_room: Callable[[Line], None] = lambda line: None
+        self.on_opened: Callable[[CheckQueue], None] = lambda check_queue: None
+        self.on_emptied: Callable[[CheckQueue], None] = lambda check_queue: None
+        self.on_capacity: Callable[[CheckQueue], None] = lambda check_queue: None
 
-    def lines(self) -> Iterable[Line]:
+    def check_queues(self) -> Iterable[CheckQueue]:
         """Return the check queues that have a session."""
         return list(self._rings)
 
-    def has(self, line: Line) -> bool:
+    def has(self, check_queue: CheckQueue) -> bool:
         """Return whether a check queue has a session on any node."""
-        return line in self._rings
+        return check_queue in self._rings
 
     def instances(self, group: str) -> int:
         """Return how many instances of a group have a session, whatever their principal."""
-        return sum(len(ring.instances) for line, ring in self._rings.items() if line[0] == group)
+        return sum(len(ring.instances) for check_queue, ring in self._rings.items() if check_queue[0] == group)
 
-    def add(self, party: Party) -> None:
+    def add(self, session: AnySession) -> None:
         """Register an opened session."""
-        ring = self._rings.setdefault(party.line, _Ring())
+        ring = self._rings.setdefault(session.check_queue, _Ring())
         ring.opened_at = self._now_s()
-        ring.add(party)
-        self.on_opened(party.line)
+        ring.add(session)
+        self.on_opened(session.check_queue)
 
-    def remove(self, party: Party) -> None:
+    def remove(self, session: AnySession) -> None:
         """Unregister a closed session, and remember when its instance was last connected."""
-        ring = self._rings[party.line]
-        if ring.remove(party):
-            self._left_at[party.instance] = self._now_s()
-            self._left_at.move_to_end(party.instance)
+        ring = self._rings[session.check_queue]
+        if ring.remove(session):
+            self._left_at[session.instance] = self._now_s()
+            self._left_at.move_to_end(session.instance)
             if len(self._left_at) > INSTANCES_REMEMBERED_MAX:
                 self._left_at.popitem(last=False)
-        elif ring.instances[party.instance][0].has_room:
+        elif ring.instances[session.instance][0].has_capacity:
             # The instance's next session may have capacity where the closed one had none.
-            self.on_room(party.line)
+            self.on_capacity(session.check_queue)
         if not ring.instances:
-            del self._rings[party.line]
-            self.on_emptied(party.line)
+            del self._rings[session.check_queue]
+            self.on_emptied(session.check_queue)
 
-    def room_made(self, party: Party) -> None:
+    def capacity_freed(self, session: AnySession) -> None:
         """Note that a session can take more checks."""
-        ring = self._rings.get(party.line)
-        if ring is not None and party in ring.instances.get(party.instance, ()):
-            ring.offer(party)
-            self.on_room(party.line)
+        ring = self._rings.get(session.check_queue)
+        if ring is not None and session in ring.instances.get(session.instance, ()):
+            ring.offer(session)
+            self.on_capacity(session.check_queue)
 
-    def own(self, line: Line, instance: int) -> Party | None:
+    def own(self, check_queue: CheckQueue, instance: int) -> AnySession | None:
         """Return the session of the instance that prepared a half batch, preferably a local one."""
-        ring = self._rings.get(line)
+        ring = self._rings.get(check_queue)
         return None if ring is None else ring.front(instance)
 
-    def anybody(self, line: Line) -> Party | None:
+    def next_ready(self, check_queue: CheckQueue) -> AnySession | None:
         """Return the next session of a check queue that has capacity, round robin."""
-        ring = self._rings.get(line)
+        ring = self._rings.get(check_queue)
         return None if ring is None else ring.next_ready()
 
-    def opened_ago_s(self, line: Line) -> float:
+    def opened_ago_s(self, check_queue: CheckQueue) -> float:
         """Return the time since the newest session of a check queue was opened. The queue must have a session."""
-        return self._now_s() - self._rings[line].opened_at
+        return self._now_s() - self._rings[check_queue].opened_at
 
     def since_left_s(self, instance: int) -> float | None:
         """Return how long an instance has had no session on any node, or None if that is unknown."""
@@ -208,11 +208,11 @@ class Producers:
             self._missed.add(place)
         return is_open
 
-    def asked(self, asked: Asked) -> None:
+    def asked(self, asked: OpenCheck) -> None:
         """Record a check as in flight."""
         self._open[asked.place] = asked
 
-    def done(self, asked: Asked) -> bool:
+    def done(self, asked: OpenCheck) -> bool:
         """End a check that was answered or timed out. Return whether another one became due meanwhile."""
         # A late answer may arrive when the next check is already in flight.
         if self._open.get(asked.place) is not asked:

@@ -19,13 +19,13 @@ from tallymq.proto import relay_pb2
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.transactions.check_messages import check_message, parse_check
 from tallymq.service.core.transactions.model import Check
-from tallymq.service.core.transactions.producers import Asked, Line, Patience, Producers
+from tallymq.service.core.transactions.producers import CheckQueue, CheckTimeout, OpenCheck, Producers
 from tallymq.service.core.transactions.sessions import ANSWER_WAIT_S, Session, Sessions
 from tallymq.service.core.validation import bits_of, bits_to_bytes
 
 ASKED_MAX = 16
 """Checks that this node has in flight to one remote session. That many from each node may queue there."""
-NEWS_MAX = 500
+ANNOUNCED_MAX = 500
 """Sessions announced per message."""
 LATE_MAX = 10_000
 """Timed-out checks that this node remembers, so that late answers can be matched."""
@@ -39,7 +39,7 @@ RETRY_S = 0.1
 log = structlog.get_logger("tallymq.service.core.transactions.relay")
 
 Tell = Callable[[str, bytes], bool]
-Answered = Callable[["RemoteSession", Asked, int, int], "asyncio.Future[None] | None"]
+Answered = Callable[["RemoteSession", OpenCheck, int, int], "asyncio.Future[None] | None"]
 
 
 class RemoteSession:
@@ -48,7 +48,7 @@ class RemoteSession:
     is_here = False
 
     def __init__(self, node: str, opened: relay_pb2.Opened, relay: Relay) -> None:
-        self.line: Line = (opened.producer_group, opened.principal)
+        self.check_queue: CheckQueue = (opened.producer_group, opened.principal)
         self.instance = opened.instance
         self.wants_records = opened.wants_records
         self.client = opened.client
@@ -61,11 +61,11 @@ class RemoteSession:
         self._relay = relay
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether this node may send it another check."""
         return self.open < self._checks_max
 
-    def ask(self, asked: Asked, check: Check) -> bool:
+    def ask(self, asked: OpenCheck, check: Check) -> bool:
         """Relay a check through the session's node. Returns False if that node cannot be reached now."""
         return self._relay.question(self, asked, check)
 
@@ -84,8 +84,8 @@ class _Peer:
 @dataclass
 class _Question:
     session: RemoteSession
-    asked: Asked
-    patience: Patience
+    asked: OpenCheck
+    timeout: CheckTimeout
     timer: asyncio.TimerHandle
 
 
@@ -98,7 +98,7 @@ class Relay:
         sessions: Sessions,
         producers: Producers,
         answered: Answered,
-        ended: Callable[[Asked, bool], None],
+        ended: Callable[[OpenCheck, bool], None],
         random: Random,
     ) -> None:
         self._tell = tell
@@ -125,7 +125,7 @@ class Relay:
         """Announce all local sessions to a peer."""
         self.peer_disconnected(node)
         self._peers[node] = _Peer(set(self._sessions.numbers()))
-        self._say_rest(node)
+        self._flush(node)
 
     def peer_disconnected(self, node: str) -> None:
         """Drop a peer's sessions."""
@@ -147,37 +147,37 @@ class Relay:
         """Announce that a local session was opened or closed."""
         for node, peer in self._peers.items():
             peer.changed.add(session.number)
-            self._say_rest(node)
+            self._flush(node)
 
-    def _say_rest(self, node: str) -> None:
+    def _flush(self, node: str) -> None:
         """Send the pending replies and announcements. Retry later if the connection is congested."""
         peer = self._peers.get(node)
         if peer is None or peer.retry is not None:
             return
-        if not (self._say_replies(node, peer) and self._say_news(node, peer)):
-            peer.retry = asyncio.get_running_loop().call_later(RETRY_S, self._say_again, node, peer)
+        if not (self._send_replies(node, peer) and self._send_announcements(node, peer)):
+            peer.retry = asyncio.get_running_loop().call_later(RETRY_S, self._retry, node, peer)
 
-    def _say_replies(self, node: str, peer: _Peer) -> bool:
+    def _send_replies(self, node: str, peer: _Peer) -> bool:
         """Replies go before announcements, because a peer ignores the answers of a session that it knows is closed."""
         while peer.replies:
-            if not self._say(node, relay_pb2.Relay(reply=peer.replies[0])):
+            if not self._send(node, relay_pb2.Relay(reply=peer.replies[0])):
                 return False
             peer.replies.popleft()
         return True
 
-    def _say_news(self, node: str, peer: _Peer) -> bool:
+    def _send_announcements(self, node: str, peer: _Peer) -> bool:
         while peer.changed or peer.anew:
-            numbers = [number for number, _ in zip(peer.changed, range(NEWS_MAX), strict=False)]
-            if not self._say(node, relay_pb2.Relay(news=self._news(numbers, anew=peer.anew))):
+            numbers = [number for number, _ in zip(peer.changed, range(ANNOUNCED_MAX), strict=False)]
+            if not self._send(node, relay_pb2.Relay(news=self._news(numbers, anew=peer.anew))):
                 return False
             peer.anew = False
             peer.changed.difference_update(numbers)
         return True
 
-    def _say_again(self, node: str, peer: _Peer) -> None:
+    def _retry(self, node: str, peer: _Peer) -> None:
         peer.retry = None
         if self._peers.get(node) is peer:
-            self._say_rest(node)
+            self._flush(node)
 
     def _news(self, numbers: list[int], *, anew: bool) -> relay_pb2.News:
         news = relay_pb2.News(anew=anew)
@@ -188,8 +188,8 @@ class Relay:
                 continue
             news.opened.add(
                 session=number,
-                producer_group=session.line[0],
-                principal=session.line[1],
+                producer_group=session.check_queue[0],
+                principal=session.check_queue[1],
                 instance=session.instance,
                 wants_records=session.wants_records,
                 client=session.client,
@@ -197,7 +197,7 @@ class Relay:
             )
         return news
 
-    def heard(self, node: str, news: relay_pb2.News) -> None:
+    def announced(self, node: str, news: relay_pb2.News) -> None:
         """Apply a connected peer's announcement of opened and closed sessions."""
         peer = self._peers[node]
         for number in list(peer.sessions) if news.anew else news.closed:
@@ -216,15 +216,15 @@ class Relay:
 
     # Outgoing checks
 
-    def question(self, session: RemoteSession, asked: Asked, check: Check) -> bool:
+    def question(self, session: RemoteSession, asked: OpenCheck, check: Check) -> bool:
         """Send a check to a remote session. Returns False if its node cannot be reached now."""
         # Random, so that a late answer to an earlier process of this node is not mistaken for an answer to this one.
         number = self._random.getrandbits(64)
         encoded = check_message(check).SerializeToString()
         question = relay_pb2.Question(question=number, session=session.number, check=encoded)
-        if not self._say(session.node, relay_pb2.Relay(question=question)):
+        if not self._send(session.node, relay_pb2.Relay(question=question)):
             return False
-        self._questions[number] = _Question(session, asked, Patience(session.answers), self._wait(number))
+        self._questions[number] = _Question(session, asked, CheckTimeout(session.answers), self._wait(number))
         session.questions.add(number)
         session.open += 1
         return True
@@ -237,13 +237,13 @@ class Relay:
         return found
 
     def _wait(self, number: int) -> asyncio.TimerHandle:
-        return asyncio.get_running_loop().call_later(ANSWER_WAIT_S, self._waited, number)
+        return asyncio.get_running_loop().call_later(ANSWER_WAIT_S, self._timed_out, number)
 
-    def _waited(self, number: int) -> None:
+    def _timed_out(self, number: int) -> None:
         """Handle a check's timeout. A later answer still counts."""
         found = self._questions[number]
         self._ended(found.asked, False)
-        if found.patience.lasts(found.session.answers):
+        if found.timeout.lasts(found.session.answers):
             found.timer = self._wait(number)
             return
         self._take(number)
@@ -261,7 +261,7 @@ class Relay:
 
     def _release(self, session: RemoteSession) -> None:
         session.open -= 1
-        self._producers.room_made(session)
+        self._producers.capacity_freed(session)
 
     def was_answered(self, node: str, reply: relay_pb2.Reply) -> None:
         """Handle a peer's reply to a relayed check. Raises Refused if it is invalid."""
@@ -305,7 +305,7 @@ class Relay:
             if is_closed:
                 self._reply(node, number, relay_pb2.OUTCOME_GONE)
 
-        session.asks(check, check.in_doubt, on_answer, on_end)
+        session.enqueue(check, check.in_doubt, on_answer, on_end)
 
     def _reply(self, node: str, question: int, outcome: relay_pb2.Outcome, commit: int = 0, roll_back: int = 0) -> None:
         peer = self._peers.get(node)
@@ -318,7 +318,7 @@ class Relay:
             roll_back_bits=bits_to_bytes(roll_back),
         )
         peer.replies.append(reply)
-        self._say_rest(node)
+        self._flush(node)
 
-    def _say(self, node: str, what: relay_pb2.Relay) -> bool:
+    def _send(self, node: str, what: relay_pb2.Relay) -> bool:
         return self._tell(node, what.SerializeToString())

@@ -10,7 +10,7 @@ from tallymq.txn.model.commands import Inquire, Question, Resolution, Resolve
 from tallymq.txn.model.outcomes import Answers, Refusal, Resolved
 from tallymq.txn.model.types import Coordinator, Participant, TransactionState
 
-Errand = Resolve | Inquire
+ResolutionRequest = Resolve | Inquire
 
 DECIDED, REFUSED = relay_pb2.PART_OUTCOME_DECIDED, relay_pb2.PART_OUTCOME_REFUSED
 IN_DOUBT = relay_pb2.PART_OUTCOME_IN_DOUBT
@@ -25,32 +25,34 @@ _OF_QUESTIONS: dict[int, TransactionState] = {outcome: state for state, outcome 
 _OF_RESOLUTIONS = frozenset((DECIDED, REFUSED))
 
 
-def parts(errand: Errand) -> int:
+def parts(request: ResolutionRequest) -> int:
     """Return the number of resolutions or questions in a request."""
-    return len(errand.resolutions if isinstance(errand, Resolve) else errand.questions)
+    return len(request.resolutions if isinstance(request, Resolve) else request.questions)
 
 
-def parts_said(said: relay_pb2.Errand) -> int:
+def parts_in(message: relay_pb2.Errand) -> int:
     """Return the number of parts in a message without converting them."""
-    return len(said.inquire.questions) if said.WhichOneof("what") == "inquire" else len(said.resolve.resolutions)
+    return (
+        len(message.inquire.questions) if message.WhichOneof("what") == "inquire" else len(message.resolve.resolutions)
+    )
 
 
-def makes_sense(errand: Errand, shard: int) -> bool:
+def is_valid(request: ResolutionRequest, shard: int) -> bool:
     """Return whether a request is valid for a shard.
 
     The state machine cannot check this: it does not know its shard number, and it fences and rolls back any transaction
     that it does not know. The principal becomes part of the fence's key.
     """
-    return isinstance(errand, Resolve) or all(
+    return isinstance(request, Resolve) or all(
         each.coordinator.shard == shard and len(each.principal.encode()) <= PRINCIPAL_BYTES_MAX
-        for each in errand.questions
+        for each in request.questions
     )
 
 
-def answers_it(errand: Errand, outcomes: Sequence[int]) -> bool:
+def is_valid_reply(request: ResolutionRequest, outcomes: Sequence[int]) -> bool:
     """Return whether there is one outcome per part, each of the kind that the request expects."""
-    kind = _OF_RESOLUTIONS if isinstance(errand, Resolve) else _OF_QUESTIONS.keys()
-    return len(outcomes) == parts(errand) and set(outcomes) <= kind
+    kind = _OF_RESOLUTIONS if isinstance(request, Resolve) else _OF_QUESTIONS.keys()
+    return len(outcomes) == parts(request) and set(outcomes) <= kind
 
 
 def state_of(outcome: int) -> TransactionState:
@@ -70,12 +72,12 @@ def is_refused(refusal: Refusal | None) -> bool:
     return refusal not in (None, Refusal.HANDLE_EXPIRED)
 
 
-def errand_message(number: int, shard: int, errand: Errand) -> relay_pb2.Errand:
+def request_message(number: int, shard: int, request: ResolutionRequest) -> relay_pb2.Errand:
     """Return the peer message for a request to a shard."""
-    said = relay_pb2.Errand(errand=number, shard=shard)
-    if isinstance(errand, Resolve):
-        for one in errand.resolutions:
-            said.resolve.resolutions.add(
+    message = relay_pb2.Errand(errand=number, shard=shard)
+    if isinstance(request, Resolve):
+        for one in request.resolutions:
+            message.resolve.resolutions.add(
                 index=one.index,
                 batch=one.batch,
                 coordinator=_coordinator_message(one.coordinator),
@@ -83,16 +85,16 @@ def errand_message(number: int, shard: int, errand: Errand) -> relay_pb2.Errand:
                 principal=one.principal,
                 commit=one.commit,
             )
-        return said
-    for each in errand.questions:
+        return message
+    for each in request.questions:
         listed = each.participant
-        said.inquire.questions.add(
+        message.inquire.questions.add(
             participant=messaging_pb2.Participant(shard=listed.shard, index=listed.index, batch=listed.batch),
             coordinator=_coordinator_message(each.coordinator),
             producer_group=each.producer_group,
             principal=each.principal,
         )
-    return said
+    return message
 
 
 def _coordinator_message(named: Coordinator) -> messaging_pb2.Coordinator:
@@ -101,25 +103,25 @@ def _coordinator_message(named: Coordinator) -> messaging_pb2.Coordinator:
     )
 
 
-def coordinator_of(said: messaging_pb2.Coordinator) -> Coordinator:
+def coordinator_of(message: messaging_pb2.Coordinator) -> Coordinator:
     """Convert a coordinator reference."""
-    return Coordinator(said.shard, said.instance, said.sequence, said.deadline_ms)
+    return Coordinator(message.shard, message.instance, message.sequence, message.deadline_ms)
 
 
-def participant_of(said: messaging_pb2.Participant) -> Participant:
+def participant_of(message: messaging_pb2.Participant) -> Participant:
     """Convert a participant reference."""
-    return Participant(said.shard, said.index, said.batch)
+    return Participant(message.shard, message.index, message.batch)
 
 
-def errand_of(said: relay_pb2.Errand) -> Errand:
+def request_of(message: relay_pb2.Errand) -> ResolutionRequest:
     """Convert a peer message to its request."""
-    if said.WhichOneof("what") == "inquire":
+    if message.WhichOneof("what") == "inquire":
         return Inquire(
             tuple(
                 Question(
                     participant_of(one.participant), coordinator_of(one.coordinator), one.producer_group, one.principal
                 )
-                for one in said.inquire.questions
+                for one in message.inquire.questions
             )
         )
     return Resolve(
@@ -127,6 +129,6 @@ def errand_of(said: relay_pb2.Errand) -> Errand:
             Resolution(
                 one.index, one.batch, coordinator_of(one.coordinator), one.producer_group, one.principal, one.commit
             )
-            for one in said.resolve.resolutions
+            for one in message.resolve.resolutions
         )
     )

@@ -16,14 +16,14 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.transactions.resolution_codec import (
-    Errand,
-    answers_it,
-    errand_message,
-    errand_of,
+    ResolutionRequest,
     is_refused,
-    makes_sense,
+    is_valid,
+    is_valid_reply,
     outcomes_of,
-    parts_said,
+    parts_in,
+    request_message,
+    request_of,
 )
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers.rpc import Asking
@@ -39,94 +39,94 @@ ASKED_MAX = 64
 log = structlog.get_logger("tallymq.service.core.transactions.resolution_rpc")
 
 
-class Errands:
+class ResolutionRpc:
     """The client and the server side of these RPCs on one node."""
 
     def __init__(self, cluster: Cluster, random: Random, metrics: Metrics) -> None:
         self._cluster = cluster
         self._metrics = metrics
-        self._asking = Asking[relay_pb2.Report](
-            random, lambda error: log.error("errand failed", exc_info=error), ASKED_MAX
+        self._calls = Asking[relay_pb2.Report](
+            random, lambda error: log.error("resolution RPC failed", exc_info=error), ASKED_MAX
         )
 
     def close(self) -> None:
         """Cancel everything in flight."""
-        self._asking.close()
+        self._calls.close()
 
     def peer_disconnected(self, node: str) -> None:
         """Fail the RPCs in flight to a peer. Their outcome is unknown."""
-        self._asking.gone(node)
+        self._calls.gone(node)
 
-    async def run(self, number: int, errand: Errand) -> list[int] | None:
+    async def run(self, number: int, request: ResolutionRequest) -> list[int] | None:
         """Send a request to a shard's leader. Return one outcome per part, or None if the outcome is unknown."""
         shard = self._cluster.shards.get(number)
         if shard is None:
             return None
         if shard.is_leader:
-            return await self._do(shard, errand)
+            return await self._execute(shard, request)
         leader = shard.leader
         if not leader or leader == self._cluster.node:
             return None
 
-        def say(asked: int) -> bool:
+        def send(asked: int) -> bool:
             if shard.leader != leader:
                 # The leader changed while this request was queued. The retry goes to the new one.
                 return False
-            said = relay_pb2.Relay(errand=errand_message(asked, number, errand))
-            return self._cluster.host.tell(leader, said.SerializeToString())
+            message = relay_pb2.Relay(errand=request_message(asked, number, request))
+            return self._cluster.host.tell(leader, message.SerializeToString())
 
-        report = await self._asking.ask(leader, say, number)
+        report = await self._calls.ask(leader, send, number)
         if report is None:
             return None
         outcomes = list(report.outcomes)
         # An invalid reply counts as a failure, so the request is retried.
-        return outcomes if answers_it(errand, outcomes) else None
+        return outcomes if is_valid_reply(request, outcomes) else None
 
-    async def _do(self, shard: Shard, errand: Errand) -> list[int] | None:
+    async def _execute(self, shard: Shard, request: ResolutionRequest) -> list[int] | None:
         """Execute a request on a shard that is led here. Return None if it may not have been applied."""
-        if not shard.is_leader or not self._cluster.members_know(shard, rules_version([errand])):
+        if not shard.is_leader or not self._cluster.members_know(shard, rules_version([request])):
             return None
         try:
-            if isinstance(errand, Resolve):
-                return outcomes_of(await self.resolve(shard, errand.resolutions))
-            result = await self._cluster.require(shard, errand)
+            if isinstance(request, Resolve):
+                return outcomes_of(await self.resolve(shard, request.resolutions))
+            result = await self._cluster.require(shard, request)
         except Refused as refused:
-            log.info("errand waits", shard=shard.number, refusal=refused.name)
+            log.info("resolution RPC was not applied", shard=shard.number, refusal=refused.name)
             return None
         return outcomes_of(result) if isinstance(result, Answers) else None
 
     async def resolve(self, shard: Shard, resolutions: Sequence[Resolution]) -> Resolved:
         """Apply coordinators' decisions to participants on a shard that is led here. Raises Refused."""
         results: list[Refusal | None] = []
-        for portion in resolutions_in_portions(shard.view, resolutions):
-            resolved = await self._cluster.require(shard, Resolve(portion))
-            assert isinstance(resolved, Resolved), "what the rules answer to it"
+        for chunk in resolutions_in_portions(shard.view, resolutions):
+            resolved = await self._cluster.require(shard, Resolve(chunk))
+            assert isinstance(resolved, Resolved), "the result type of Resolve"
             results += resolved.results
         refused = [refusal.value for refusal in results if refusal is not None and is_refused(refusal)]
         if refused:
             # Only a faulty producer causes this. Operators should see it, but in one line however many there are.
             self._metrics.resolutions_refused.inc(len(refused))
-            text = "a participant is not decided as its coordinator"
+            text = "a participant rejected its coordinator's decision"
             log.error(text, shard=shard.number, refusal=refused[0], participants=len(refused))
         return Resolved(tuple(results))
 
     # Messages from peers
 
-    def was_asked(self, node: str, said: relay_pb2.Errand) -> None:
+    def was_asked(self, node: str, message: relay_pb2.Errand) -> None:
         """Execute a peer's request. Reply even if it fails, because the peer's other requests wait for the slot."""
-        shard = self._cluster.shards.get(said.shard)
-        if shard is None or not 0 < parts_said(said) <= PARTS_MAX:
+        shard = self._cluster.shards.get(message.shard)
+        if shard is None or not 0 < parts_in(message) <= PARTS_MAX:
             return
-        self._asking.hear(lambda: self._report(node, said.errand, shard, errand_of(said)))
+        self._calls.hear(lambda: self._report(node, message.errand, shard, request_of(message)))
 
-    async def _report(self, node: str, number: int, shard: Shard, errand: Errand) -> None:
+    async def _report(self, node: str, number: int, shard: Shard, request: ResolutionRequest) -> None:
         report = relay_pb2.Report(errand=number, shard=shard.number)
-        if makes_sense(errand, shard.number):
-            report.outcomes.extend(await self._do(shard, errand) or ())
+        if is_valid(request, shard.number):
+            report.outcomes.extend(await self._execute(shard, request) or ())
         else:
-            log.warning("an errand of another node makes no sense", node=node, shard=shard.number)
+            log.warning("invalid resolution RPC from a peer", node=node, shard=shard.number)
         self._cluster.host.tell(node, relay_pb2.Relay(report=report).SerializeToString())
 
     def was_answered(self, node: str, report: relay_pb2.Report) -> None:
         """Complete an RPC in flight. A report is ignored unless it comes from the node that was called."""
-        self._asking.answered(node, report.errand, report, report.shard)
+        self._calls.answered(node, report.errand, report, report.shard)

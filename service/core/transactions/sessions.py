@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.transactions.model import Check, SessionOptions
-from tallymq.service.core.transactions.producers import Asked, Line, Patience
+from tallymq.service.core.transactions.producers import CheckQueue, CheckTimeout, OpenCheck
 from tallymq.service.core.validation import check_name, check_present, check_range, check_text
 
 ANSWER_WAIT_S = 30.0
@@ -35,7 +35,7 @@ class _Open:
     bits: int
     on_answer: OnAnswer
     on_end: Callable[[bool], None]
-    patience: Patience
+    timeout: CheckTimeout
     timer: asyncio.TimerHandle | None = None
 
 
@@ -45,16 +45,16 @@ class Session:
     is_here = True
 
     def __init__(self, options: SessionOptions, principal: str, node: str, budget: int) -> None:
-        self.line: Line = (options.producer_group, principal)
+        self.check_queue: CheckQueue = (options.producer_group, principal)
         self.instance = options.instance
         self.wants_records = options.wants_records
         self.client = options.client
         self.node = node
         self.number = 0
         self.checks_max = min(options.checks_max or budget, budget)
-        self.on_room: Callable[[], None] = lambda: None
-        self.answered_here: Callable[[Asked, int, int], asyncio.Future[None] | None] = lambda asked, *bits: None
-        self.ended_here: Callable[[Asked, bool], None] = lambda asked, is_closed: None
+        self.on_capacity: Callable[[], None] = lambda: None
+        self.answered_here: Callable[[OpenCheck, int, int], asyncio.Future[None] | None] = lambda asked, *bits: None
+        self.ended_here: Callable[[OpenCheck, bool], None] = lambda asked, is_closed: None
         self._last = 0
         self._open: dict[int, _Open] = {}
         self._late: dict[int, _Open] = {}
@@ -65,17 +65,17 @@ class Session:
         self._changed = asyncio.Event()
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether it can take another check. Unsent checks, unanswered ones and unstored answers all take slots."""
-        return not self._waiting and self._has_turn
+        return not self._waiting and self._has_slot
 
     @property
-    def _has_turn(self) -> bool:
+    def _has_slot(self) -> bool:
         return max(len(self._open) + self._deciding, len(self._outbox)) < self.checks_max
 
-    def ask(self, asked: Asked, check: Check) -> bool:
+    def ask(self, asked: OpenCheck, check: Check) -> bool:
         """Send a check of a shard that this node leads."""
-        self.asks(
+        self.enqueue(
             check,
             asked.bits,
             lambda commit, roll_back: self.answered_here(asked, commit, roll_back),
@@ -83,34 +83,34 @@ class Session:
         )
         return True
 
-    def asks(self, check: Check, bits: int, on_answer: OnAnswer, on_end: Callable[[bool], None]) -> None:
+    def enqueue(self, check: Check, bits: int, on_answer: OnAnswer, on_end: Callable[[bool], None]) -> None:
         """Queue a check and send it when a slot is free. It keeps the slot until it is answered or given up.
 
         `on_end` is called with False at every timeout, and with True if the session closes first. `on_answer` is called
         at most once, even for a late answer. A full queue drops its oldest check, which its sender gave up long ago.
         """
-        self._waiting.append((check, _Open(bits, on_answer, on_end, Patience(0))))
+        self._waiting.append((check, _Open(bits, on_answer, on_end, CheckTimeout(0))))
         if len(self._waiting) > WAITING_MAX:
             self._waiting.popleft()[1].on_end(False)
-        self._go_on()
+        self._send_queued()
 
-    def _go_on(self) -> None:
-        while self._waiting and self._has_turn:
+    def _send_queued(self) -> None:
+        while self._waiting and self._has_slot:
             check, each = self._waiting.popleft()
             self._last += 1
-            each.patience.answers = self._answers
+            each.timeout.answers = self._answers
             self._open[self._last] = each
             self._wait(self._last, each)
             self._outbox.append(replace(check, number=self._last))
             self._changed.set()
 
     def _wait(self, number: int, check: _Open) -> None:
-        check.timer = asyncio.get_running_loop().call_later(ANSWER_WAIT_S, self._waited, number)
+        check.timer = asyncio.get_running_loop().call_later(ANSWER_WAIT_S, self._timed_out, number)
 
-    def _room_made(self) -> None:
-        self._go_on()
-        if self.has_room:
-            self.on_room()
+    def _capacity_freed(self) -> None:
+        self._send_queued()
+        if self.has_capacity:
+            self.on_capacity()
 
     def answered(self, number: int, commit: int, roll_back: int) -> None:
         """Take the answer to a check: the bit sets of the records to commit and to roll back; the rest stay in doubt.
@@ -132,14 +132,14 @@ class Session:
         _cancel(found)
         storing = found.on_answer(commit, roll_back)
         if storing is None:
-            self._room_made()
+            self._capacity_freed()
         else:
             self._deciding += 1
             storing.add_done_callback(self._decided)
 
     def _decided(self, _storing: asyncio.Future[None]) -> None:
         self._deciding -= 1
-        self._room_made()
+        self._capacity_freed()
 
     async def send_checks(self, send: Callable[[Check], Awaitable[None]]) -> None:
         """Pass checks to `send`, one at a time, until cancelled. Raises Refused if the producer stops reading."""
@@ -147,10 +147,10 @@ class Session:
             while self._outbox:
                 await unless_stalled(send(self._outbox[0]))
                 # Evaluated after the write, because the session may have filled up while it was blocked.
-                was_full = not self._has_turn
+                was_full = not self._has_slot
                 self._outbox.popleft()
                 if was_full:
-                    self._room_made()
+                    self._capacity_freed()
             self._changed.clear()
             await self._changed.wait()
 
@@ -164,16 +164,16 @@ class Session:
             _cancel(each)
             each.on_end(True)
 
-    def _waited(self, number: int) -> None:
+    def _timed_out(self, number: int) -> None:
         found = self._open[number]
         found.on_end(False)
-        if found.patience.lasts(self._answers):
+        if found.timeout.lasts(self._answers):
             self._wait(number, found)
             return
         self._late[number] = self._open.pop(number)
         if len(self._late) > LATE_MAX:
             del self._late[next(iter(self._late))]
-        self._room_made()
+        self._capacity_freed()
 
 
 def _cancel(check: _Open) -> None:

@@ -21,7 +21,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.transactions.check_messages import check_of
 from tallymq.service.core.transactions.model import Check
-from tallymq.service.core.transactions.producers import Asked, Line, Party, Producers, who
+from tallymq.service.core.transactions.producers import AnySession, CheckQueue, OpenCheck, Producers, describe
 from tallymq.service.observability.logs import LogThrottle
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.messages.check_backoff import back_off_ms, unknown_wait_ms
@@ -39,21 +39,21 @@ GATHER_MS = 20
 SERVED_AT_ONCE = 8
 """Queues served concurrently, so that their records share an entry. After an outage thousands are due, and one entry
 after another would take half a minute."""
-LINES_AT_ONCE = 64
+QUEUES_AT_ONCE = 64
 SWEEP_AT_ONCE, SWEEP_PAUSE_MS = 64, 400
 """Half batches per command for queues without sessions, and the pause between commands: 160 per second and shard. A
 higher rate would slow down producers while a million transactions are in doubt."""
 SWEEP_MS_MAX = 60_000
 BUSY_WAIT_MS = 5_000
 """If a half batch's own producer is busy while others have capacity, it is postponed by one to two times this."""
-NEXT_LOOK_MS = 100
-FOR_EVER_MS = 1 << 60
+NEXT_SCAN_MS = 100
+FOREVER_MS = 1 << 60
 
 log = structlog.get_logger("tallymq.service.core.transactions.checks")
 
 
 @dataclass
-class _Walk:
+class _Rescan:
     """A rescan of a queue for unanswered checks, started at `began_ms` because a producer connected."""
 
     began_ms: int
@@ -74,15 +74,15 @@ class ShardChecks:
         self._random = random
         self._orphan_ms = orphan_ms
         self._leading_since_ms = shard.clock_ms
-        self._due: dict[Line, int] = {}
-        self._full: set[Line] = set()
-        self._walks: dict[Line, _Walk] = {}
+        self._due: dict[CheckQueue, int] = {}
+        self._full: set[CheckQueue] = set()
+        self._rescans: dict[CheckQueue, _Rescan] = {}
         self._notes: list[CheckSent] = []
         # Serves one queue per loop iteration, because each check may read a megabyte of records.
         self._asking = asyncio.Lock()
         self._sweep_due_ms = 0
         self._sweep_next_ms = 0
-        self._sweep_after: Line | None = None
+        self._sweep_after: CheckQueue | None = None
         self._stuck = LogThrottle()
         self._unreadable = LogThrottle()
 
@@ -94,61 +94,61 @@ class ShardChecks:
         self._sweep_due_ms = 0
         self._sweep_after = None
         self._notes.clear()
-        for line in self._producers.lines():
-            self.opened(line)
+        for check_queue in self._producers.check_queues():
+            self.opened(check_queue)
         self.alarm.ring()
 
-    def due(self, line: Line, due_ms: int) -> None:
+    def due(self, check_queue: CheckQueue, due_ms: int) -> None:
         """Note that a check in a queue becomes due at `due_ms`."""
-        if not self._producers.has(line):
+        if not self._producers.has(check_queue):
             self._sweep_due_ms = min(self._sweep_due_ms, due_ms)
-        elif line not in self._full:
-            self._due[line] = min(self._due.get(line, due_ms), due_ms)
+        elif check_queue not in self._full:
+            self._due[check_queue] = min(self._due.get(check_queue, due_ms), due_ms)
         self.alarm.set_due(due_ms)
 
-    def opened(self, line: Line) -> None:
+    def opened(self, check_queue: CheckQueue) -> None:
         """Start a rescan of a queue that has a new session."""
         if self._shard.is_leader:
             now_ms = self._shard.clock_ms
-            self._walks[line] = _Walk(now_ms, (now_ms, 0, 0))
-            self._look_soon(line)
+            self._rescans[check_queue] = _Rescan(now_ms, (now_ms, 0, 0))
+            self._scan_soon(check_queue)
 
-    def emptied(self, line: Line) -> None:
+    def emptied(self, check_queue: CheckQueue) -> None:
         """Leave a queue whose last session has closed to the sweep."""
-        self._due.pop(line, None)
-        self._walks.pop(line, None)
-        self._full.discard(line)
+        self._due.pop(check_queue, None)
+        self._rescans.pop(check_queue, None)
+        self._full.discard(check_queue)
         self._sweep_due_ms = 0
         self.alarm.ring()
 
-    def room_made(self, line: Line) -> None:
+    def capacity_freed(self, check_queue: CheckQueue) -> None:
         """Resume a queue that was waiting for capacity."""
-        if line in self._full:
-            self._look_soon(line)
+        if check_queue in self._full:
+            self._scan_soon(check_queue)
 
-    def _look_soon(self, line: Line) -> None:
-        self._full.discard(line)
-        self._due[line] = 0
+    def _scan_soon(self, check_queue: CheckQueue) -> None:
+        self._full.discard(check_queue)
+        self._due[check_queue] = 0
         self._work_soon()
 
     def _work_soon(self) -> None:
         self.alarm.set_due(self._shard.clock_ms + GATHER_MS)
 
-    def unknown(self, asked: Asked) -> None:
+    def unknown(self, asked: OpenCheck) -> None:
         """Reschedule a check whose answer left some transactions in doubt."""
         wait_ms = unknown_wait_ms(self._random.random())
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + wait_ms, counted=False, answered=True))
 
-    def again(self, asked: Asked) -> None:
+    def again(self, asked: OpenCheck) -> None:
         """Reschedule a check that was skipped while an earlier one was in flight, and that one has timed out."""
         wait_ms = unknown_wait_ms(self._random.random())
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + wait_ms, counted=False))
 
-    def left(self, asked: Asked) -> None:
+    def left(self, asked: OpenCheck) -> None:
         """Reschedule a check whose session closed, for after the grace period."""
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + self._orphan_ms, counted=False))
 
-    def not_stored(self, asked: Asked) -> None:
+    def not_stored(self, asked: OpenCheck) -> None:
         """Reschedule a check whose answer could not be stored."""
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + RETRY_MS, counted=False))
 
@@ -165,18 +165,18 @@ class ShardChecks:
     async def _work(self) -> None:
         if not self._shard.is_leader:
             self._due.clear()
-            self._walks.clear()
+            self._rescans.clear()
             self._full.clear()
             self._notes.clear()
             # Followers scan too, so that a new leader does not have to skip everything that was decided until then.
-            page = lookup.check_lines(self._shard.view, self._sweep_after, LINES_AT_ONCE)
+            page = lookup.check_lines(self._shard.view, self._sweep_after, QUEUES_AT_ONCE)
             self._sweep_after = (page[-1].producer_group, page[-1].principal) if page else None
             return
         await self._record_notes()
         now_ms = self._shard.clock_ms
-        lines = [line for line, due_ms in self._due.items() if due_ms <= now_ms]
-        for first in range(0, len(lines), SERVED_AT_ONCE):
-            some = map(self._serve_line, lines[first : first + SERVED_AT_ONCE])
+        check_queues = [check_queue for check_queue, due_ms in self._due.items() if due_ms <= now_ms]
+        for first in range(0, len(check_queues), SERVED_AT_ONCE):
+            some = map(self._serve_queue, check_queues[first : first + SERVED_AT_ONCE])
             for error in await asyncio.gather(*some, return_exceptions=True):
                 if error is not None:
                     raise error
@@ -202,79 +202,81 @@ class ShardChecks:
                 command = RecordChecks(tuple([CheckSent(c.index, c.batch, c.next_check_ms, c.counted) for c in checks]))
             await self._cluster.require(self._shard, command)
 
-    async def _serve_line(self, line: Line) -> None:
+    async def _serve_queue(self, check_queue: CheckQueue) -> None:
         """Serve a queue. If its checks cannot be recorded, retry after a pause."""
-        walk = self._walks.get(line)
-        walked_to = walk.after if walk is not None else (0, 0, 0)
+        rescan = self._rescans.get(check_queue)
+        rescanned_to = rescan.after if rescan is not None else (0, 0, 0)
         try:
-            await self._ask_line(line)
+            await self._send_checks(check_queue)
         except Exception:
-            if walk is not None:
-                walk.after = walked_to
-            if self._producers.has(line):
+            if rescan is not None:
+                rescan.after = rescanned_to
+            if self._producers.has(check_queue):
                 # Wait for the pause, not for capacity: answers are rejected too, and each one frees capacity.
-                self._full.discard(line)
-                self._due[line] = self._shard.clock_ms + RETRY_MS
+                self._full.discard(check_queue)
+                self._due[check_queue] = self._shard.clock_ms + RETRY_MS
             raise
 
-    async def _ask_line(self, line: Line) -> None:
+    async def _send_checks(self, check_queue: CheckQueue) -> None:
         """Send checks for a queue while there is capacity: first the due ones, then those that its rescan finds."""
         now_ms = self._shard.clock_ms
-        self._due.pop(line, None)
+        self._due.pop(check_queue, None)
         async with self._asking:
-            if not self._producers.has(line):
+            if not self._producers.has(check_queue):
                 # The last session closed while this waited for the lock, and the queue's bookkeeping went with it.
                 return
-            if self._producers.anybody(line) is None:
-                self._full.add(line)
+            if self._producers.next_ready(check_queue) is None:
+                self._full.add(check_queue)
                 return
-            records = self._ask_about(line, now_ms)
+            records = self._ask_about(check_queue, now_ms)
             await asyncio.sleep(0)
         await self._record(records)
-        if line in self._full or not self._producers.has(line):
+        if check_queue in self._full or not self._producers.has(check_queue):
             return
-        next_ms = lookup.line_next_ms(self._shard.view, *line)
-        if line in self._walks:
+        next_ms = lookup.line_next_ms(self._shard.view, *check_queue)
+        if check_queue in self._rescans:
             next_ms = now_ms
         if next_ms:
             # Postponing needs no capacity, so limit its rate.
             parked = any(not sent.counted for sent in records)
-            next_ms = max(next_ms, now_ms + NEXT_LOOK_MS) if parked else next_ms
-            self._due[line] = min(self._due.get(line, next_ms), next_ms)
+            next_ms = max(next_ms, now_ms + NEXT_SCAN_MS) if parked else next_ms
+            self._due[check_queue] = min(self._due.get(check_queue, next_ms), next_ms)
 
-    def _ask_about(self, line: Line, now_ms: int) -> list[CheckSent]:
+    def _ask_about(self, check_queue: CheckQueue, now_ms: int) -> list[CheckSent]:
         records: list[CheckSent] = []
-        for half in self._waiting(line, now_ms):
-            sent = self._ask(half, line)
+        for half in self._waiting(check_queue, now_ms):
+            sent = self._ask(half, check_queue)
             if sent is None:
-                self._full.add(line)
+                self._full.add(check_queue)
                 break
             records.append(sent)
-        walk = self._walks.get(line)
-        if walk is not None and not records and line not in self._full:
-            self._step(walk, line, records)
+        rescan = self._rescans.get(check_queue)
+        if rescan is not None and not records and check_queue not in self._full:
+            self._step(rescan, check_queue, records)
         return records
 
-    def _step(self, walk: _Walk, line: Line, records: list[CheckSent]) -> None:
+    def _step(self, rescan: _Rescan, check_queue: CheckQueue, records: list[CheckSent]) -> None:
         """Advance a rescan: check half batches that are not due only because they backed off unanswered."""
         is_over = True
-        for half in self._waiting(line, FOR_EVER_MS, walk.after):
+        for half in self._waiting(check_queue, FOREVER_MS, rescan.after):
             is_over = False
             # Skip those without an unanswered check, which come due normally, and those checked since the rescan began.
-            if half.unanswered and half.last_check_ms <= walk.began_ms and not self._misses(half):
-                sent = self._ask(half, line)
+            if half.unanswered and half.last_check_ms <= rescan.began_ms and not self._misses(half):
+                sent = self._ask(half, check_queue)
                 if sent is None:
-                    self._full.add(line)
+                    self._full.add(check_queue)
                     return
                 records.append(sent)
-            walk.after = (half.next_check_ms, half.index, half.batch)
+            rescan.after = (half.next_check_ms, half.index, half.batch)
         if is_over:
-            del self._walks[line]
+            del self._rescans[check_queue]
 
-    def _waiting(self, line: Line, until_ms: int, after: tuple[int, int, int] = (0, 0, 0)) -> Iterator[HalfInfo]:
+    def _waiting(
+        self, check_queue: CheckQueue, until_ms: int, after: tuple[int, int, int] = (0, 0, 0)
+    ) -> Iterator[HalfInfo]:
         """Yield up to `AT_ONCE` half batches of a queue that are due by `until_ms`, in order."""
         for _ in range(AT_ONCE // PAGE):
-            page = lookup.line_due(self._shard.view, *line, until_ms, PAGE, after)
+            page = lookup.line_due(self._shard.view, *check_queue, until_ms, PAGE, after)
             yield from page
             if len(page) < PAGE:
                 return
@@ -284,40 +286,40 @@ class ShardChecks:
         """Return whether a check of it is in flight. If that one times out, the skipped one is made up for."""
         return self._producers.miss((self._shard.number, half.index, half.batch))
 
-    def _ask(self, half: HalfInfo, line: Line) -> CheckSent | None:
+    def _ask(self, half: HalfInfo, check_queue: CheckQueue) -> CheckSent | None:
         """Send or postpone a check. Return what to record, or None if no session has capacity."""
         now_ms = self._shard.clock_ms
         if self._misses(half):
             # The previous check is still unanswered. Count this one as sent.
-            return self._counted(half, line, now_ms, half.asked)
-        party = self._producers.own(line, half.instance)
-        if party is not None and not party.has_room:
+            return self._counted(half, check_queue, now_ms, half.asked)
+        session = self._producers.own(check_queue, half.instance)
+        if session is not None and not session.has_capacity:
             wait_ms = BUSY_WAIT_MS + self._random.randrange(BUSY_WAIT_MS)
-            return None if self._producers.anybody(line) is None else self._put_off(half, now_ms + wait_ms)
-        if party is None:
+            return None if self._producers.next_ready(check_queue) is None else self._postpone(half, now_ms + wait_ms)
+        if session is None:
             wait_ms = self._grace_left_ms(half.instance)
             if wait_ms > 0:
-                return self._put_off(half, now_ms + wait_ms)
-            party = self._producers.anybody(line)
-            if party is None:
+                return self._postpone(half, now_ms + wait_ms)
+            session = self._producers.next_ready(check_queue)
+            if session is None:
                 return None
-        check = check_of(self._shard, half, self._unreadable, with_records=party.wants_records)
+        check = check_of(self._shard, half, self._unreadable, with_records=session.wants_records)
         if check is None:
             # Count it as unanswered: it may never become readable, and must not block the queue.
-            return self._counted(half, line, now_ms, "")
-        if not self._send(party, half, check):
+            return self._counted(half, check_queue, now_ms, "")
+        if not self._send(session, half, check):
             # The session's node is unreachable for the moment.
-            return self._put_off(half, now_ms + unknown_wait_ms(self._random.random()))
-        return self._counted(half, line, now_ms, who(party))
+            return self._postpone(half, now_ms + unknown_wait_ms(self._random.random()))
+        return self._counted(half, check_queue, now_ms, describe(session))
 
-    def _put_off(self, half: HalfInfo, next_check_ms: int) -> CheckSent:
+    def _postpone(self, half: HalfInfo, next_check_ms: int) -> CheckSent:
         return CheckSent(half.index, half.batch, next_check_ms, counted=False)
 
-    def _counted(self, half: HalfInfo, line: Line, now_ms: int, asked: str) -> CheckSent:
+    def _counted(self, half: HalfInfo, check_queue: CheckQueue, now_ms: int, asked: str) -> CheckSent:
         """Count a check and schedule the next. The backoff doubles, and restarts when a producer connects."""
         since_ms = half.prepared_ms
-        if self._producers.has(line):
-            since_ms = max(since_ms, now_ms - int(self._producers.opened_ago_s(line) * 1_000))
+        if self._producers.has(check_queue):
+            since_ms = max(since_ms, now_ms - int(self._producers.opened_ago_s(check_queue) * 1_000))
         if half.unanswered or not asked:
             self._metrics.checks_unanswered.inc()
         if half.unanswered + 1 == UNANSWERED_MAX:
@@ -344,10 +346,10 @@ class ShardChecks:
             return self._orphan_ms - int(gone_s * 1_000)
         return self._orphan_ms - (self._shard.clock_ms - self._leading_since_ms)
 
-    def _send(self, party: Party, half: HalfInfo, check: Check) -> bool:
+    def _send(self, session: AnySession, half: HalfInfo, check: Check) -> bool:
         bits = half.transactions_in_doubt
-        asked = Asked(self._shard.number, half.index, half.batch, half.instance, half.sequence, bits)
-        if not party.ask(asked, check):
+        asked = OpenCheck(self._shard.number, half.index, half.batch, half.instance, half.sequence, bits)
+        if not session.ask(asked, check):
             return False
         self._producers.asked(asked)
         self._metrics.checks_sent.inc()
@@ -358,24 +360,24 @@ class ShardChecks:
         if self._sweep_after is None:
             self._sweep_next_ms = now_ms + SWEEP_MS_MAX
         records: list[CheckSent] = []
-        lines = lookup.check_lines(self._shard.view, self._sweep_after, LINES_AT_ONCE)
-        for found in lines:
-            line = (found.producer_group, found.principal)
-            if not self._producers.has(line):
+        check_queues = lookup.check_lines(self._shard.view, self._sweep_after, QUEUES_AT_ONCE)
+        for found in check_queues:
+            check_queue = (found.producer_group, found.principal)
+            if not self._producers.has(check_queue):
                 if found.next_check_ms <= now_ms:
-                    room = SWEEP_AT_ONCE - len(records)
-                    due = lookup.line_due(self._shard.view, *line, now_ms, room)
-                    records += [self._counted(half, line, now_ms, "") for half in due]
+                    budget = SWEEP_AT_ONCE - len(records)
+                    due = lookup.line_due(self._shard.view, *check_queue, now_ms, budget)
+                    records += [self._counted(half, check_queue, now_ms, "") for half in due]
                     # The queue may have more that is due now or later.
                     self._sweep_next_ms = min(self._sweep_next_ms, now_ms + SWEEP_PAUSE_MS)
-                    if len(due) == room:
+                    if len(due) == budget:
                         # Move on, so that a long queue does not starve the others.
-                        self._sweep_after = line
+                        self._sweep_after = check_queue
                         break
                 else:
                     self._sweep_next_ms = min(self._sweep_next_ms, found.next_check_ms)
-            self._sweep_after = line
-        if not lines:
+            self._sweep_after = check_queue
+        if not check_queues:
             self._sweep_after, self._sweep_due_ms = None, self._sweep_next_ms
         else:
             self._sweep_due_ms = now_ms + SWEEP_PAUSE_MS if records else now_ms

@@ -17,7 +17,7 @@ from tallymq.proto import CLUSTER_KEY
 from tallymq.service.auth.access import Principal
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.time_slices import SharedTurns
+from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.core.validation import PRINCIPAL_BYTES_MAX, check_text
 from tallymq.service.fronts.grpc.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
 from tallymq.service.fronts.grpc.status import abort
@@ -53,7 +53,7 @@ def check_cluster(context: Context, cluster: str) -> None:
     """Raise Refused if a call is meant for another cluster, one of whose addresses this node now has."""
     for key, named in context.invocation_metadata() or ():
         if key == CLUSTER_KEY and named != cluster:
-            raise Refused("OTHER_CLUSTER", f"it is of {cluster!r}, the call is for {named!r}")
+            raise Refused("OTHER_CLUSTER", f"this node is in {cluster!r}, the call is for {named!r}")
 
 
 async def read_first(context: Context, request_type: type[_Request]) -> _Request:
@@ -62,9 +62,9 @@ async def read_first(context: Context, request_type: type[_Request]) -> _Request
         async with asyncio.timeout(FIRST_MESSAGE_S):
             raw = await context.read()
     except TimeoutError:
-        raise Refused("STREAM_OUT_OF_ORDER", f"nothing was said for {FIRST_MESSAGE_S:g} s") from None
+        raise Refused("STREAM_OUT_OF_ORDER", f"no message within {FIRST_MESSAGE_S:g} s") from None
     if raw is END:
-        raise Refused("STREAM_OUT_OF_ORDER", "the stream ended before it began")
+        raise Refused("STREAM_OUT_OF_ORDER", "the stream ended before its first message")
     return decode(request_type, raw, bytes_max=WAITING_REQUEST_BYTES_MAX)
 
 
@@ -126,7 +126,7 @@ class Calls:
         self._concurrent_calls_max = concurrent_calls_max or {}
         self._concurrent_calls: Counter[str] = Counter()
         self._methods: dict[str, Any] = {}
-        self._parsing = SharedTurns()
+        self._parsing = SharedTimeSlice()
 
     def unary(
         self,

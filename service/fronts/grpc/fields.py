@@ -32,7 +32,7 @@ and delivery times for 16,384 records."""
 ITEMS_MAX = 2_048
 """Fields of a request and of its singular submessages. The largest valid request has under two thirds of this: a frame
 of 256 batches with 1,024 participants."""
-CROWDED_BYTES = 1 << 16
+PRECOUNT_BYTES = 1 << 16
 """The items of larger requests are counted before parsing, because parsing millions would take a second."""
 
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
@@ -57,8 +57,8 @@ def decode(
     """
     if len(raw) > bytes_max:
         raise Refused("MALFORMED_REQUEST", f"{len(raw)} bytes, at most {bytes_max} are allowed")
-    if len(raw) > CROWDED_BYTES:
-        _refuse_crowd(message_type.DESCRIPTOR, raw)
+    if len(raw) > PRECOUNT_BYTES:
+        _check_item_count(message_type.DESCRIPTOR, raw)
     try:
         message = message_type.FromString(raw)
     except DecodeError:
@@ -85,7 +85,7 @@ def _singles(batches: Sequence[frames_pb2.Batch]) -> int:
     return sum((len(each.record_lengths) == 1) + (len(each.delivery_times_ms) == 1) for each in headers)
 
 
-def _refuse_crowd(descriptor: Any, raw: bytes) -> None:  # noqa: ANN401 - two classes
+def _check_item_count(descriptor: Any, raw: bytes) -> None:  # noqa: ANN401 - two classes
     try:
         _count_items(descriptor, memoryview(raw), ITEMS_MAX)
     except IndexError:
@@ -110,10 +110,10 @@ def refuse_repeated(descriptor: Any, raw: bytes) -> None:  # noqa: ANN401 - two 
 
     Raises Refused MALFORMED_REQUEST if there are more than `FIELDS_MAX` fields.
     """
-    _look_through(descriptor, raw, FIELDS_MAX)
+    _find_repeated(descriptor, raw, FIELDS_MAX)
 
 
-def _look_through(descriptor: Any, raw: bytes, left: int) -> int:  # noqa: ANN401 - two classes
+def _find_repeated(descriptor: Any, raw: bytes, left: int) -> int:  # noqa: ANN401 - two classes
     """Look for repeated singular fields within a budget of `left` fields. Return the rest of the budget."""
     seen: set[str] = set()
     for number, wire_type, start, end in _walk(raw):
@@ -126,7 +126,7 @@ def _look_through(descriptor: Any, raw: bytes, left: int) -> int:  # noqa: ANN40
         if not field.is_repeated:
             _note(field, seen)
         if field.message_type is not None and wire_type == _BYTES and not _holds_records(field):
-            left = _look_through(field.message_type, raw[start:end], left)
+            left = _find_repeated(field.message_type, raw[start:end], left)
     return left
 
 
@@ -162,7 +162,7 @@ def _walk(raw: bytes | memoryview) -> Iterator[tuple[int, int, int, int]]:
         elif wire_type == _FIXED32:
             position += 4
         else:
-            raise Refused("MALFORMED_REQUEST", "groups are not used here")
+            raise Refused("MALFORMED_REQUEST", "protobuf groups are not supported")
         yield tag >> 3, wire_type, start, position
 
 
@@ -176,4 +176,4 @@ def _varint(raw: bytes | memoryview, position: int) -> tuple[int, int]:
             return value, position
         shift += 7
         if shift == _VARINT_BITS_MAX:
-            raise Refused("MALFORMED_REQUEST", "a number without an end")
+            raise Refused("MALFORMED_REQUEST", "unterminated varint")

@@ -1,4 +1,4 @@
-"""Turns a `Refused` into a gRPC status with details."""
+"""Converts a `Refused` to a gRPC status with details."""
 
 from __future__ import annotations
 

@@ -82,7 +82,7 @@ class SubscribeStream:
             request = decode(messaging_pb2.SubscribeRequest, raw)
             kind = request.WhichOneof("request")
             if kind == "start":
-                raise Refused("STREAM_OUT_OF_ORDER", "start came again")
+                raise Refused("STREAM_OUT_OF_ORDER", "start was sent twice")
             try:
                 if kind is None:
                     raise Refused("MISSING_FIELD", "request")

@@ -32,9 +32,9 @@ async def test_work_that_failed_is_tried_again(monkeypatch: pytest.MonkeyPatch) 
         async with asyncio.timeout(60):
             await done.wait()
     assert [(line["event"], line["log_level"], line["shard"]) for line in logs] == [
-        ("waits", "info", 3),
-        ("waits", "info", 3),
-        ("failed", "error", 3),
+        ("background work is delayed", "info", 3),
+        ("background work is delayed", "info", 3),
+        ("background work failed", "error", 3),
     ]
     alarm.close()
 

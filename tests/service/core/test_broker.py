@@ -15,7 +15,7 @@ from tallymq.service.core.produce.model import EncodedBatch, Frame, HalfFrame, H
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.node import now_ms
-from tallymq.service.server.wiring import put_together
+from tallymq.service.server.wiring import build_parts
 from tallymq.txn.model.commands import Decision, LeasedRange
 from tests.service.running import SECONDS
 from tests.support.instant_host import InstantHost
@@ -28,7 +28,7 @@ OPTIONS = ConsumerOptions("readers", "orders", consumer=1)
 async def broker():
     host = InstantHost("node-1", 2, now_ms)
     cluster = Cluster(node="node-1", name="tests", host=host, nodes=(), now_ms=now_ms)
-    host.listener = parts = put_together(cluster, load(None, {}, {}), Metrics(), Random(1))
+    host.listener = parts = build_parts(cluster, load(None, {}, {}), Metrics(), Random(1))
     parts.start()
     yield parts.broker
     parts.stop()

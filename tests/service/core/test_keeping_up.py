@@ -44,7 +44,7 @@ async def test_whoever_may_lead_next_keeps_its_place(
     if work == "checks":
         instant.node.parts.checks.due(shard.number, ("bank-a", ""), shard.clock_ms)
     else:
-        instant.node.parts.joint.due(shard.number, shard.clock_ms)
+        instant.node.parts.resolvers.due(shard.number, shard.clock_ms)
     await until(lambda: room in looked_at)
 
 
@@ -54,7 +54,7 @@ async def test_it_looks_now_and_then_and_not_at_each_entry(instant: Running, mon
     instant.host.lead(shard.number, "node-2")
     monkeypatch.setattr(cross_shard, "shards_to_tell", lambda view: (looks.append(view), plain(view))[1])
     for _ in range(100):
-        instant.node.parts.joint.due(shard.number, shard.clock_ms)
+        instant.node.parts.resolvers.due(shard.number, shard.clock_ms)
         for _ in range(10):
             await asyncio.sleep(0)
     assert 1 <= looks.count(shard.view) < 10

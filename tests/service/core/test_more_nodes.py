@@ -106,7 +106,7 @@ async def founded(folder: Path, count: int, copies: int = 3) -> AsyncIterator[Ru
     members = ",".join(MEMBERS.split(",")[:count])
     async with running(folder, instant=True, members=members, copies=str(copies), shards="1") as node:
         node.host.connected |= set(NAMES[1:count])
-        node.node.parts.joint.began_to_lead(0)
+        node.node.parts.resolvers.began_to_lead(0)
         await until(lambda: cross_shard.rules_known(view(node)) >= 8)
         await until(lambda: len(lookup.nodes(view(node))) == count)
         yield node
@@ -139,7 +139,7 @@ async def test_a_sixth_node_is_let_in_once_all_members_know_of_so_many(tmp_path:
         number = begun.operation.operation
         await node.admin.CancelOperation(admin_pb2.CancelOperationRequest(operation=number), timeout=SECONDS)
         node.host.connected -= {"node-2"}
-        node.node.parts.cluster._told_rules.clear()
+        node.node.parts.cluster._reported_versions.clear()
         await node.admin.AddNode(admin_pb2.AddNodeRequest(node="node-6"), timeout=SECONDS)
 
 

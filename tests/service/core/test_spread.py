@@ -177,7 +177,7 @@ async def test_a_dead_node_is_replaced_though_a_shard_has_too_few_copies_left(
     begun = await spread.admin.ReplaceNode(request, timeout=SECONDS)
     asked = admin_pb2.GetOperationRequest(operation=begun.operation.operation)
     shown = (await spread.admin.GetOperation(asked, timeout=SECONDS)).operation
-    assert "nobody leads shard 1: start the nodes that have copies" in shown.text
+    assert "no leader for shard 1: start the nodes that have its replicas" in shown.text
     connect(spread, "node-5")
     signed = signing_request("node-5")
     joining = join_request(token=begun.token, certificate_request=signed, format_version_max=SPREAD_FORMAT_VERSION)
@@ -187,7 +187,7 @@ async def test_a_dead_node_is_replaced_though_a_shard_has_too_few_copies_left(
     await until(lambda: stage_of(spread, begun.operation.operation) is OperationStage.DONE)
     assert all("node-2" not in spread.host.shards[shard].voters for shard in (0, 2, 3))
     ended = (await spread.admin.GetOperation(asked, timeout=SECONDS)).operation
-    assert ended.text.startswith("nobody leads shard 1")
+    assert ended.text.startswith("no leader for shard 1")
 
 
 async def test_what_a_node_may_have_alone_goes_only_once_that_node_was_stopped(
@@ -203,7 +203,7 @@ async def test_what_a_node_may_have_alone_goes_only_once_that_node_was_stopped(
 
     await until(lambda: spread.node.parts.placing.absences.leaderless() == {1})
     told = await spread.admin.GetOperation(request, timeout=SECONDS)
-    assert "node-4 may have the last one" in told.operation.text
+    assert "node-4 may have the last replica" in told.operation.text
     await until(lambda: all("node-4" not in spread.host.shards[shard].voters for shard in (0, 2, 3)))
     assert stage_of(spread, operation) is OperationStage.RUNNING
     spread.host.connected -= {"node-4"}

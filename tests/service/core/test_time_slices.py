@@ -206,8 +206,10 @@ async def test_a_consumer_that_gets_room_looks_at_no_queue_again_that_it_found_e
     queues, taken = 100, 10
     await instant.create_topic(queue_count=queues)
     consumer = await Subscriber(instant).start(records=1)
-    lanes = instant.node.parts.delivery._lanes
-    await until(lambda: len(lanes) == queues and not any(lanes[place]["bank-b"]._may_have for place in lanes))
+    dispatchers = instant.node.parts.delivery._dispatchers
+    await until(
+        lambda: len(dispatchers) == queues and not any(dispatchers[place]["bank-b"]._may_have for place in dispatchers)
+    )
     places = looked(lookup, "has_something")
     for number in range(taken):
         await publish(instant, str(number), queue_count=queues)

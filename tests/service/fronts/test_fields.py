@@ -57,7 +57,7 @@ def test_fields_are_counted_through_all_messages_of_a_request() -> None:
 
 
 def test_a_frame_of_more_batches_than_allowed_is_not_looked_through() -> None:
-    raw = field(3, b"") * (fields.CROWDED_BYTES // 2)
+    raw = field(3, b"") * (fields.PRECOUNT_BYTES // 2)
     tracemalloc.start()
     try:
         fields.decode(frames_pb2.PublishRequest, raw, fields.singles_of_frame)

@@ -15,7 +15,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.produce import batches
 from tallymq.service.core.produce.batches import FRAME_HEADERS_MAX, HEADERS_MAX, check_frame
 from tallymq.service.core.produce.model import EncodedBatch
-from tallymq.service.core.time_slices import TURN_BYTES_MAX, Pace
+from tallymq.service.core.time_slices import ITERATION_BYTES_MAX, Pace
 from tallymq.service.core.transactions import sessions
 from tallymq.service.fronts.grpc import calls, fields
 from tallymq.service.fronts.native.decoding import batches_of
@@ -92,10 +92,10 @@ async def test_who_begins_a_stream_says_so_soon_and_shortly(
 
 @pytest.mark.parametrize("raw", [field(3, b"") * 100_000, field(1, b"\x10\x01" * 100_000), b"\xff" * (8 << 20)])
 def test_a_request_of_millions_of_parts_is_refused_before_it_is_parsed(raw: bytes) -> None:
-    """Parsing them would hold up the node for a second, and a number without an end for minutes."""
+    """Parsing them would hold up the node for a second, and unterminated varint for minutes."""
     with pytest.raises(Refused, match="MALFORMED_REQUEST") as caught:
         fields.decode(frames_pb2.PublishRequest, raw, fields.singles_of_frame, fields.RECEIVE_BYTES_MAX)
-    assert caught.value.detail in (f"more than {fields.ITEMS_MAX} items", "a number without an end")
+    assert caught.value.detail in (f"more than {fields.ITEMS_MAX} items", "unterminated varint")
 
 
 def test_a_frame_has_so_many_headers_and_no_more() -> None:
@@ -143,7 +143,7 @@ async def test_of_many_large_frames_that_come_at_once_each_turn_of_the_loop_take
         loop.call_soon(count)
 
     async def take() -> None:
-        await pace.wait(TURN_BYTES_MAX // 2)
+        await pace.wait(ITERATION_BYTES_MAX // 2)
         taken_in.append(turn)
 
     loop.call_soon(count)
@@ -159,7 +159,7 @@ async def test_a_large_frame_is_not_passed_by_small_ones_that_came_later() -> No
         await pace.wait(size)
         came.append(name)
 
-    sizes = {"first": 1, "large": TURN_BYTES_MAX, "small": 1, "smaller": 1}
+    sizes = {"first": 1, "large": ITERATION_BYTES_MAX, "small": 1, "smaller": 1}
     await asyncio.gather(*(take(name, size) for name, size in sizes.items()))
     assert came == list(sizes)
 
@@ -168,6 +168,6 @@ async def test_a_producer_that_reads_nothing_is_sent_away(monkeypatch: pytest.Mo
     """Checks would wait for it, more and more, with their records."""
     monkeypatch.setattr(sessions, "STALLED_S", 0.01)
     session = session_of()
-    session.ask(sessions.Asked(0, 1, 0, 7, 1, 1), CHECK)
+    session.ask(sessions.OpenCheck(0, 1, 0, 7, 1, 1), CHECK)
     with pytest.raises(Refused, match="OVERLOADED"):
         await session.send_checks(Deaf([]).write)

@@ -165,7 +165,7 @@ async def test_a_leaderless_shard_only_delays_a_deletion(instant: Running) -> No
     deleting = [asyncio.ensure_future(delete(instant)) for _ in range(5)]
     await until(lambda: sum(held(instant)) == 1)
     deleting.append(asyncio.ensure_future(delete(instant)))
-    await until(lambda: instant.node.parts.draining.under_way == len(deleting))
+    await until(lambda: instant.node.parts.draining.in_flight == len(deleting))
     assert not any(each.done() for each in deleting)
     instant.host.lead(2, "node-1")
     await asyncio.gather(*deleting)
@@ -212,7 +212,7 @@ async def test_a_node_that_is_down_does_not_block_a_deletion(first: Running) -> 
     shards = first.host.shards.values()
     await until(lambda: all(cross_shard.rules_known(shard.view) == RULES_VERSION_KEPT for shard in shards))
     first.host.connected -= {"node-3"}
-    first.node.parts.cluster._told_rules.clear()
+    first.node.parts.cluster._reported_versions.clear()
     await delete(first)
     assert held(first) == [0] * QUEUES
 

@@ -12,7 +12,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.service.auth.access import Principal
 from tallymq.service.core.consume.member import LEASE_BYTES_MAX, Member
 from tallymq.service.core.consume.unsent import Unsent
-from tallymq.service.core.transactions.sessions import Asked
+from tallymq.service.core.transactions.sessions import OpenCheck
 from tallymq.service.fronts.grpc.calls import END
 from tallymq.service.fronts.native.produce import ProduceStream
 from tallymq.service.fronts.native.subscription import REQUESTS_MAX, SubscribeStream
@@ -88,13 +88,13 @@ async def test_a_session_that_takes_nothing_is_not_asked_more() -> None:
     client: Any = Deaf([])
     writing = asyncio.create_task(session.send_checks(client.write))
     for number in (1, 2):
-        assert session.has_room
-        session.ask(Asked(0, number, 0, 7, 1, 1), CHECK)
+        assert session.has_capacity
+        session.ask(OpenCheck(0, number, 0, 7, 1, 1), CHECK)
     # As if nobody had answered in time: the checks no longer count, but they still wait to be sent.
     session.close()
-    assert not session.has_room
+    assert not session.has_capacity
     client.listens.set()
-    await until(lambda: session.has_room)
+    await until(lambda: session.has_capacity)
     writing.cancel()
 
 
@@ -127,14 +127,14 @@ async def test_consumers_that_read_nothing_hold_little_together_and_are_sent_awa
         return client, asyncio.create_task(SubscribeStream(instant.node.parts.broker, client, Principal()).run())
 
     hung = [subscribe(number) for number in range(20)]
-    await until(lambda: unsent.is_much and consumers.count() == len(hung))
+    await until(lambda: unsent.is_full and consumers.count() == len(hung))
     await turns()
     assert unsent._bytes <= most + LEASE_BYTES_MAX + 2 * len(hung) * size
     reader, reading = subscribe(len(hung))
     reader.listens.set()
     await until(lambda: reader.written == count)
     monkeypatch.setattr("tallymq.service.core.consume.subscription.STALLED_S", 0.0)
-    consumers._look_for_stalled()
+    consumers._end_stalled()
     ended = await asyncio.gather(*(serving for _, serving in hung), return_exceptions=True)
     assert [str(error.name) for error in ended] == ["OVERLOADED"] * len(hung)
     assert unsent._bytes == 0
@@ -151,17 +151,17 @@ async def test_a_consumer_that_waited_for_others_to_read_goes_on_whoever_made_th
         )  # fmt: skip
 
     one, other = member(), member()
-    lane: Any = SimpleNamespace(wake=lambda: woken.append(1))
-    one.lanes.append(lane)
+    dispatcher: Any = SimpleNamespace(wake=lambda: woken.append(1))
+    one.dispatchers.append(dispatcher)
     for each, size in ((one, 5), (other, 5)):
         each.credit_records, each.credit_bytes = 9, 100
         each._hold(size)
-    assert not one.has_room
+    assert not one.has_capacity
     other.taken(5)
     assert woken == []
     one.taken(1)
     assert woken == [1]
-    assert one.has_room
+    assert one.has_capacity
     one.taken(1)
     assert woken == [1], "it was told"
     one.close()

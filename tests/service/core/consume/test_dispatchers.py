@@ -10,7 +10,7 @@ import pytest
 from tallymq.proto import messaging_pb2
 from tallymq.raftlog.errors import Overloaded
 from tallymq.service.core.consume import delivery
-from tallymq.service.core.consume.delivery import RETRY_S, RETRY_S_MAX, Delivery, Lane
+from tallymq.service.core.consume.delivery import RETRY_S, RETRY_S_MAX, Delivery, Dispatcher
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.consume.unsent import Unsent
@@ -51,31 +51,37 @@ def joined(node: Running, group: str, given: list[str]) -> Delivery:
     return parts.delivery
 
 
-def lanes_of(found: Delivery) -> list[Lane]:
-    return list(found._lanes[TOPIC, 0].values())
+def dispatchers_of(found: Delivery) -> list[Dispatcher]:
+    return list(found._dispatchers[TOPIC, 0].values())
 
 
 async def test_of_thousands_that_hear_of_a_message_so_many_look_in_one_turn_of_the_loop(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(delivery, "LANES_AT_ONCE", 7)
+    monkeypatch.setattr(delivery, "DISPATCHERS_AT_ONCE", 7)
     await instant.create_topic(queue_count=1)
     given: list[str] = []
     for number in range(GROUPS):
         found = joined(instant, f"g{number}", given)
-    lanes = lanes_of(found)
+    dispatchers = dispatchers_of(found)
     await publish(instant, "first")
-    await until(lambda: len(given) == GROUPS and not found._is_waking and all(lane._task is None for lane in lanes))
+    await until(
+        lambda: (
+            len(given) == GROUPS
+            and not found._is_waking
+            and all(dispatcher._task is None for dispatcher in dispatchers)
+        )
+    )
     looked: list[int] = []
-    news = Lane.news
+    news = Dispatcher.notify
 
-    def counted(lane: Lane) -> None:
+    def counted(dispatcher: Dispatcher) -> None:
         looked[-1] += 1
-        news(lane)
+        news(dispatcher)
 
-    monkeypatch.setattr(Lane, "news", counted)
+    monkeypatch.setattr(Dispatcher, "notify", counted)
     looked.append(0)
-    found.wake_shard(lanes[0].shard.number)
+    found.wake_shard(dispatchers[0].shard.number)
     while found._is_waking:
         looked.append(0)
         await asyncio.sleep(0)
@@ -106,17 +112,17 @@ async def test_who_is_refused_asks_less_and_less_often_until_something_is_leased
     cluster = instant.node.parts.cluster
     shard = instant.host.shards[cluster.shard_of_queue(cluster.topic(TOPIC), 0).number]
     shard.fail_next = [Overloaded("too much waits")] * 8
-    (lane,) = lanes_of(joined(instant, "g", []))
+    (dispatcher,) = dispatchers_of(joined(instant, "g", []))
     pauses: list[float] = []
     while shard.fail_next:
-        await until(lambda: lane._retry is not None)
-        assert lane._retry is not None
-        lane._retry.cancel()
-        pauses.append(lane._pause_s)
-        lane._retry_now()
-        await until(lambda: lane._task is None)
+        await until(lambda: dispatcher._retry is not None)
+        assert dispatcher._retry is not None
+        dispatcher._retry.cancel()
+        pauses.append(dispatcher._pause_s)
+        dispatcher._retry_now()
+        await until(lambda: dispatcher._task is None)
     assert pauses == [min(RETRY_S * 2**tries, RETRY_S_MAX) for tries in range(1, 8)]
-    lane._retry.cancel()
-    lane._retry = None
-    lane.news()
-    await until(lambda: lane._task is None and lane._pause_s == RETRY_S)
+    dispatcher._retry.cancel()
+    dispatcher._retry = None
+    dispatcher.notify()
+    await until(lambda: dispatcher._task is None and dispatcher._pause_s == RETRY_S)

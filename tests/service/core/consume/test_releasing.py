@@ -134,7 +134,7 @@ async def test_refunds_stay_in_force_while_a_node_is_down(first):
     await publish(first, "a")
     (delivery,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS)
     first.host.connected -= {"node-3"}
-    first.node.parts.cluster._told_rules.clear()
+    first.node.parts.cluster._reported_versions.clear()
     await release(first, delivery)
     assert [each.attempt for each in await fetched(first)] == [1]
 

@@ -4,73 +4,73 @@ from __future__ import annotations
 
 from collections import deque
 
-from tallymq.service.core.consume.window import LIMIT_FIRST, LIMIT_MAX, Allowance
+from tallymq.service.core.consume.window import LIMIT_FIRST, LIMIT_MAX, Window
 
 LEASE_S = 8.0
 CREDIT = 256
 
 
-def late(allowance: Allowance, *times_s: float) -> None:
+def late(window: Window, *times_s: float) -> None:
     for now_s in times_s:
-        allowance.answered_late("one given before", 1, now_s, LEASE_S)
+        window.answered_late("one given before", 1, now_s, LEASE_S)
 
 
 def test_who_was_never_late_is_not_limited() -> None:
-    allowance = Allowance()
-    allowance.given("a", 100_000, 0.0, LEASE_S)
-    allowance.answered_in_time("a", 1, 1.0)
-    assert allowance.room(1.0, 1 << 20) == 1 << 20
-    assert allowance.end_s is None, "nothing is remembered of it"
+    window = Window()
+    window.given("a", 100_000, 0.0, LEASE_S)
+    window.answered_in_time("a", 1, 1.0)
+    assert window.capacity(1.0, 1 << 20) == 1 << 20
+    assert window.end_s is None, "nothing is remembered of it"
 
 
 def test_a_late_answer_limits_and_the_next_halve_once_a_lease() -> None:
-    allowance = Allowance()
-    late(allowance, 0.0, 0.1, 7.9)
-    assert allowance.room(7.9, CREDIT) == LIMIT_FIRST
-    late(allowance, 8.0, 8.1)
-    assert allowance.room(8.1, CREDIT) == LIMIT_FIRST // 2
-    late(allowance, *(8.0 * number for number in range(2, 100)))
-    assert allowance.room(900.0, CREDIT) == 1, "one message may always be held"
+    window = Window()
+    late(window, 0.0, 0.1, 7.9)
+    assert window.capacity(7.9, CREDIT) == LIMIT_FIRST
+    late(window, 8.0, 8.1)
+    assert window.capacity(8.1, CREDIT) == LIMIT_FIRST // 2
+    late(window, *(8.0 * number for number in range(2, 100)))
+    assert window.capacity(900.0, CREDIT) == 1, "one message may always be held"
 
 
 def test_what_is_held_takes_room_until_it_is_answered_or_its_lease_ends() -> None:
-    allowance = Allowance()
-    late(allowance, 0.0)
-    allowance.given("a", 40, 1.0, LEASE_S)
-    allowance.given("b", 24, 2.0, LEASE_S)
-    assert allowance.room(2.0, CREDIT) == 0
-    assert allowance.end_s == 9.0
-    allowance.answered_late("b", 4, 2.0, LEASE_S)
-    assert allowance.room(2.0, CREDIT) == 4
-    assert allowance.room(9.0, CREDIT) == 44
-    allowance.answered_in_time("a", 40, 9.5)
-    assert allowance.room(9.5, CREDIT) == 44, "what was forgotten is not given back twice"
+    window = Window()
+    late(window, 0.0)
+    window.given("a", 40, 1.0, LEASE_S)
+    window.given("b", 24, 2.0, LEASE_S)
+    assert window.capacity(2.0, CREDIT) == 0
+    assert window.end_s == 9.0
+    window.answered_late("b", 4, 2.0, LEASE_S)
+    assert window.capacity(2.0, CREDIT) == 4
+    assert window.capacity(9.0, CREDIT) == 44
+    window.answered_in_time("a", 40, 9.5)
+    assert window.capacity(9.5, CREDIT) == 44, "what was forgotten is not given back twice"
 
 
 def test_answers_in_time_let_it_grow_until_it_is_not_limited() -> None:
-    allowance = Allowance()
-    late(allowance, 0.0)
+    window = Window()
+    late(window, 0.0)
     now_s, rounds = 0.0, 0
-    while allowance.is_limited:
+    while window.is_limited:
         rounds += 1
-        count = allowance.room(now_s, 1 << 20)
+        count = window.capacity(now_s, 1 << 20)
         assert count <= LIMIT_MAX
-        allowance.given(rounds, count, now_s, LEASE_S)
+        window.given(rounds, count, now_s, LEASE_S)
         now_s += 1.0
-        allowance.answered_in_time(rounds, count, now_s)
+        window.answered_in_time(rounds, count, now_s)
     assert rounds == 6, "64 doubled to 4,096"
 
 
 def test_answers_only_just_in_time_let_it_grow_slowly() -> None:
-    allowance = Allowance()
-    late(allowance, 0.0)
+    window = Window()
+    late(window, 0.0)
     for number in range(2 * LIMIT_FIRST):
-        allowance.given(number, 1, 0.0, LEASE_S)
-        allowance.answered_in_time(number, 1, 7.0)
-    assert allowance.room(7.0, 1 << 20) == LIMIT_FIRST + 1
+        window.given(number, 1, 0.0, LEASE_S)
+        window.answered_in_time(number, 1, 7.0)
+    assert window.capacity(7.0, 1 << 20) == LIMIT_FIRST + 1
 
 
-def done_after(allowance: Allowance, seconds: float, answers_per_s: float) -> int:
+def done_after(window: Window, seconds: float, answers_per_s: float) -> int:
     """A consumer that takes all it is given at once, and whose answers go through a line that is slow.
 
     Returns how many were answered in time: `CREDIT` messages wait for a second or for an answer all the time.
@@ -78,9 +78,9 @@ def done_after(allowance: Allowance, seconds: float, answers_per_s: float) -> in
     line: deque[tuple[int, float]] = deque()
     done, number, now_s, ended_s = 0, 0, 0.0, 0.0
     while now_s < seconds:
-        while len(line) < CREDIT and allowance.room(now_s, 1):
+        while len(line) < CREDIT and window.capacity(now_s, 1):
             number += 1
-            allowance.given(number, 1, now_s, LEASE_S)
+            window.given(number, 1, now_s, LEASE_S)
             line.append((number, now_s + LEASE_S))
         now_s += 1 / answers_per_s
         if not line:
@@ -88,17 +88,17 @@ def done_after(allowance: Allowance, seconds: float, answers_per_s: float) -> in
         lease, ended_s = line.popleft()
         if now_s < ended_s:
             done += 1
-            allowance.answered_in_time(lease, 1, now_s)
+            window.answered_in_time(lease, 1, now_s)
         else:
-            allowance.answered_late(lease, 1, now_s, LEASE_S)
+            window.answered_late(lease, 1, now_s, LEASE_S)
     return done
 
 
 def test_a_line_longer_than_a_lease_degrades_and_does_not_collapse() -> None:
-    class Unlimited(Allowance):
+    class Unlimited(Window):
         def answered_late(self, *_: object) -> None:
             pass
 
     # 256 that wait for 9 a second: 28 s, and a lease has 8. So it was measured on a machine with too much to do.
     assert done_after(Unlimited(), 600.0, 9.0) < 9 * LEASE_S + 1, "and nothing more is ever done"
-    assert done_after(Allowance(), 600.0, 9.0) > 0.85 * 600 * 9
+    assert done_after(Window(), 600.0, 9.0) > 0.85 * 600 * 9

@@ -6,8 +6,8 @@ import grpc
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
-from tallymq.service.core.consume.delivery import Lane
-from tallymq.service.core.produce.piggyback import Expected
+from tallymq.service.core.consume.delivery import Dispatcher
+from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.txn.model.types import Batch
 from tests.service.core.consume.test_consuming import Subscriber
 from tests.service.running import SECONDS, Running, batch
@@ -18,7 +18,7 @@ TOPIC = "transfers"
 STORED = (Batch(TOPIC, 0, 1, 1, 0, 10, 0),)
 
 
-async def a_lane_at_rest(node: Running, order: int = admin_pb2.TOPIC_ORDER_NONE) -> Lane:
+async def a_lane_at_rest(node: Running, order: int = admin_pb2.TOPIC_ORDER_NONE) -> Dispatcher:
     """Make a topic and let a consumer wait for its messages, who has had the first."""
     settings = admin_pb2.TopicSettings(order=order)
     await node.admin.CreateTopic(
@@ -31,30 +31,30 @@ async def a_lane_at_rest(node: Running, order: int = admin_pb2.TOPIC_ORDER_NONE)
     assert reply is not grpc.aio.EOF
     assert reply.delivery.count == 1
     assert node.node.parts is not None
-    lane = node.node.parts.delivery._lanes[TOPIC, 0]["bank-b"]
-    await until(lambda: lane._task is None)
-    return lane
+    dispatcher = node.node.parts.delivery._dispatchers[TOPIC, 0]["bank-b"]
+    await until(lambda: dispatcher._task is None)
+    return dispatcher
 
 
-def expected(node: Running) -> Expected:
+def expected(node: Running) -> Piggyback:
     assert node.node.parts is not None
     return node.node.parts.broker._frames._piggyback
 
 
 async def test_who_waits_is_leased_what_is_about_to_be_stored(instant: Running) -> None:
-    lane = await a_lane_at_rest(instant)
+    dispatcher = await a_lane_at_rest(instant)
     expected(instant).published(STORED)
-    assert lane._task is not None
+    assert dispatcher._task is not None
 
 
 async def test_on_a_topic_ordered_by_key_a_lease_comes_once_there_is_something(instant: Running) -> None:
-    lane = await a_lane_at_rest(instant, admin_pb2.TOPIC_ORDER_KEY)
+    dispatcher = await a_lane_at_rest(instant, admin_pb2.TOPIC_ORDER_KEY)
     expected(instant).published(STORED)
-    assert lane._task is None
+    assert dispatcher._task is None
 
 
 async def test_where_messages_are_refused_nothing_is_leased_for_them(instant: Running) -> None:
-    lane = await a_lane_at_rest(instant)
+    dispatcher = await a_lane_at_rest(instant)
     instant.host.refusal = DiskFull("full")
     expected(instant).published(STORED)
-    assert lane._task is None
+    assert dispatcher._task is None

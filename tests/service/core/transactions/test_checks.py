@@ -174,7 +174,7 @@ async def test_a_returning_producer_is_not_flooded(instant_hasty: Running) -> No
     await until(lambda: sum(check.counted for command in recorded(node) for check in command.checks) >= 8)
     producer = await Producer(node, instance=8).start()
     open_checks = [await producer.check(), await producer.check()]
-    assert node.node.parts.checks.producers.anybody(("bank-a", "")) is None
+    assert node.node.parts.checks.producers.next_ready(("bank-a", "")) is None
     for answered in range(1, 9):
         await producer.answer(open_checks.pop(0), commit=b"\x01")
         if answered <= 6:

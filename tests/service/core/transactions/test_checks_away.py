@@ -132,7 +132,7 @@ async def test_a_check_of_another_node_is_asked_here_and_its_answer_goes_back(in
         elsewhere.says(relay_pb2.Relay(question=question))
     # It takes two at a time, from whichever node they come.
     first, second = await producer.check(), await producer.check()
-    assert node.node.parts.checks.producers.anybody(("bank-a", "")) is None
+    assert node.node.parts.checks.producers.next_ready(("bank-a", "")) is None
     await producer.answer(first, commit=b"\x01", roll_back=b"\x02")
     reply = (await elsewhere.hears()).reply
     assert (reply.question, reply.outcome) == (1, relay_pb2.OUTCOME_ANSWERED)
@@ -185,7 +185,9 @@ async def test_a_peer_that_tells_of_more_sessions_than_any_frame_has_is_not_hear
     """Millions of them fit into one, and each would take many times the room it has there."""
     elsewhere = OtherNode(instant)
     opened = [relay_pb2.Opened(session=number, producer_group="bank-x", instance=1) for number in range(1, 10_000)]
-    elsewhere.says(relay_pb2.Relay(news=relay_pb2.News(opened=opened[: relay.NEWS_MAX], closed=range(relay.NEWS_MAX))))
+    elsewhere.says(
+        relay_pb2.Relay(news=relay_pb2.News(opened=opened[: relay.ANNOUNCED_MAX], closed=range(relay.ANNOUNCED_MAX)))
+    )
     producers = instant.node.parts.checks.producers
     assert producers.has(("bank-x", ""))
     elsewhere.says(relay_pb2.Relay(news=relay_pb2.News(anew=True)))

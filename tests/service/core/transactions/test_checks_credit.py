@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tallymq.proto import frames_pb2
-from tallymq.service.core.transactions.producers import Asked, Producers
+from tallymq.service.core.transactions.producers import OpenCheck, Producers
 from tallymq.service.core.transactions.sessions import Session
 from tests.service.core.consume.test_bounds import Deaf, turns
 from tests.service.core.transactions.test_checks import Producer, prepare
@@ -44,17 +44,17 @@ async def test_a_producer_that_reads_again_after_a_long_pause_can_be_asked_more(
     monkeypatch.setattr("tallymq.service.core.transactions.sessions.ANSWER_WAIT_S", 0.0)
     session = session_of()
     told: list[bool] = []
-    session.on_room = lambda: told.append(session.has_room)
+    session.on_capacity = lambda: told.append(session.has_capacity)
     client: Any = Deaf([])
     writing = asyncio.create_task(session.send_checks(client.write))
     for number in (1, 2):
-        session.ask(Asked(0, number, 0, 7, 1, 1), CHECK)
+        session.ask(OpenCheck(0, number, 0, 7, 1, 1), CHECK)
         # The first one is being written when the second comes.
         await turns()
-    assert not session.has_room
+    assert not session.has_capacity
     told.clear()
     client.listens.set()
-    await until(lambda: session.has_room)
+    await until(lambda: session.has_capacity)
     assert told == [True]
     writing.cancel()
 
@@ -69,7 +69,7 @@ async def test_sessions_that_go_all_at_once_are_not_searched_for_among_the_other
     sessions = [session_of(number) for number in range(1, 101)]
     for session in sessions:
         producers.add(session)
-    asked = [producers.anybody(line) for _ in range(50)]
+    asked = [producers.next_ready(line) for _ in range(50)]
     assert [each.instance for each in asked if each] == list(range(1, 51)), "each in its turn"
     for session in sessions:
         producers.remove(session)
@@ -79,5 +79,5 @@ async def test_sessions_that_go_all_at_once_are_not_searched_for_among_the_other
 async def test_a_group_whose_last_producer_went_while_it_was_its_turn_is_forgotten(instant: Running) -> None:
     """Some have a new name with each start of a program."""
     checks = instant.node.parts.checks._shards[1]
-    await checks._ask_line(("bank-a", ""))
+    await checks._send_checks(("bank-a", ""))
     assert not checks._full

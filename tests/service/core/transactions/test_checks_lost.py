@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tallymq.proto import frames_pb2, relay_pb2
-from tallymq.service.core.transactions.producers import WAITS_MAX, Asked, Producers
+from tallymq.service.core.transactions.producers import WAITS_MAX, OpenCheck, Producers
 from tallymq.service.core.transactions.relay import Relay
 from tallymq.service.core.transactions.sessions import Session
 from tallymq.txn.model.commands import CheckSent
@@ -95,7 +95,7 @@ def half_a_minute_passes(node: Running) -> None:
 def waited(owner: Session | Relay, checks_open: dict[int, Any]) -> None:
     for number, check in list(checks_open.items()):
         check.timer.cancel()
-        owner._waited(number)
+        owner._timed_out(number)
 
 
 async def test_who_connects_while_somebody_silent_is_asked_is_asked_within_ten_seconds_after_that(
@@ -113,7 +113,7 @@ async def test_who_connects_while_somebody_silent_is_asked_is_asked_within_ten_s
     assert checks(node)[-1].next_check_ms - clock_ms > PROMISED_MS
     own = await Producer(node, instance=7).start()
     # It would be asked now, were it not for the check that is open.
-    await until(lambda: not any(shard._walks for shard in node.node.parts.checks._shards.values()))
+    await until(lambda: not any(shard._rescans for shard in node.node.parts.checks._shards.values()))
     half_a_minute_passes(node)
     await moved(node, at_least=2)
     assert checks(node)[-1].next_check_ms - clock_ms <= PROMISED_MS
@@ -141,7 +141,7 @@ async def test_an_answer_that_comes_after_half_a_minute_counts(instant_hasty: Ru
         asked = (await elsewhere.hears()).question if producer is None else await producer.check()
         await until(lambda: sum(check.counted for check in checks(node)) == number)  # noqa: B023 - waited for here
         # As nobody's time goes on, it would be asked anew, were the check not open.
-        await until(lambda: not any(shard._walks for shard in node.node.parts.checks._shards.values()))
+        await until(lambda: not any(shard._rescans for shard in node.node.parts.checks._shards.values()))
         half_a_minute_passes(node)
         if isinstance(asked, relay_pb2.Question):
             elsewhere.answers(asked, commit=commit)
@@ -164,7 +164,7 @@ class Asking:
     def fill(self) -> list[int]:
         """Ask it as much as it has room for; return the numbers of the checks."""
         first = self.count + 1
-        while self.session.has_room:
+        while self.session.has_capacity:
             self.ask()
             # As if it had been sent.
             self.session._outbox.clear()
@@ -173,7 +173,7 @@ class Asking:
     def ask(self) -> None:
         self.count += 1
         number = self.count
-        self.session.asks(CHECK, 1, lambda *_: self.answered.append(number), lambda _: None)
+        self.session.enqueue(CHECK, 1, lambda *_: self.answered.append(number), lambda _: None)
 
     def answer(self, number: int) -> None:
         self.session.answered(number, 0, 0)
@@ -230,7 +230,7 @@ async def test_what_is_remembered_of_questions_to_other_nodes_is_bounded(
     relay = instant.node.parts.checks.relay
     (session,) = relay._peers["node-2"].sessions.values()
     for index in range(5):
-        assert session.ask(Asked(0, index, 0, 7, 1, 1), CHECK)
+        assert session.ask(OpenCheck(0, index, 0, 7, 1, 1), CHECK)
     waited(relay, relay._questions)
     assert [question.asked.index for question in relay._late.values()] == [2, 3, 4]
     assert session.open == 0
@@ -238,7 +238,7 @@ async def test_what_is_remembered_of_questions_to_other_nodes_is_bounded(
 
 def test_a_late_answer_does_not_end_the_wait_for_the_next_check() -> None:
     producers = Producers(lambda: 0.0)
-    first, second = Asked(0, 1, 0, 7, 1, 1), Asked(0, 1, 0, 7, 1, 1)
+    first, second = OpenCheck(0, 1, 0, 7, 1, 1), OpenCheck(0, 1, 0, 7, 1, 1)
     for asked in (first, second):
         producers.asked(asked)
         assert producers.miss(asked.place)

@@ -158,7 +158,7 @@ async def test_a_check_that_was_sent_but_not_stored_is_made_up_for_if_nobody_ans
     overload.lasts = False
     overload.later()
     # Whoever looks again finds the check open, and leaves it at that.
-    await until(lambda: not any(shard._walks for shard in node.node.parts.checks._shards.values()))
+    await until(lambda: not any(shard._rescans for shard in node.node.parts.checks._shards.values()))
     assert len(recorded(node)) == 1
     half_a_minute_passes(node)
     await moved(node, at_least=2)

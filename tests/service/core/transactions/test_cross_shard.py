@@ -217,7 +217,7 @@ async def test_once_all_members_know_it_nobody_who_is_away_holds_it_up(first: Ru
     """Not even where the node that leads has begun anew since, and nobody told it anything."""
     transaction = Transaction(first, await first.create_topic())
     first.host.connected -= {"node-2", "node-3"}
-    first.node.parts.cluster._told_rules.clear()
+    first.node.parts.cluster._reported_versions.clear()
     part = await transaction.take_part()
     whole = await transaction.coordinate(*part.batches)
     await commit(first, handle(whole.batches[0], 2))
@@ -229,7 +229,7 @@ async def test_once_all_members_know_it_nobody_who_is_away_holds_it_up(first: Ru
 async def unwritten(tmp_path: Path) -> AsyncIterator[Running]:
     """As `first`, but that all members know the rules is not written yet, and will not be."""
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
-        node.node.parts.joint.stop()
+        node.node.parts.resolvers.stop()
         node.host.connected |= {"node-2", "node-3"}
         yield node
 
@@ -336,7 +336,7 @@ async def test_a_participant_of_what_stays_in_doubt_asks_once_an_hour(instant: R
 
     later_ms = transaction.now_ms + 86_400_000
     instant.host.now_ms = lambda: later_ms
-    instant.node.parts.joint.began_to_lead(transaction.away)
+    instant.node.parts.resolvers.began_to_lead(transaction.away)
     await until(lambda: next_check_ms() > later_ms)
     assert 0.8 * 3_600_000 <= next_check_ms() - later_ms <= 3_600_000
 

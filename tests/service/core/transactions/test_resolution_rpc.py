@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from tallymq.proto import relay_pb2
 from tallymq.raftlog.errors import Overloaded
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.transactions import resolution_rpc as errands_module
-from tallymq.service.core.transactions.resolution_codec import Errand, errand_message
-from tallymq.service.core.transactions.resolution_rpc import ASKED_MAX, PARTS_MAX, Errands
+from tallymq.service.core.transactions import resolution_rpc as rpc_module
+from tallymq.service.core.transactions.resolution_codec import ResolutionRequest, request_message
+from tallymq.service.core.transactions.resolution_rpc import ASKED_MAX, PARTS_MAX, ResolutionRpc
 from tallymq.service.core.validation import PRINCIPAL_BYTES_MAX
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.commands import Inquire, Question, Resolution, Resolve
@@ -38,15 +38,17 @@ class Asker:
         self.host.lead(AWAY, "node-2")
         self.heard = self.host.services_told.setdefault("node-2", [])
 
-    def process(self) -> Errands:
+    def process(self) -> ResolutionRpc:
         cluster = Cluster(node="node-1", name="test", host=self.host, nodes=(), now_ms=lambda: 1)
         # Nothing of a process but its source of randomness is its own, and of that nothing is kept.
-        return Errands(cluster, Random(), Metrics())
+        return ResolutionRpc(cluster, Random(), Metrics())
 
     @asynccontextmanager
-    async def asks(self, errands: Errands, errand: Errand) -> AsyncIterator[tuple[relay_pb2.Errand, asyncio.Task]]:
+    async def asks(
+        self, rpc: ResolutionRpc, errand: ResolutionRequest
+    ) -> AsyncIterator[tuple[relay_pb2.Errand, asyncio.Task]]:
         """Have an errand under way; it is what node-2 heard of it, and the waiting for it."""
-        waiting = asyncio.create_task(errands.run(AWAY, errand))
+        waiting = asyncio.create_task(rpc.run(AWAY, errand))
         await asyncio.sleep(0)
         yield relay_pb2.Relay.FromString(self.heard[-1]).errand, waiting
         waiting.cancel()
@@ -56,8 +58,8 @@ def report(of: relay_pb2.Errand, outcome: int, **other: int) -> relay_pb2.Report
     return relay_pb2.Report(**{"errand": of.errand, "shard": of.shard} | other, outcomes=[outcome])
 
 
-async def is_taken(errands: Errands, node: str, said: relay_pb2.Report, waiting: asyncio.Task) -> bool:
-    errands.was_answered(node, said)
+async def is_taken(rpc: ResolutionRpc, node: str, said: relay_pb2.Report, waiting: asyncio.Task) -> bool:
+    rpc.was_answered(node, said)
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     return waiting.done()
@@ -80,69 +82,69 @@ async def test_an_answer_that_outlives_its_asker_is_no_answer_to_the_next_proces
     ("errand", "outcome", "other"), [(RESOLVE, DECIDED, COMMITTED), (INQUIRE, ROLLED_BACK, DECIDED)]
 )
 async def test_an_answer_is_taken_from_who_was_told_for_that_shard_and_of_that_kind(
-    errand: Errand, outcome: int, other: int
+    errand: ResolutionRequest, outcome: int, other: int
 ) -> None:
     asker = Asker()
-    errands = asker.process()
-    async with asker.asks(errands, errand) as (told, waiting):
-        assert not await is_taken(errands, "node-3", report(told, outcome), waiting)
-        assert not await is_taken(errands, "node-2", report(told, outcome, shard=2), waiting)
-        assert await is_taken(errands, "node-2", report(told, outcome), waiting)
+    rpc = asker.process()
+    async with asker.asks(rpc, errand) as (told, waiting):
+        assert not await is_taken(rpc, "node-3", report(told, outcome), waiting)
+        assert not await is_taken(rpc, "node-2", report(told, outcome, shard=2), waiting)
+        assert await is_taken(rpc, "node-2", report(told, outcome), waiting)
         assert waiting.result() == [outcome]
     # Numbers of the other kind, and some that mean nothing: it was not done.
     for number in (other, 0, 1, 2, 3, 99):
-        async with asker.asks(errands, errand) as (told, waiting):
-            assert await is_taken(errands, "node-2", report(told, number), waiting)
+        async with asker.asks(rpc, errand) as (told, waiting):
+            assert await is_taken(rpc, "node-2", report(told, number), waiting)
             assert waiting.result() is None, number
 
 
 async def test_nobody_waits_for_an_errand_to_a_node_that_is_gone() -> None:
     asker = Asker()
-    errands = asker.process()
-    async with asker.asks(errands, RESOLVE) as (_, waiting):
-        errands.peer_disconnected("node-3")
+    rpc = asker.process()
+    async with asker.asks(rpc, RESOLVE) as (_, waiting):
+        rpc.peer_disconnected("node-3")
         await asyncio.sleep(0)
         assert not waiting.done()
-        errands.peer_disconnected("node-2")
+        rpc.peer_disconnected("node-2")
         assert await asyncio.wait_for(waiting, 1) is None
 
 
 async def test_as_many_errands_are_under_way_to_a_node_as_it_stores_together() -> None:
     asker = Asker()
-    errands = asker.process()
-    waiting = [asyncio.create_task(errands.run(AWAY, RESOLVE)) for _ in range(70)]
+    rpc = asker.process()
+    waiting = [asyncio.create_task(rpc.run(AWAY, RESOLVE)) for _ in range(70)]
     await asyncio.sleep(0)
     assert len(asker.heard) == ASKED_MAX == 64
-    errands.peer_disconnected("node-2")
+    rpc.peer_disconnected("node-2")
     del asker.host.services_told["node-2"]
     assert await asyncio.gather(*waiting) == [None] * 70
 
 
 async def test_an_errand_is_not_told_to_who_led_the_shard_when_it_began_to_wait_for_its_turn() -> None:
     asker = Asker()
-    errands = asker.process()
-    waiting = [asyncio.create_task(errands.run(AWAY, RESOLVE)) for _ in range(ASKED_MAX + 1)]
+    rpc = asker.process()
+    waiting = [asyncio.create_task(rpc.run(AWAY, RESOLVE)) for _ in range(ASKED_MAX + 1)]
     await asyncio.sleep(0)
     asker.host.lead(AWAY, "node-3")
     told = relay_pb2.Relay.FromString(asker.heard[0]).errand
-    assert await is_taken(errands, "node-2", report(told, DECIDED), waiting[0])
+    assert await is_taken(rpc, "node-2", report(told, DECIDED), waiting[0])
     assert await waiting[-1] is None
     assert len(asker.heard) == ASKED_MAX
-    errands.peer_disconnected("node-2")
+    rpc.peer_disconnected("node-2")
     await asyncio.gather(*waiting)
 
 
 async def test_who_does_not_do_an_errand_says_so_at_once_and_others_need_not_wait_for_their_turn() -> None:
     asker = Asker()
-    errands = asker.process()
+    rpc = asker.process()
     asker.host.shards[0].fail_next = [Overloaded()]
     for shard in (0, AWAY):
         question = replace(INQUIRE.questions[0], coordinator=replace(NAMED, shard=shard))
-        errands.was_asked("node-2", errand_message(7, shard, Inquire((question,))))
+        rpc.was_asked("node-2", request_message(7, shard, Inquire((question,))))
         await until(lambda: asker.heard, "an answer")
         assert relay_pb2.Relay.FromString(asker.heard.pop()).report == relay_pb2.Report(errand=7, shard=shard)
-    async with asker.asks(errands, INQUIRE) as (told, waiting):
-        assert await is_taken(errands, "node-2", relay_pb2.Report(errand=told.errand, shard=AWAY), waiting)
+    async with asker.asks(rpc, INQUIRE) as (told, waiting):
+        assert await is_taken(rpc, "node-2", relay_pb2.Report(errand=told.errand, shard=AWAY), waiting)
         assert waiting.result() is None
 
 
@@ -160,7 +162,7 @@ async def test_a_question_that_no_node_asks_is_not_answered_and_stores_nothing(
 ) -> None:
     asker = Asker()
     sound = INQUIRE.questions[0]
-    asker.process().was_asked("node-2", errand_message(7, 0, Inquire((sound, replace(sound, **changed)))))
+    asker.process().was_asked("node-2", request_message(7, 0, Inquire((sound, replace(sound, **changed)))))
     await until(lambda: asker.heard, "an answer")
     assert list(relay_pb2.Relay.FromString(asker.heard.pop()).report.outcomes) == outcomes
     assert bool(asker.host.shards[0].commands) is bool(outcomes)
@@ -173,12 +175,12 @@ def test_no_number_of_an_outcome_means_two_things() -> None:
 
 async def test_the_parts_of_an_errand_are_counted_before_any_is_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
     looked_at: list[int] = []
-    monkeypatch.setattr(errands_module, "errand_of", lambda said: looked_at.append(1) or INQUIRE)
-    errands = Asker().process()
+    monkeypatch.setattr(rpc_module, "request_of", lambda said: looked_at.append(1) or INQUIRE)
+    rpc = Asker().process()
     too_many = relay_pb2.Questions(questions=[relay_pb2.JointQuestion()] * (PARTS_MAX + 1))
-    errands.was_asked("node-2", relay_pb2.Errand(errand=1, shard=0, inquire=too_many))
-    errands.was_asked("node-2", relay_pb2.Errand(errand=1, shard=0))
+    rpc.was_asked("node-2", relay_pb2.Errand(errand=1, shard=0, inquire=too_many))
+    rpc.was_asked("node-2", relay_pb2.Errand(errand=1, shard=0))
     assert looked_at == []
-    errands.was_asked("node-2", relay_pb2.Errand(errand=1, shard=0, inquire=relay_pb2.Questions(questions=[{}])))
+    rpc.was_asked("node-2", relay_pb2.Errand(errand=1, shard=0, inquire=relay_pb2.Questions(questions=[{}])))
     assert looked_at == [1]
-    errands.close()
+    rpc.close()
