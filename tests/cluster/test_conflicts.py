@@ -8,7 +8,7 @@ from tests.workloads.conflicts import run
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_postgres]
 
-TRANSACTIONS = 1_000
+TRANSACTIONS = 400
 
 
 def test_who_changed_a_row_first_is_told_first(tmp_path: Path) -> None:

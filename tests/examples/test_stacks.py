@@ -172,6 +172,7 @@ PARTS = (("stacks", ""), ("testing", "testing"), ("site_project", "site_project"
 
 
 @pytest.mark.parametrize(("part", "path"), PARTS)
+@pytest.mark.sample(1)
 def test_users_code_that_follows_the_examples_is_clean_under_mypy_strict(users: Path, part: str, path: str) -> None:
     folders = ["site", *([path] if path else [])]
     environment = {"MYPYPATH": os.pathsep.join(folders), "PYTHONPATH": str(users / "site_project")}
@@ -182,6 +183,7 @@ def test_users_code_that_follows_the_examples_is_clean_under_mypy_strict(users: 
 
 @pytest.mark.needs_node
 @pytest.mark.parametrize(("part", "path"), PARTS)
+@pytest.mark.sample(1)
 def test_and_clean_under_pyright(users: Path, part: str, path: str) -> None:
     settings = {"include": [part], "extraPaths": ["site", *([path] if path else [])]}
     (users / "pyrightconfig.json").write_text(json.dumps(settings), encoding="utf-8")

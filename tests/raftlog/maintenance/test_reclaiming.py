@@ -15,7 +15,6 @@ def _short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("seed", range(60))
-@pytest.mark.sample(12)
 def test_what_is_needed_survives_power_cuts_while_files_are_given_back(seed: int) -> None:
     machine = ReclaimMachine(seed)
     for _ in range(6):
