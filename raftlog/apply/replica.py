@@ -148,11 +148,11 @@ class ShardView:
     def _search(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Read a range of store keys, skipping ranges that are cached as empty."""
         known, until = self._gaps.between(start, end)
-        pairs, looks = self._overlay.range(known, until, limit), 1
-        looks_max = FIRST_SEEKS_MAX if limit == 1 else SEEKS_MAX
+        pairs, seeks = self._overlay.range(known, until, limit), 1
+        seeks_max = FIRST_SEEKS_MAX if limit == 1 else SEEKS_MAX
         while until < end and len(pairs) < limit:
-            looks += 1
-            begin, until = self._gaps.between(until, end) if looks < looks_max else (until, end)
+            seeks += 1
+            begin, until = self._gaps.between(until, end) if seeks < seeks_max else (until, end)
             pairs += self._overlay.range(begin, until, limit - len(pairs))
         first = pairs[0][0] if pairs else end
         if known < first:

@@ -36,28 +36,28 @@ class BootstrapGuard:
 
     def __init__(self, settings: HostSettings, is_connected: Callable[[str], bool], now_s: Callable[[], float]) -> None:
         self._node = settings.node
-        self._founders = _founders(settings)
+        self._bootstrap_members = _bootstrap_members(settings)
         self.digest = bootstrap_digest(settings)
         self._is_connected = is_connected
         self._now_s = now_s
         self._idle_s = settings.peer_idle_ms_max / 1000
         self._started_s = now_s()
-        self._others: set[str] = set()
-        self._said = False
+        self._mismatched: set[str] = set()
+        self._warned = False
 
     def may_bootstrap(self) -> bool:
         """Return whether a shard may elect its first leader now. Warn once if a majority stays unreachable."""
-        if self._others:
+        if self._mismatched:
             return False
-        missing = [node for node in self._founders if node != self._node and not self._is_connected(node)]
+        missing = [node for node in self._bootstrap_members if node != self._node and not self._is_connected(node)]
         if not missing:
             return True
         waited_s = self._now_s() - self._started_s
-        if 2 * len(missing) < len(self._founders):
+        if 2 * len(missing) < len(self._bootstrap_members):
             return waited_s >= DIAL_IDLES * self._idle_s
-        if not self._said and waited_s >= WARN_AFTER_IDLES * self._idle_s:
-            self._said = True
-            LOG.warning("%s", _waiting(self._node, len(self._founders), missing))
+        if not self._warned and waited_s >= WARN_AFTER_IDLES * self._idle_s:
+            self._warned = True
+            LOG.warning("%s", _waiting(self._node, len(self._bootstrap_members), missing))
         return False
 
     def has_other_members(self, greeting: Greeting) -> bool:
@@ -67,25 +67,25 @@ class BootstrapGuard:
     def note_bootstrap_members(self, greeting: Greeting, *, has_data: bool) -> None:
         """Record or clear a mismatch. Only peers in this node's own `members` setting can cause one."""
         if self.has_other_members(greeting):
-            if greeting.node in self._founders:
+            if greeting.node in self._bootstrap_members:
                 self.disagree(greeting.node, has_data=has_data)
         elif greeting.founders:
-            self._others.discard(greeting.node)
+            self._mismatched.discard(greeting.node)
 
     def disagree(self, peer: str, *, has_data: bool) -> None:
         """Block bootstrapping because `peer` has different bootstrap members. `has_data`: this node is in a cluster."""
-        if peer not in self._others:
-            self._others.add(peer)
+        if peer not in self._mismatched:
+            self._mismatched.add(peer)
             LOG.warning("%s", (_mismatch_in_cluster if has_data else _mismatch_before_bootstrap)(self._node, peer))
 
 
 def bootstrap_digest(settings: HostSettings) -> bytes:
     """Return a digest of the bootstrap members' names; b"" if this node joined or every node holds every shard."""
-    names = _founders(settings)
+    names = _bootstrap_members(settings)
     return hashlib.sha256("\n".join(names).encode()).digest()[:ID_BYTES_MAX] if names else b""
 
 
-def _founders(settings: HostSettings) -> tuple[str, ...]:
+def _bootstrap_members(settings: HostSettings) -> tuple[str, ...]:
     return () if settings.is_everywhere else settings.founders
 
 

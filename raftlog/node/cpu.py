@@ -22,7 +22,7 @@ class CpuMonitor:
         """Whether the thread recently had to wait for a CPU. Updated by `share`."""
         self._contended_until_s = 0.0
         self._share = 0.0
-        self._looked_s = time.monotonic()
+        self._sampled_s = time.monotonic()
         try:
             path = f"/proc/self/task/{threading.get_native_id()}/schedstat"
             self._file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -36,7 +36,7 @@ class CpuMonitor:
 
     def share(self, now_s: float) -> float:
         """Return the fraction of recent time, 0 to 1, that the thread ran or waited for a CPU."""
-        passed_s = now_s - self._looked_s
+        passed_s = now_s - self._sampled_s
         if passed_s >= SAMPLE_S:
             ran_s, waited_s = self._times()
             waiting = (waited_s - self._waited_s) / passed_s
@@ -44,7 +44,7 @@ class CpuMonitor:
             if waiting >= CONTENDED_SHARE:
                 self._contended_until_s = now_s + CONTENDED_S
             self.is_contended = now_s < self._contended_until_s
-            self._looked_s, self._ran_s, self._waited_s = now_s, ran_s, waited_s
+            self._sampled_s, self._ran_s, self._waited_s = now_s, ran_s, waited_s
         return self._share
 
     def _times(self) -> tuple[float, float]:

@@ -83,7 +83,7 @@ class Host:
         self._opened = opened
         self._failure: ShardStopped | None = None
         self._full: DiskFull | None = None
-        self._room, self._settling = Room(settings), Settling(settings.election_ms_max, settings.heartbeat_ms)
+        self._space_policy, self._settling = Room(settings), Settling(settings.election_ms_max, settings.heartbeat_ms)
         self._free_bytes = 0
         self.refuses_copies = False
         self._stopping: asyncio.Task[None] | None = None
@@ -369,7 +369,7 @@ class Host:
 
     def _space(self, free_bytes: int) -> None:
         self._free_bytes = free_bytes
-        before, self._full = self._full, self._room.refusal(free_bytes, has_reserve=self._upkeep.has_ballast)
+        before, self._full = self._full, self._space_policy.refusal(free_bytes, has_reserve=self._upkeep.has_ballast)
         copies_wait = self.snapshots.refuses_copies
         self.reclaiming.note_space(free_bytes, is_full=self._full is not None, copies_wait=copies_wait)
         self._report_space()

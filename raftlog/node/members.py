@@ -67,7 +67,7 @@ class HostMembers:
     """Keeps the links' peer set in step with the shards' configurations.
 
     Callbacks run on the event loop. `changed(shards)`: their members changed. `ended(reason)`: this node must stop,
-    because its peers know a different data directory under its name. `looked(shards)`: their leadership, members or
+    because its peers know a different data directory under its name. `checked(shards)`: their leadership, members or
     connections may have changed.
     """
 
@@ -77,14 +77,14 @@ class HostMembers:
         links: PeerLinks,
         changed: Callable[[Sequence[int]], None],
         ended: Callable[[str], None] = lambda reason: None,
-        looked: Callable[[Sequence[int]], None] = lambda shards: None,
+        checked: Callable[[Sequence[int]], None] = lambda shards: None,
     ) -> None:
         self._settings = settings
         self._links = links
         links.roster = self
         self._changed = changed
         self._ended = ended
-        self._looked = looked
+        self._checked = checked
         self._loop = asyncio.get_running_loop()
         self.founding = BootstrapGuard(settings, lambda node: links.greeting(node) is not None, self._loop.time)
         self._is_fully_replicated = settings.is_everywhere
@@ -107,7 +107,7 @@ class HostMembers:
         """Give the links their initial peers. No callback is invoked."""
         self._shards = shards
         self._seen = {number: _seen(shard) for number, shard in shards.items()}
-        self._look()
+        self._update_peers()
 
     def stop(self) -> None:
         """Stop updating the peer set."""
@@ -295,13 +295,13 @@ class HostMembers:
         changed = [number for number, seen in now.items() if seen != self._seen[number]]
         self._seen |= now
         if check_all or changed:
-            self._look()
+            self._update_peers()
         # The other shards bind directories according to the metadata shard (see `directory_of`).
-        self._looked(list(self._shards) if METADATA_SHARD in changed else to_check)
+        self._checked(list(self._shards) if METADATA_SHARD in changed else to_check)
         if changed:
             self._changed(changed)
 
-    def _look(self) -> None:
+    def _update_peers(self) -> None:
         wanted, now_s = self._wanted(), self._loop.time()
         for node in self._linked.keys() - wanted.keys():
             self._leaving.setdefault(node, now_s + self._linger_s)

@@ -86,8 +86,8 @@ def _open(settings: HostSettings) -> Opened:
         if not directory.is_new:
             make_way(disk, ballast, START_BYTES + settings.segment_bytes // SMALL_SHARE)
         store = RocksStore(directory.state_folder, create=directory.is_new)
-        has_more = directory.is_new and len(settings.founders) > VOTERS_MAX
-        check_format(store, MORE_NODES_FORMAT if has_more else STATE_FORMAT)
+        is_large = directory.is_new and len(settings.founders) > VOTERS_MAX
+        check_format(store, MORE_NODES_FORMAT if is_large else STATE_FORMAT)
         log_settings = LogSettings(
             segment_bytes=settings.segment_bytes,
             draw_salt=lambda: secrets.randbits(64),

@@ -235,15 +235,15 @@ class _Planner:
             return apart and len(left) >= max(len(self.desired.voters), COPIES_MIN)
 
         counting = [*self.configuration.voters, *(place for place in self.configuration.learners if place.returning)]
-        spare = [
+        surplus = [
             place for place in counting if place.node not in self.desired.nodes and is_enough(sound - {place.node})
         ]
 
         def rank(place: Place) -> tuple[bool, bool, bool]:
             return place.node in sound, place.node in staying, place.node not in full
 
-        first = min(map(rank, spare), default=None)
-        return self._removal([place for place in spare if rank(place) == first]) or self._removal(spare)
+        first = min(map(rank, surplus), default=None)
+        return self._removal([place for place in surplus if rank(place) == first]) or self._removal(surplus)
 
     def remove(self, awaited: frozenset[str]) -> Change | None:
         """Remove or demote an unwanted voter, once no new voter is pending or to free a seat for a ready learner."""

@@ -42,18 +42,18 @@ async def outcome_of(proposal: asyncio.Future[Result]) -> Result:
 
     This is `asyncio.shield`, but one loop iteration faster.
     """
-    told = asyncio.get_running_loop().create_future()
+    waiter = asyncio.get_running_loop().create_future()
 
-    def tell(done: asyncio.Future[Result]) -> None:
-        if not told.cancelled():
-            told.set_result(None)
+    def wake(done: asyncio.Future[Result]) -> None:
+        if not waiter.cancelled():
+            waiter.set_result(None)
         elif not done.cancelled():
             # Retrieve the exception so that asyncio does not log it as unhandled.
             done.exception()
 
     if isinstance(proposal, Answer):
-        proposal.at_once = tell
+        proposal.at_once = wake
     else:
-        proposal.add_done_callback(tell)
-    await told
+        proposal.add_done_callback(wake)
+    await waiter
     return proposal.result()

@@ -115,7 +115,7 @@ class Scrubber:
         for item in damaged:
             LOG.warning("the scrub found entry %d of shard %d damaged", item.index, item.shard)
             self._snapshots.unreadable(item.shard, item.index)
-        asking = {item.shard for item in damaged}
-        while asking:
+        repairing = {item.shard for item in damaged}
+        while repairing:
             await asyncio.sleep(REPAIR_POLL_S)
-            asking = {shard for shard in asking if self._snapshots.is_repairing(shard)}
+            repairing = {shard for shard in repairing if self._snapshots.is_repairing(shard)}

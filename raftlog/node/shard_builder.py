@@ -104,13 +104,13 @@ def _make_shard(
 
     # A follower buffers as much as this node would as the leader of every shard.
     tail_bytes_max = 2 * settings.queue_bytes_max * settings.shard_count
-    founders, listening = _places(settings, number)
+    initial, learners = _places(settings, number)
 
     consensus = Consensus(
         shard=number,
         node=settings.node,
-        members=founders,
-        learners=listening,
+        members=initial,
+        learners=learners,
         journal=Journal(opened.log, number),
         apply=_Applier(replica, host).apply,
         send=partial(host.send, number),
@@ -148,13 +148,13 @@ def _places(settings: HostSettings, shard: int) -> tuple[tuple[Place, ...], tupl
         return (), ()
     if not settings.members:
         return (Place(settings.node, settings.node, settings.listen_host, settings.listen_port),), ()
-    founders = Wished(frozenset(settings.member_names))
+    initial = Wished(frozenset(settings.member_names))
     if not settings.is_everywhere:
-        founders = wished_members([*map(NodePlace, settings.member_names)], shard, settings.copies)
+        initial = wished_members([*map(NodePlace, settings.member_names)], shard, settings.copies)
     places = [Place(member.node, member.node, member.host, member.port) for member in settings.members]
     return (
-        tuple(place for place in places if place.node in founders.voters),
-        tuple(place for place in places if place.node in founders.learners),
+        tuple(place for place in places if place.node in initial.voters),
+        tuple(place for place in places if place.node in initial.learners),
     )
 
 

@@ -92,7 +92,7 @@ class HostSnapshots:
         self._stopped = False
         # Shards that were waiting for a log sync after the last event. Usually empty.
         self._waiting: list[int] = []
-        self._turns = 0
+        self._steps = 0
         # When each unreadable entry was last logged, by (shard, index).
         self._warned_ms: dict[tuple[int, int], int] = {}
         wanted = SnapshotSettings(bytes_per_s=settings.snapshot_bytes_per_second)
@@ -156,7 +156,7 @@ class HostSnapshots:
 
     def start(self) -> None:
         """Start the timer, which also handles work left by a previous process."""
-        self._look()
+        self._reschedule()
 
     def stop(self) -> None:
         """Stop all snapshot work and close its store readers."""
@@ -213,7 +213,7 @@ class HostSnapshots:
         """Run `action` on the given shards, then reschedule once, because rescheduling scans all shards."""
         if numbers:
             self._act(action, numbers)
-            self._look()
+            self._reschedule()
 
     def _act(self, action: Callable[[Snapshots], None], numbers: Sequence[int]) -> None:
         if self._stopped:
@@ -230,7 +230,7 @@ class HostSnapshots:
             # The action may have changed Raft state too.
             self._host.wake(number)
 
-    def _look(self, pause_s: float = 0.0) -> None:
+    def _reschedule(self, pause_s: float = 0.0) -> None:
         """Set the timer for the earliest deadline, but at least `pause_s` from now."""
         if self._stopped:
             return
@@ -244,11 +244,11 @@ class HostSnapshots:
         begun, now = self._loop.time(), now_ms()
         due = [number for number, shard in self.shards.items() if shard.next_deadline_ms <= now]
         # Rotate the order, because there may not be time for every shard.
-        self._turns += 1
-        first = self._turns % max(len(due), 1)
+        self._steps += 1
+        first = self._steps % max(len(due), 1)
         self._act(partial(self._tick, begun), due[first:] + due[:first])
         # Yield the loop for as long as this step took.
-        self._look(min(self._loop.time() - begun, PAUSE_S_MAX))
+        self._reschedule(min(self._loop.time() - begun, PAUSE_S_MAX))
 
     def _tick(self, begun_s: float, snapshots: Snapshots) -> None:
         """Run one slice of a shard's work if this step has time left."""

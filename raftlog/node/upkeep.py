@@ -85,7 +85,7 @@ class Upkeep:
         try:
             while True:
                 self._wanted.clear()
-                await self._look()
+                await self._check_space()
                 self._retry_writes()
                 self._repeat_waiting()
                 if self._is_due():
@@ -105,7 +105,7 @@ class Upkeep:
         self._log_full = True
         self._wanted.set()
 
-    async def _look(self) -> None:
+    async def _check_space(self) -> None:
         """Measure and report the free disk space."""
         is_needed, self._log_full = self._store_full or self._log_full, False
         free_bytes = await self._worker.call(partial(self._ballast.look, is_needed=is_needed))

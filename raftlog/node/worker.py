@@ -22,16 +22,16 @@ class Worker:
         self._loop = loop
         # SimpleQueue is written in C and is several times cheaper than Queue. `start` enforces the bound.
         self._work: queue.SimpleQueue[tuple[Callable[[], object], Done] | None] = queue.SimpleQueue()
-        self._given = 0
+        self._pending = 0
         # A daemon thread, so that a hung disk cannot keep the process from exiting.
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def start(self, work: Callable[[], object], done: Done) -> None:
         """Run `work` in the thread, then call `done` on the loop with its exception or None."""
-        if self._given >= WAITING_MAX:
+        if self._pending >= WAITING_MAX:
             raise RuntimeError(f"{WAITING_MAX} jobs are already pending")
-        self._given += 1
+        self._pending += 1
         self._work.put((work, done))
 
     async def call(self, work: Callable[[], T]) -> T:
@@ -55,7 +55,7 @@ class Worker:
         self._work.put(None)
 
     def _finished(self, done: Done, error: Exception | None) -> None:
-        self._given -= 1
+        self._pending -= 1
         done(error)
 
     def _run(self) -> None:

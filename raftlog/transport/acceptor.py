@@ -104,9 +104,9 @@ class Acceptor:
             # Yield, or a backlog of connections would starve the loop.
             await asyncio.sleep(0)
             while len(self._handshakes) > HANDSHAKES_MAX:
-                await self._make_room()
+                await self._evict_one()
 
-    async def _make_room(self) -> None:
+    async def _evict_one(self) -> None:
         leaving = first_of_busiest({task: address for task, (_, address) in self._handshakes.items()})
         _hang_up(self._handshakes[leaving][0])
         await asyncio.wait({leaving})

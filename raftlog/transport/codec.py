@@ -277,11 +277,13 @@ class _Plan:
     def __init__(self, struct: type[msgspec.Struct]) -> None:
         self.struct = struct
         fields = msgspec.structs.fields(struct)
-        self.turns = tuple(filter(None, [self._turn(at, field.name, field.type) for at, field in enumerate(fields)]))
+        self.conversions = tuple(
+            filter(None, [self._conversion(at, field.name, field.type) for at, field in enumerate(fields)])
+        )
         # Read all fields in one call: a call per field would dominate the cost of small commands.
         self._values_of: Callable[[Any], tuple[Any, ...]] = _getter([field.name for field in fields])
 
-    def _turn(self, at: int, name: str, kind: Any) -> _Conversion | None:  # noqa: ANN401 - any annotation
+    def _conversion(self, at: int, name: str, kind: Any) -> _Conversion | None:  # noqa: ANN401 - any annotation
         if self.struct is commands.Decision and name in ("commit", "roll_back"):
             return _Conversion(at, name, _bits_to_bytes, _bytes_to_bits)
         inner = (get_args(kind) or (kind,))[0]
@@ -300,15 +302,15 @@ class _Plan:
     def pack(self, value: msgspec.Struct) -> dict[str, Any]:
         """Return the message's fields as a dict, so that protobuf can build it in place without a copy."""
         values = msgspec.structs.asdict(value)
-        for _, name, pack, _ in self.turns:
+        for _, name, pack, _ in self.conversions:
             values[name] = pack(values[name])
         return values
 
     def unpack(self, message: Protobuf) -> Any:  # noqa: ANN401 - an instance of self.struct
-        if not self.turns:
+        if not self.conversions:
             return self.struct(*self._values_of(message))
         values = list(self._values_of(message))
-        for at, _, _, unpack in self.turns:
+        for at, _, _, unpack in self.conversions:
             values[at] = unpack(values[at])
         return self.struct(*values)
 

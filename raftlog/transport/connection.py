@@ -256,9 +256,9 @@ class PeerConnection(asyncio.BufferedProtocol):
     def _flush(self) -> None:
         self._flush_due = False
         while self._queue and self._writable and self._transport is not None:
-            pieces = self._queue.take(WRITE_BYTES)
+            buffers = self._queue.take(WRITE_BYTES)
             self.sent_at = self._loop.time()
-            if len(pieces) == 1:
-                self._transport.write(pieces[0])
+            if len(buffers) == 1:
+                self._transport.write(buffers[0])
             else:
-                self._transport.writelines(pieces)
+                self._transport.writelines(buffers)

@@ -22,13 +22,13 @@ class FailureLog:
         self._members: dict[str, tuple[str, float]] = {}
         self._strangers: dict[tuple[str, str], float] = {}
         self._second = 0
-        self._said_in_second = 0
+        self._logged_in_second = 0
 
     def member(self, node: str, address: str, reason: str, *, expected: bool) -> None:
         """Log a failed outgoing connection. `expected` failures, such as a peer being down, are logged at INFO."""
-        said = self._members.get(node)
+        last = self._members.get(node)
         now_s = self._now_s()
-        if said is not None and said[0] == reason and now_s - said[1] < REPEATED_S:
+        if last is not None and last[0] == reason and now_s - last[1] < REPEATED_S:
             return
         self._members[node] = (reason, now_s)
         level = logging.INFO if expected else logging.WARNING
@@ -42,7 +42,7 @@ class FailureLog:
         """Log an incoming connection that ended before it was accepted."""
         now_s = self._now_s()
         key = (address.rpartition(":")[0], reason)
-        if now_s - self._strangers.get(key, -REPEATED_S) < REPEATED_S or not self._may_speak(now_s):
+        if now_s - self._strangers.get(key, -REPEATED_S) < REPEATED_S or not self._may_log(now_s):
             return
         self._strangers.pop(key, None)
         if len(self._strangers) >= STRANGERS_MAX:
@@ -50,8 +50,8 @@ class FailureLog:
         self._strangers[key] = now_s
         LOG.warning("closed a connection with %s before it was accepted: %s", address, reason)
 
-    def _may_speak(self, now_s: float) -> bool:
+    def _may_log(self, now_s: float) -> bool:
         if int(now_s) != self._second:
-            self._second, self._said_in_second = int(now_s), 0
-        self._said_in_second += 1
-        return self._said_in_second <= STRANGERS_PER_S
+            self._second, self._logged_in_second = int(now_s), 0
+        self._logged_in_second += 1
+        return self._logged_in_second <= STRANGERS_PER_S

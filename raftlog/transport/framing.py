@@ -99,7 +99,7 @@ class FrameReader:
     def _cut(self) -> Frame | None:
         held = self._end - self._start
         if held < HEADER.size:
-            self._make_room(HEADER.size)
+            self._compact(HEADER.size)
             return None
         length, kind, shard = HEADER.unpack_from(self._buffer, self._start)
         if kind not in KINDS:
@@ -111,7 +111,7 @@ class FrameReader:
             if HEADER.size + length > RECEIVE_BYTES // 2:
                 self._begin_large(length, kind, shard, body)
             else:
-                self._make_room(HEADER.size + length)
+                self._compact(HEADER.size + length)
             return None
         self._start = body + length
         frame = Frame(kind, shard, bytes(self._view[body : self._start]))
@@ -127,7 +127,7 @@ class FrameReader:
         self._large_filled = have
         self._start = self._end = 0
 
-    def _make_room(self, wanted: int) -> None:
+    def _compact(self, wanted: int) -> None:
         """Move a partial frame to the front of the buffer if its remainder would not fit."""
         if self._start and RECEIVE_BYTES - self._start < wanted + HEADER.size:
             held = bytes(self._view[self._start : self._end])
@@ -166,35 +166,35 @@ class SendQueue:
         """Queue a frame. Return False, without queuing it, if its queue is full."""
         length = sum(map(len, payload))
         size = HEADER.size + length
-        pieces: list[Bytes] = [HEADER.pack(length, kind, shard), *payload]
+        buffers: list[Bytes] = [HEADER.pack(length, kind, shard), *payload]
         if urgent:
             if self.urgent_bytes + size > self._urgent_bytes_max:
                 return False
             self.urgent_bytes += size
-            self._urgent.append((size, pieces))
+            self._urgent.append((size, buffers))
             return True
         if kind == KIND_SNAPSHOT:
             # A single body may exceed the limit, so an empty queue accepts any frame.
             if self._snapshots and self.snapshot_bytes + size > self._snapshot_bytes_max:
                 return False
             self.snapshot_bytes += size
-            self._snapshots.append((size, pieces))
+            self._snapshots.append((size, buffers))
             return True
         if kind == KIND_SERVICE:
             if self.service_bytes + size > SERVICE_BYTES_MAX:
                 return False
             self.service_bytes += size
-            self._service.append((size, pieces))
+            self._service.append((size, buffers))
             return True
         if self.queued_bytes + size > self._bytes_max:
             return False
         self.queued_bytes += size
-        self._queue.append((size, pieces))
+        self._queue.append((size, buffers))
         return True
 
     def take(self, bytes_max: int) -> list[Bytes]:
         """Dequeue whole frames by priority until `bytes_max` is reached. Return the buffers to write, in order."""
-        pieces: list[Bytes] = []
+        buffers: list[Bytes] = []
         taken = 0
         while taken < bytes_max:
             if self._urgent:
@@ -212,8 +212,8 @@ class SendQueue:
             else:
                 break
             taken += size
-            pieces += frame
-        return [b"".join(pieces)] if 0 < taken <= JOIN_BYTES_MAX else join_small(pieces)
+            buffers += frame
+        return [b"".join(buffers)] if 0 < taken <= JOIN_BYTES_MAX else join_small(buffers)
 
     def clear(self) -> None:
         """Drop all queued frames."""
@@ -224,20 +224,20 @@ class SendQueue:
         self.queued_bytes = self.urgent_bytes = self.service_bytes = self.snapshot_bytes = 0
 
 
-def join_small(pieces: Iterable[Bytes]) -> list[Bytes]:
+def join_small(buffers: Iterable[Bytes]) -> list[Bytes]:
     """Return the same bytes with consecutive small buffers joined."""
     joined: list[Bytes] = []
     run: list[Bytes] = []
     run_bytes = 0
-    for piece in pieces:
-        if run and run_bytes + len(piece) > JOIN_BYTES_MAX:
+    for buffer in buffers:
+        if run and run_bytes + len(buffer) > JOIN_BYTES_MAX:
             joined.append(b"".join(run))
             run, run_bytes = [], 0
-        if len(piece) > JOIN_BYTES_MAX:
-            joined.append(piece)
+        if len(buffer) > JOIN_BYTES_MAX:
+            joined.append(buffer)
         else:
-            run.append(piece)
-            run_bytes += len(piece)
+            run.append(buffer)
+            run_bytes += len(buffer)
     if run:
         joined.append(b"".join(run))
     return joined

@@ -36,7 +36,7 @@ class Peers:
         )
 
         def put_together() -> None:
-            self._members = HostMembers(settings, self, changed=self._changed, looked=self._bind)
+            self._members = HostMembers(settings, self, changed=self._changed, checked=self._bind)
 
         node.loop.run(put_together)
         self.wake, self.may_send_to = self._members.wake, self._members.may_send_to
