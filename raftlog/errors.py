@@ -29,7 +29,7 @@ class ShardStopped(RaftLogError):
     """The shard is unavailable on this node; the message says why. Definite."""
 
 
-class Taken(Enum):
+class Accepts(Enum):
     """The commands that a node still accepts when it is low on disk space."""
 
     NOTHING = 0
@@ -42,7 +42,7 @@ class Taken(Enum):
 class DiskFull(RaftLogError):
     """The disk is full or nearly full; reads continue. `taken` says which commands are still accepted. Definite."""
 
-    def __init__(self, message: str = "", taken: Taken = Taken.NOTHING) -> None:
+    def __init__(self, message: str = "", taken: Accepts = Accepts.NOTHING) -> None:
         self.taken = taken
         super().__init__(message)
 
@@ -56,7 +56,7 @@ class BodyDamaged(RaftLogError):
 
 
 class LogFull(RaftLogError):
-    """The disk has no space for the open batch. None of it is durable, and `write_round` may be retried. Definite."""
+    """The disk has no space for the open batch. None of it is durable, and `write_group_commit` may be retried. Definite."""
 
 
 class LogWriteFailed(RaftLogError):

@@ -198,7 +198,7 @@ def address(member: str, storage_id: int) -> str:
 
 
 @lru_cache(_IDS_MAX)
-def member_and_memory(addressed: str) -> tuple[str, int]:
+def split_address(addressed: str) -> tuple[str, int]:
     """Split an `address` into member ID and storage ID. Node names cannot contain '@'."""
     member, _, storage_id = addressed.partition("@")
     return member, int(storage_id, 16) if storage_id else 0

@@ -131,7 +131,7 @@ class HostSettings:
         return not self.alone or (bool(self.members) and (self.tls is not None or self.listen_host in _LOOPBACK))
 
     @property
-    def is_everywhere(self) -> bool:
+    def is_fully_replicated(self) -> bool:
         """Whether every node holds every shard, which is so at the maximum replication factor."""
         return self.copies == VOTERS_MAX
 

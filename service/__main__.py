@@ -19,7 +19,7 @@ from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.settings import SettingsRefused
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
-from tallymq.service.bootstrap.joining import Wish, check_join, join, read_wish
+from tallymq.service.bootstrap.joining import JoinArguments, check_join, join, parse_join_arguments
 from tallymq.service.config.addresses import wildcard_warnings
 from tallymq.service.config.loading import SettingsError, canonical_key, load
 from tallymq.service.config.preflight import certificate_warnings, check_host_names, check_settings, check_writable
@@ -141,7 +141,7 @@ def _read(given: argparse.Namespace, options: dict[str, str]) -> ServerSettings:
     return load(own if own.is_file() else None, os.environ, options)
 
 
-def _wish(given: argparse.Namespace, options: dict[str, str]) -> Wish:
+def _wish(given: argparse.Namespace, options: dict[str, str]) -> JoinArguments:
     """Return the join request of `--join` and its options. Raises SettingsError."""
     if given.token is None:
         raise SettingsError("--join needs the --token that `tallymq node add` printed")
@@ -149,7 +149,7 @@ def _wish(given: argparse.Namespace, options: dict[str, str]) -> Wish:
     files = ClientFiles(
         _path("--tls-ca", given.tls_ca), _path("--tls-cert", given.tls_cert), _path("--tls-key", given.tls_key)
     )
-    return read_wish(given.join, token, files, os.environ, options)
+    return parse_join_arguments(given.join, token, files, os.environ, options)
 
 
 def _path(name: str, text: str | None) -> Path | None:

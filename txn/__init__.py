@@ -1,7 +1,7 @@
 """The replicated state machine of a shard. It is pure: no clock, threads, I/O, randomness, protobuf or logging.
 
 `machine.apply(view, entry)` applies the commands of one Raft entry and returns one result per command plus the effects,
-all as values. `queries` reads a view without changing it. Every caller error is a named `outcomes.Refusal`, and a
+all as values. `queries` reads a view without changing it. Every caller error is a named `outcomes.Rejection`, and a
 rejected command changes nothing. An exception is a bug in the state machine and stops the shard.
 
 Terms: a *frame* is one publish or prepare request, with one record batch per queue. A *half batch* is a prepared batch,

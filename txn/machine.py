@@ -51,7 +51,7 @@ from tallymq.txn.model.commands import (
     UndeleteTopic,
 )
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Done, Refusal, Result
+from tallymq.txn.model.outcomes import Done, Rejection, Result
 from tallymq.txn.model.types import Effect, View
 
 
@@ -59,8 +59,8 @@ def _barrier(draft: Draft, command: Barrier) -> Done:
     return Done()
 
 
-def _refuse(draft: Draft, command: Any) -> Refusal:  # noqa: ANN401 - any command of the metadata shard
-    return Refusal.NOT_METADATA_SHARD
+def _refuse(draft: Draft, command: Any) -> Rejection:  # noqa: ANN401 - any command of the metadata shard
+    return Rejection.NOT_METADATA_SHARD
 
 
 _FRAMES: dict[type[Any], Callable[[Draft, Any, int], Result]] = {

@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from tallymq.txn.model.commands import Command, Decide, Prepare, Publish, records_of
-from tallymq.txn.queries.apply_cost import EFFORT_MAX
+from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
 
 Body = bytes | memoryview
 
@@ -81,7 +81,7 @@ class Proposals(Generic[W]):
         while self._waiting and len(taken) < COMMANDS_MAX:
             entry_bytes += self._waiting[0].size
             effort += self._waiting[0].effort
-            if taken and (entry_bytes > self._entry_bytes_max or effort > EFFORT_MAX):
+            if taken and (entry_bytes > self._entry_bytes_max or effort > APPLY_COST_MAX):
                 break
             taken.append(self._waiting.popleft())
         self.waiting_bytes -= sum([proposal.size for proposal in taken])

@@ -19,7 +19,7 @@ from tallymq.raftlog.apply.state_format import MORE_NODES_FORMAT, REFUNDS_FORMAT
 from tallymq.raftlog.membership import is_configuration
 from tallymq.raftlog.raft.messages import Payload
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.raftlog.storage.empty_ranges import Gaps
+from tallymq.raftlog.storage.empty_ranges import EmptyRanges
 from tallymq.raftlog.storage.keys import (
     INDEX_MAX,
     applied_key,
@@ -124,7 +124,7 @@ class Overlay:
 class ShardView:
     """A read view of one shard's state. Keys omit the shard's prefix."""
 
-    def __init__(self, overlay: Overlay, shard: int, generation: int, gaps: Gaps) -> None:
+    def __init__(self, overlay: Overlay, shard: int, generation: int, gaps: EmptyRanges) -> None:
         self._overlay = overlay
         self._shard = shard
         self._prefix = state_key(shard, generation, b"")
@@ -176,7 +176,7 @@ class Replica:
         on_notices: Callable[[Sequence[Effect]], None] = lambda notices: None,
         *,
         generation: int = 0,
-        gaps: Gaps | None = None,
+        gaps: EmptyRanges | None = None,
         pending_bytes_max: int = PENDING_BYTES_MAX,
     ) -> None:
         self.shard = shard
@@ -186,7 +186,7 @@ class Replica:
         self._on_notices = on_notices
         self._pending_bytes_max = pending_bytes_max
         self._overlay = Overlay(store)
-        self._gaps = Gaps() if gaps is None else gaps
+        self._gaps = EmptyRanges() if gaps is None else gaps
         self.view = ShardView(self._overlay, shard, generation, self._gaps)
         self.applied_index = self.stamped_ms = 0
         self._restore()

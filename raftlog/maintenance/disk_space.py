@@ -12,7 +12,7 @@
 
 from __future__ import annotations
 
-from tallymq.raftlog.errors import DiskFull, Taken
+from tallymq.raftlog.errors import DiskFull, Accepts
 from tallymq.raftlog.raft.consensus import Space
 from tallymq.raftlog.settings import HostSettings
 from tallymq.raftlog.storage.disk import Disk
@@ -46,7 +46,7 @@ class Ballast:
         self._wanted_bytes = free_bytes_min + 2 * size_bytes
         length = _length(disk)
         self.is_there = length > 0
-        self.is_given_up = length == 0 and size_bytes > 0
+        self.is_released = length == 0 and size_bytes > 0
 
     def look(self, *, is_needed: bool) -> int:
         """Release the ballast if `is_needed`, or else restore it if there is space. Return the disk's free bytes."""
@@ -64,16 +64,16 @@ class Ballast:
                 file.truncate(0)
             finally:
                 file.close()
-            self.is_there, self.is_given_up = False, True
+            self.is_there, self.is_released = False, True
 
     def _make(self) -> None:
-        file = self._disk.open(BALLAST) if self.is_given_up else self._disk.create(BALLAST)
+        file = self._disk.open(BALLAST) if self.is_released else self._disk.create(BALLAST)
         try:
             file.allocate(self._size_bytes)
-            self.is_there, self.is_given_up = True, False
+            self.is_there, self.is_released = True, False
         except OSError as error:
             file.truncate(0)
-            if not self.is_given_up:
+            if not self.is_released:
                 self._disk.remove(BALLAST)
             if error.errno not in NO_SPACE:
                 raise
@@ -92,7 +92,7 @@ def _length(disk: Disk) -> int:
         file.close()
 
 
-def make_way(disk: Disk, ballast: Ballast, needed_bytes: int) -> None:
+def free_space_for_startup(disk: Disk, ballast: Ballast, needed_bytes: int) -> None:
     """Try to free `needed_bytes` so that a node with existing data can start, without losing anything. Blocks.
 
     Releases the ballast first, then the newest segment's preallocated space after its last group commit.
@@ -129,7 +129,7 @@ def _written_end(segments: Segments, number: int) -> int:
     return length if unreadable_end > end else end
 
 
-class Room:
+class SpacePolicy:
     """Decides from the free space which commands are accepted."""
 
     def __init__(self, settings: HostSettings) -> None:
@@ -142,13 +142,13 @@ class Room:
         if free_bytes <= 0:
             return DiskFull(self._text)
         if free_bytes < self._free_bytes_min // SCARCE_SHARE or not has_reserve:
-            return DiskFull(self._text, Taken.FREEING)
+            return DiskFull(self._text, Accepts.FREEING)
         if free_bytes < self._free_bytes_min:
-            return DiskFull(self._text, Taken.KNOWN)
+            return DiskFull(self._text, Accepts.KNOWN)
         return None
 
 
-class Settling:
+class SpaceStatus:
     """Tracks whether the disk has had free space for long enough that the node may receive leadership transfers."""
 
     def __init__(self, election_ms_max: int, heartbeat_ms: int) -> None:

@@ -338,7 +338,7 @@ class Reclaiming:
                 copies, copied_bytes = [], 0
         yield from self._update_locations(copies)
 
-    def doubt_damage(self) -> None:
+    def retry_damaged(self) -> None:
         """Retry one damaged body in the next pass, in case the read error was transient."""
         if self._damaged:
             del self._damaged[next(iter(self._damaged))]
@@ -365,7 +365,7 @@ class Reclaiming:
 
     def _update_locations(self, copies: list[tuple[BodyCopy, Location]]) -> Iterator[bool]:
         """Wait until the copies are durable, then point the store's locations to them."""
-        while any(copy.group_commit > self._log.round_synced for copy, _ in copies):
+        while any(copy.group_commit > self._log.synced_group_commit for copy, _ in copies):
             yield False
         pairs: list[Pair] = [copy.pair() for copy, location in copies if self._is_at(copy.shard, copy.index, location)]
         while pairs and not self._store.write(pairs):

@@ -86,7 +86,7 @@ def bootstrap_digest(settings: HostSettings) -> bytes:
 
 
 def _bootstrap_members(settings: HostSettings) -> tuple[str, ...]:
-    return () if settings.is_everywhere else settings.founders
+    return () if settings.is_fully_replicated else settings.founders
 
 
 def _waiting(node: str, count: int, missing: Collection[str]) -> str:

@@ -237,7 +237,7 @@ class GroupCommitter:
             # Wait for the retry timer: each attempt scans the whole batch and creates and deletes a file.
             return
         try:
-            written = self._log.write_round(self._is_followed)
+            written = self._log.write_group_commit(self._is_followed)
         except LogFull:
             # The batch stays open. Nothing in it has been acknowledged.
             self._on_full()

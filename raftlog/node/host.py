@@ -15,7 +15,7 @@ from functools import partial
 from typing import ParamSpec, Protocol
 
 from tallymq.raftlog.errors import DiskFull, RaftLogError, ShardStopped
-from tallymq.raftlog.maintenance.disk_space import Room, Settling
+from tallymq.raftlog.maintenance.disk_space import SpacePolicy, SpaceStatus
 from tallymq.raftlog.membership import Membership, node_of
 from tallymq.raftlog.node.group_commit import GroupCommitter
 from tallymq.raftlog.node.members import HostMembers
@@ -66,7 +66,7 @@ class HostListener(Protocol):
     def peer_disconnected(self, peer: str) -> None:
         """The peer's service can no longer receive messages."""
 
-    def peer_told(self, peer: str, payload: bytes | memoryview) -> None:
+    def peer_message(self, peer: str, payload: bytes | memoryview) -> None:
         """The peer's service sent a message. Messages arrive in the order sent."""
 
     def stopped(self, reason: str) -> None:
@@ -83,7 +83,7 @@ class Host:
         self._opened = opened
         self._failure: ShardStopped | None = None
         self._full: DiskFull | None = None
-        self._space_policy, self._settling = Room(settings), Settling(settings.election_ms_max, settings.heartbeat_ms)
+        self._space_policy, self._settling = SpacePolicy(settings), SpaceStatus(settings.election_ms_max, settings.heartbeat_ms)
         self._free_bytes = 0
         self.refuses_copies = False
         self._stopping: asyncio.Task[None] | None = None
@@ -336,7 +336,7 @@ class Host:
         for frame in frames:
             try:
                 if frame.kind == KIND_SERVICE:
-                    notify(self._listener.peer_told, peer, frame.payload)
+                    notify(self._listener.peer_message, peer, frame.payload)
                     continue
                 if frame.kind == KIND_SNAPSHOT:
                     self.snapshots.received(peer, frame)

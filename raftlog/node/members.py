@@ -31,13 +31,13 @@ from tallymq.raftlog.membership import (
     Configuration,
     Place,
     incarnation_of,
-    member_and_memory,
+    split_address,
     node_of,
 )
 from tallymq.raftlog.node.bootstrap import BootstrapGuard
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member
-from tallymq.raftlog.storage.starts import note_other_copy, why_other_copy
+from tallymq.raftlog.storage.starts import note_duplicate, explain_duplicate
 from tallymq.raftlog.transport.dialer import Addresses
 from tallymq.raftlog.transport.handshake import Greeting
 from tallymq.raftlog.transport.links import Roster
@@ -87,7 +87,7 @@ class HostMembers:
         self._checked = checked
         self._loop = asyncio.get_running_loop()
         self.founding = BootstrapGuard(settings, lambda node: links.greeting(node) is not None, self._loop.time)
-        self._is_fully_replicated = settings.is_everywhere
+        self._is_fully_replicated = settings.is_fully_replicated
         self._linger_s = LINGER_ELECTIONS * settings.election_ms_max / 1000
         self._shards: Mapping[int, Consensus] = {}
         self._registered: tuple[Member, ...] = ()
@@ -144,7 +144,7 @@ class HostMembers:
         if known is None or known[0] is not configuration:
             bound = {place.member: place for place in configuration.places if place.directory}
             known = self._bound[shard] = (configuration, bound)
-        place = known[1].get(member_and_memory(member)[0])
+        place = known[1].get(split_address(member)[0])
         greeting = self._links.greeting(place.node) if place is not None else None
         return greeting is None or not _has_other_directory(greeting, place)
 
@@ -247,10 +247,10 @@ class HostMembers:
         folder = self._settings.data_directory
         try:
             # This blocks the loop on purpose: the node must send nothing more.
-            note_other_copy(folder, peer)
+            note_duplicate(folder, peer)
         except DirectoryRefused as error:
             LOG.error("could not record that the data directory has a duplicate: %s", error)
-        self._ended(why_other_copy(folder, self._settings.node, peer))
+        self._ended(explain_duplicate(folder, self._settings.node, peer))
 
     def _claim_is_refuted(self, greeting: Greeting) -> bool:
         """Return whether the metadata leader's commit index rules out the entry that the peer claims added it."""

@@ -9,7 +9,7 @@ from functools import partial
 
 from tallymq.raftlog.apply.state_format import MORE_NODES_FORMAT, STATE_FORMAT, check_format
 from tallymq.raftlog.errors import DirectoryDamaged, LogDamaged, RaftLogError, StoreFailed, how_to_replace
-from tallymq.raftlog.maintenance.disk_space import Ballast, make_way
+from tallymq.raftlog.maintenance.disk_space import Ballast, free_space_for_startup
 from tallymq.raftlog.membership import NODES_MAX, VOTERS_MAX, decode_configuration, nodes_max
 from tallymq.raftlog.node.bootstrap import bootstrap_digest
 from tallymq.raftlog.settings import HostSettings, SettingsRefused
@@ -17,7 +17,7 @@ from tallymq.raftlog.storage.data_directory import DataDirectory
 from tallymq.raftlog.storage.disk import Disk, RealDisk
 from tallymq.raftlog.storage.keys import GENERATION_MAX, INDEX_MAX, configuration_key
 from tallymq.raftlog.storage.rocks import RocksStore
-from tallymq.raftlog.storage.starts import Start, check_only_copy, count_start
+from tallymq.raftlog.storage.starts import Start, check_not_duplicate, count_start
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.transport.handshake import Identity
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
@@ -78,13 +78,13 @@ def _open(settings: HostSettings) -> Opened:
     )
     store: Store | None = None
     try:
-        check_only_copy(settings.data_directory, settings.node)
+        check_not_duplicate(settings.data_directory, settings.node)
         if directory.is_new:
-            check_founder_count(settings)
+            check_bootstrap_count(settings)
         disk = RealDisk(directory.log_folder)
         ballast = Ballast(disk, settings.ballast_bytes, settings.free_bytes_min)
         if not directory.is_new:
-            make_way(disk, ballast, START_BYTES + settings.segment_bytes // SMALL_SHARE)
+            free_space_for_startup(disk, ballast, START_BYTES + settings.segment_bytes // SMALL_SHARE)
         store = RocksStore(directory.state_folder, create=directory.is_new)
         is_large = directory.is_new and len(settings.founders) > VOTERS_MAX
         check_format(store, MORE_NODES_FORMAT if is_large else STATE_FORMAT)
@@ -105,7 +105,7 @@ def _open(settings: HostSettings) -> Opened:
     return Opened(directory, disk, store, log, ballast, start)
 
 
-def check_founder_count(settings: HostSettings) -> None:
+def check_bootstrap_count(settings: HostSettings) -> None:
     """Raise SettingsRefused if a new cluster cannot have this many bootstrap members."""
     if len(settings.founders) > nodes_max(settings.copies):
         raise SettingsRefused(_too_many(settings))

@@ -46,7 +46,7 @@ class NodePlace:
     zone: str = ""
 
 
-class Wished(NamedTuple):
+class DesiredMembers(NamedTuple):
     """A shard's desired voters and learners, by node name."""
 
     voters: frozenset[str]
@@ -76,13 +76,13 @@ def desired_voters(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_
     return frozenset(dealt[:count])
 
 
-def wished_members(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_MAX) -> Wished:
+def desired_members(nodes: Sequence[NodePlace], shard: int, copies: int = VOTERS_MAX) -> DesiredMembers:
     """Return a shard's desired voters and learners.
 
     Every node reads its own replica of the metadata shard, so all nodes that do not vote in it are learners.
     """
     voters = desired_voters(nodes, shard, copies)
-    return Wished(voters, frozenset(node.name for node in nodes if shard == METADATA_SHARD) - voters)
+    return DesiredMembers(voters, frozenset(node.name for node in nodes if shard == METADATA_SHARD) - voters)
 
 
 def _rotated(items: list[Item], by: int) -> list[Item]:
@@ -90,7 +90,7 @@ def _rotated(items: list[Item], by: int) -> list[Item]:
     return items[cut:] + items[:cut]
 
 
-def is_as_wished(configuration: Configuration, desired: Wished) -> bool:
+def is_as_desired(configuration: Configuration, desired: DesiredMembers) -> bool:
     """Return whether a shard has the desired voters and learners, and no learner is due to regain its vote."""
     return (
         {place.node for place in configuration.voters} == desired.voters
@@ -140,7 +140,7 @@ def successors(led: Mapping[int, Collection[str]], leading: Mapping[str, int]) -
 def next_change(
     configuration: Configuration,
     places: Mapping[str, Member],
-    desired: Wished,
+    desired: DesiredMembers,
     leader: str,
     has_caught_up: Callable[[str], bool],
     reachable: Collection[str],
@@ -175,7 +175,7 @@ def next_change(
         for place in configuration.voters
         if place.node == leader or (place.node in reachable and has_caught_up(place.node))
     )
-    for_now = Wished(interim_voters(configuration, desired.voters, places, ready, awaited), desired.learners)
+    for_now = DesiredMembers(interim_voters(configuration, desired.voters, places, ready, awaited), desired.learners)
     now = _Planner(configuration, for_now, leader, reachable, ready)
     # `remove_surplus` needs the final target: the interim one still includes the replicas to be removed.
     return (
@@ -193,7 +193,7 @@ class _Planner:
     """A shard's current and target members. `ready` holds the learners that could be promoted now."""
 
     configuration: Configuration
-    desired: Wished
+    desired: DesiredMembers
     leader: str
     reachable: frozenset[str]
     ready: frozenset[str]

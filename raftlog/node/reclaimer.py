@@ -155,7 +155,7 @@ class Reclaimer:
             begun = loop.time()
             if begun >= self._recheck_due_s:
                 self._recheck_due_s = begun + RECHECK_DAMAGE_S
-                self._reclaiming.doubt_damage()
+                self._reclaiming.retry_damaged()
             await self._pass()
             self._took_s = loop.time() - begun
             if self._log.flushes.released > released:
@@ -183,7 +183,7 @@ class Reclaimer:
             else:
                 waits_s = await self._wait_for_round(waits_s)
         waits_s = ROUND_S
-        while self._log.round_synced < self._base_round:
+        while self._log.synced_group_commit < self._base_round:
             # Segments can be deleted only once the new log base is durable.
             waits_s = await self._wait_for_round(waits_s)
 
@@ -200,6 +200,6 @@ class Reclaimer:
         term = self._log.term_at(shard, index)
         if term is None or index <= self._log.shard_state(shard).base_index:
             return
-        self._base_round = self._log.round_open
+        self._base_round = self._log.open_group_commit
         self._log.drop_prefix(shard, index, term, self._members[shard].configuration_at(index))
         self._members[shard].rebase()

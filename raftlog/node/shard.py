@@ -21,7 +21,7 @@ from tallymq.raftlog.errors import (
     Overloaded,
     RaftLogError,
     ShardStopped,
-    Taken,
+    Accepts,
 )
 from tallymq.raftlog.membership import DIRECTORY_BYTES, AddLearner, Bind, Change, Configuration, Refusal, node_of
 from tallymq.raftlog.node.proposal_future import Answer
@@ -33,7 +33,7 @@ from tallymq.raftlog.wal.log import NodeLog
 from tallymq.txn.model.commands import Command
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Batch, Reference, View
-from tallymq.txn.queries.apply_cost import effort
+from tallymq.txn.queries.apply_cost import estimate_cost
 
 ROUND_BYTES_MAX = 4 * 1024 * 1024
 """Limit on what one shard appends per group commit: enough to keep a disk busy without monopolizing the loop."""
@@ -62,7 +62,7 @@ class ShardOwner(Protocol):
         """Note that the shard's configuration may have changed. Also called while the shard is being constructed."""
 
 
-class ToldLeader:
+class LeaderHint:
     """The announced leader of a shard that has no replica on this node, which therefore receives no heartbeats.
 
     An announcement holds until one for the same or a later term arrives, or the leader disconnects.
@@ -162,7 +162,7 @@ class ShardHandle:
         self.changes = MemberChanges(consensus, lambda: owner.configured(number), lambda: owner.wake(number))
         self.on_damaged: Callable[[Reference], None] = lambda reference: None
         """Called when `read` finds a damaged batch, so that the host can repair it."""
-        self.told = ToldLeader()
+        self.told = LeaderHint()
         self._appended: dict[int, list[Proposal[Caller]]] = {}
         self._entries = 0
 
@@ -207,7 +207,7 @@ class ShardHandle:
         return self._consensus.term if self.is_held else max(self._consensus.term, self.told.term)
 
     @property
-    def majority_index(self) -> int:
+    def commit_index(self) -> int:
         """The highest index known to be durable on a majority."""
         return self._consensus.commit_index
 
@@ -283,7 +283,7 @@ class ShardHandle:
         if not self._proposals.has_capacity(size):
             raise Overloaded(f"{self._proposals.held_bytes} bytes are waiting to be stored in shard {self.number}")
         caller = Answer()
-        self._proposals.add(command, bodies, caller, size, effort(self.view, command, self.applied_index))
+        self._proposals.add(command, bodies, caller, size, estimate_cost(self.view, command, self.applied_index))
         self._owner.proposed(self.number)
         return caller
 
@@ -463,9 +463,9 @@ class ShardHandle:
         return OutcomeUnknown(f"shard {self.number} lost its leader while this was being stored")
 
 
-def is_admitted(command: Command, taken: Taken) -> bool:
+def is_admitted(command: Command, taken: Accepts) -> bool:
     """Return whether a node that is low on disk space still accepts `command`."""
-    return not command.adds_data if taken is Taken.KNOWN else taken is Taken.FREEING and command.frees_space
+    return not command.adds_data if taken is Accepts.KNOWN else taken is Accepts.FREEING and command.frees_space
 
 
 def _fail(caller: Caller, error: Exception) -> None:

@@ -15,13 +15,13 @@ from tallymq.raftlog.apply.timestamps import Stamps
 from tallymq.raftlog.errors import StoreFailed, StoreFull
 from tallymq.raftlog.membership import Place
 from tallymq.raftlog.node.opening import Opened
-from tallymq.raftlog.node.placement import NodePlace, Wished, wished_members
+from tallymq.raftlog.node.placement import NodePlace, DesiredMembers, desired_members
 from tallymq.raftlog.node.shard import Caller, ShardHandle, ShardOwner
 from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message, Payload
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings
-from tallymq.raftlog.storage.empty_ranges import Gaps
+from tallymq.raftlog.storage.empty_ranges import EmptyRanges
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Effect
 
@@ -83,12 +83,12 @@ def make_shards(
     settings: HostSettings, opened: Opened, host: ShardHost, may_bootstrap: Callable[[], bool]
 ) -> list[Shard]:
     """Build all of the node's shards from their recovered logs and applied states."""
-    gaps = Gaps()
+    gaps = EmptyRanges()
     return [_make_shard(number, settings, opened, host, may_bootstrap, gaps) for number in range(settings.shard_count)]
 
 
 def _make_shard(
-    number: int, settings: HostSettings, opened: Opened, host: ShardHost, may_bootstrap: Callable[[], bool], gaps: Gaps
+    number: int, settings: HostSettings, opened: Opened, host: ShardHost, may_bootstrap: Callable[[], bool], gaps: EmptyRanges
 ) -> Shard:
     generation = opened.log.shard_state(number).generation
     notices = partial(host.notices, number)
@@ -148,9 +148,9 @@ def _places(settings: HostSettings, shard: int) -> tuple[tuple[Place, ...], tupl
         return (), ()
     if not settings.members:
         return (Place(settings.node, settings.node, settings.listen_host, settings.listen_port),), ()
-    initial = Wished(frozenset(settings.member_names))
-    if not settings.is_everywhere:
-        initial = wished_members([*map(NodePlace, settings.member_names)], shard, settings.copies)
+    initial = DesiredMembers(frozenset(settings.member_names))
+    if not settings.is_fully_replicated:
+        initial = desired_members([*map(NodePlace, settings.member_names)], shard, settings.copies)
     places = [Place(member.node, member.node, member.host, member.port) for member in settings.members]
     return (
         tuple(place for place in places if place.node in initial.voters),

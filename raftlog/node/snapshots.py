@@ -12,12 +12,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
-from tallymq.raftlog.errors import DiskFull, RaftLogError, Taken
+from tallymq.raftlog.errors import DiskFull, RaftLogError, Accepts
 from tallymq.raftlog.membership import node_of
 from tallymq.raftlog.node.opening import Opened
 from tallymq.raftlog.node.shard_builder import Shard, now_ms
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings
-from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.admission import ReplicaAdmission
 from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
 from tallymq.raftlog.snapshot.messages import Envelope
 from tallymq.raftlog.snapshot.settings import Flushes
@@ -80,9 +80,9 @@ class HostSnapshots:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._links = links
-        self._is_fully_replicated = settings.is_everywhere
+        self._is_fully_replicated = settings.is_fully_replicated
         self._host = host
-        self._intake = Intake(
+        self._intake = ReplicaAdmission(
             self._taken,
             lambda: host.free_bytes - settings.free_bytes_min,
             total_bytes(settings.data_directory),
@@ -122,7 +122,7 @@ class HostSnapshots:
             is_removable=not self._is_fully_replicated and number != METADATA_SHARD,
         )
 
-    def _taken(self) -> Taken | None:
+    def _taken(self) -> Accepts | None:
         refusal = self._host.refusal
         return refusal.taken if isinstance(refusal, DiskFull) else None
 

@@ -61,7 +61,7 @@ class Upkeep:
         self._stuck: frozenset[int] = frozenset()
         self._ballast = ballast
         # Also true if the ballast was never created: the first check creates it if there is space.
-        self.has_ballast = not ballast.is_given_up
+        self.has_ballast = not ballast.is_released
         self.on_flushed: Callable[[], None] = lambda: None
         self.flushes = 0
 
@@ -109,7 +109,7 @@ class Upkeep:
         """Measure and report the free disk space."""
         is_needed, self._log_full = self._store_full or self._log_full, False
         free_bytes = await self._worker.call(partial(self._ballast.look, is_needed=is_needed))
-        self.has_ballast = not self._ballast.is_given_up
+        self.has_ballast = not self._ballast.is_released
         self._free_bytes = 0 if self._store_full else free_bytes
         self._on_space(self._free_bytes)
 
@@ -147,7 +147,7 @@ class Upkeep:
         if not self._retry_writes():
             return
         applied = self._applied()
-        if not self._store.write(self._log.flush_mark(applied)):
+        if not self._store.write(self._log.checkpoint_pairs(applied)):
             return
         self._begun += 1
         begun = self._begun

@@ -28,7 +28,7 @@ that is not in it, to the ID that an entry at that index would have assigned.
 
 from __future__ import annotations
 
-from tallymq.raftlog.membership import incarnation_of, member_and_memory, node_of
+from tallymq.raftlog.membership import incarnation_of, split_address, node_of
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import RemovalNotice
@@ -67,7 +67,7 @@ class Admission:
             return ""
         if not to_member:
             return own
-        to_member, storage_id = member_and_memory(to_member)
+        to_member, storage_id = split_address(to_member)
         if is_reply and not storage_id and to_member == own:
             # The replying peer may not know this node's storage ID yet.
             return own
@@ -106,7 +106,7 @@ class Admission:
         `knows_newer_leader`: a leader is active, or this node has heard from one in a later term than the notice's.
         """
         own, own_storage_id = self._raft.member, self._journal.storage_id
-        member, storage_id = member_and_memory(to_member)
+        member, storage_id = split_address(to_member)
         if not self._is_possible_sender(peer) or self._is_overridden(notice):
             return False
         if incarnation_of(member) == notice.index:
@@ -129,7 +129,7 @@ class Admission:
         A node must be removed before it is re-added, so this implies a removal notice. The leader sends no real notice,
         because the node is a member again.
         """
-        member, storage_id = member_and_memory(to_member)
+        member, storage_id = split_address(to_member)
         # A rejoin, which sets a storage ID, removes and adds in a single entry that may be truncated.
         is_plain = storage_id == self._journal.storage_id == 0 and self._raft.member != ""
         added = incarnation_of(member)

@@ -82,7 +82,7 @@ class Journal:
         """Return the highest index up to which all entries are known to be synced."""
         if self._synced_index == self.last_index:
             return self._synced_index
-        synced_round = self._log.round_synced
+        synced_round = self._log.synced_group_commit
         if synced_round == self._scanned_round or self.is_switching:
             return self._synced_index
         self._scanned_round = synced_round
@@ -94,7 +94,7 @@ class Journal:
 
     def hard_state_synced(self) -> bool:
         """Return whether the current term and vote would survive a power failure."""
-        return self._hard_state_round <= self._log.round_synced
+        return self._hard_state_round <= self._log.synced_group_commit
 
     def unpin_lost_state(self) -> None:
         """Unpin the shard's pre-reset segments. Call once no quorum depends on this replica's lost state."""
@@ -163,7 +163,7 @@ class Journal:
 
     def set_hard_state(self, term: int, voted_for: str) -> None:
         """Write term and vote to the open group commit. `hard_state_synced` is False until that is durable."""
-        self._hard_state_round = self._log.round_open
+        self._hard_state_round = self._log.open_group_commit
         self._log.append_hard_state(self._shard, term, voted_for)
         self._term, self._voted_for = term, voted_for
 

@@ -33,7 +33,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from tallymq.raftlog.membership import member_and_memory, node_of
+from tallymq.raftlog.membership import split_address, node_of
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import AppendReply, Message
@@ -103,7 +103,7 @@ class Rejoin:
 
     def answer_wrong_storage_id(self, peer: str, to_member: str, now_ms: int) -> None:
         """Send a rejoin request if a leader addressed this node under another storage ID."""
-        member, storage_id = member_and_memory(to_member)
+        member, storage_id = split_address(to_member)
         is_wrong = self._journal.storage_id not in (0, storage_id)
         if is_wrong and node_of(member) == self._name != node_of(peer) and now_ms >= self._reply_due_ms:
             self._reply_due_ms = now_ms + self._settings.heartbeat_ms

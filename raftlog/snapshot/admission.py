@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from tallymq.raftlog.errors import Taken
+from tallymq.raftlog.errors import Accepts
 
 LOG = logging.getLogger(__name__)
 
@@ -34,7 +34,7 @@ The sender retries after two election timeouts, or later if its slots are busy.
 """
 
 
-class Intake:
+class ReplicaAdmission:
     """Replica admission for one node.
 
     Args:
@@ -44,7 +44,7 @@ class Intake:
 
     def __init__(
         self,
-        taken: Callable[[], Taken | None],
+        taken: Callable[[], Accepts | None],
         free_bytes: Callable[[], int],
         disk_bytes: int,
         now_ms: Callable[[], int],
@@ -78,7 +78,7 @@ class Intake:
 
     def may_continue(self) -> bool:
         """Return whether started transfers may continue."""
-        if self._taken() not in (None, Taken.KNOWN):
+        if self._taken() not in (None, Accepts.KNOWN):
             return False
         self._had_space_ms = self._now_ms()
         return True

@@ -110,7 +110,7 @@ class Receiver:
             self._drop_stage()
             self._send(Installed(offer.attempt, parts.replica.applied_index))
             return
-        if self._unsynced or parts.log.round_synced < self._bodies_group_commit:
+        if self._unsynced or parts.log.synced_group_commit < self._bodies_group_commit:
             # The disk or store is stalled or slow. Accepting would resend and rewrite the same bodies on every offer.
             if parts.log.is_full:
                 self._send(Refused(offer.attempt))
@@ -237,7 +237,7 @@ class Receiver:
     def synced(self) -> None:
         """Process whatever has become durable."""
         if self.phase is Phase.SWITCHING:
-            if self._parts.log.round_synced >= self._group_commit:
+            if self._parts.log.synced_group_commit >= self._group_commit:
                 self._switched()
             return
         if self._has_synced():
@@ -252,7 +252,7 @@ class Receiver:
             self._advance()
 
     def _has_synced(self) -> bool:
-        return bool(self._unsynced) and self._unsynced[0].group_commit <= self._parts.log.round_synced
+        return bool(self._unsynced) and self._unsynced[0].group_commit <= self._parts.log.synced_group_commit
 
     def _has_next(self) -> bool:
         """Return whether the next queued message can be processed. Only bodies can while earlier ones are unsynced."""
@@ -292,7 +292,7 @@ class Receiver:
             elif piece.damaged:
                 self._repair.note_omitted(piece.index)
         # All earlier bodies are synced no later than this group commit.
-        self._bodies_group_commit = log.round_open if copies else self._bodies_group_commit
+        self._bodies_group_commit = log.open_group_commit if copies else self._bodies_group_commit
         self._unsynced.append(
             UnsyncedBodies(self._bodies_group_commit, message.number, tuple(copies), self._assembly.last_index)
         )
@@ -354,7 +354,7 @@ class Receiver:
             return
         if not parts.replica.flush_writes() or not parts.place.may_restore(stage.index):
             return
-        self._group_commit = parts.log.round_open
+        self._group_commit = parts.log.open_group_commit
         parts.log.append_base(parts.shard, Base(stage.index, stage.term, stage.generation, stage.configuration))
         self.phase = Phase.SWITCHING
 

@@ -35,13 +35,13 @@ class Removal:
     def begin(self) -> None:
         """Append the reset record, unless the store is stalled: buffered writes belong to the old state."""
         if self._parts.replica.flush_writes():
-            self._group_commit = self._parts.log.round_open
+            self._group_commit = self._parts.log.open_group_commit
             self._parts.place.give_up()
 
     def synced(self) -> bool:
         """Switch to the empty state once the record is durable. Return whether this call switched."""
         parts = self._parts
-        if not self._group_commit or parts.log.round_synced < self._group_commit:
+        if not self._group_commit or parts.log.synced_group_commit < self._group_commit:
             return False
         self._group_commit = 0
         parts.replica.switch(parts.log.shard_state(parts.shard).generation)

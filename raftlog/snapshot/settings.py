@@ -10,7 +10,7 @@ from typing import Protocol
 from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.admission import ReplicaAdmission
 from tallymq.raftlog.snapshot.messages import Envelope
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.log import NodeLog
@@ -143,7 +143,7 @@ class Parts:
     now_ms: Callable[[], int]
     installed: Callable[[], None]
     peers: Callable[[], Sequence[str]]
-    intake: Intake
+    intake: ReplicaAdmission
     is_removable: bool = False
 
     @property

@@ -19,7 +19,7 @@ RANGES_MAX = 16_384
 """About 5 MB, regardless of the shard count. The least recently used range is evicted, and rediscovered if needed."""
 
 
-class Gaps:
+class EmptyRanges:
     """The known empty ranges of one store. They never touch or overlap."""
 
     def __init__(self) -> None:

@@ -29,7 +29,7 @@ INDEX_MAX = (1 << 64) - 1
 GENERATION_MAX = (1 << 32) - 1
 
 
-def log_mark_key() -> bytes:
+def checkpoint_key() -> bytes:
     """Return the key of the log checkpoint; see `wal.checkpoint`."""
     return _CHECKPOINT
 

@@ -56,18 +56,18 @@ def count_start(folder: Path) -> Start:
     return start
 
 
-def note_other_copy(folder: Path, peer: str) -> None:
+def note_duplicate(folder: Path, peer: str) -> None:
     """Durably record that a peer has seen a duplicate directory. Blocks; raises DirectoryRefused on failure."""
     _write(folder, replace(_read(folder / STARTS_FILE), other_copy_met_by=peer))
 
 
-def check_only_copy(folder: Path, node: str) -> None:
+def check_not_duplicate(folder: Path, node: str) -> None:
     """Raise DirectoryRefused if a duplicate was recorded or the file is unreadable. Blocks."""
     if peer := _read(folder / STARTS_FILE).other_copy_met_by:
-        raise DirectoryRefused(why_other_copy(folder, node, peer))
+        raise DirectoryRefused(explain_duplicate(folder, node, peer))
 
 
-def why_other_copy(folder: Path, node: str, peer: str) -> str:
+def explain_duplicate(folder: Path, node: str, peer: str) -> str:
     """Explain why the node refuses a duplicated directory and what to do. It cannot tell which is the original."""
     return (
         f"The data directory {folder} is one of two copies that {node} has run with: node {peer} has seen the other, "

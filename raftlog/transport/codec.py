@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 from google.protobuf.message import Message as Protobuf
 
 from tallymq.proto import raft_pb2, replicated_pb2
-from tallymq.raftlog.membership import address, incarnation_of, member_and_memory
+from tallymq.raftlog.membership import address, incarnation_of, split_address
 from tallymq.raftlog.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -33,7 +33,7 @@ from tallymq.raftlog.raft.messages import (
 )
 from tallymq.raftlog.settings import FRAME_BYTES_MAX
 from tallymq.txn.model import commands
-from tallymq.txn.model.types import RULES_VERSION
+from tallymq.txn.model.types import STATE_MACHINE_VERSION
 
 FORMAT_VERSION = 1
 """Format version written into every message and entry. Higher versions are rejected."""
@@ -77,7 +77,7 @@ class Addressed(NamedTuple):
 
 def encode_message(shard: int, message: Message, from_member: str = "", to_member: str = "") -> list[Payload]:
     """Return the buffers of one frame: the length-prefixed header, then each entry's payload."""
-    member, storage_id = member_and_memory(to_member)
+    member, storage_id = split_address(to_member)
     header = raft_pb2.Message(
         format_version=FORMAT_VERSION, shard=shard, from_member=from_member, to_member=member, to_memory=storage_id
     )
@@ -376,10 +376,10 @@ def decode_entry(index: int, payload: Payload) -> commands.Entry:
     """Decode the entry at `index` without reading its bodies. Raises DecodeError or UnknownEntry."""
     whole = memoryview(payload)
     header, _ = _split(whole, replicated_pb2.Entry)
-    if header.format_version > FORMAT_VERSION or header.rules_version > RULES_VERSION:
+    if header.format_version > FORMAT_VERSION or header.rules_version > STATE_MACHINE_VERSION:
         raise UnknownEntry(
             f"entry {index} has format {header.format_version} and state machine version {header.rules_version}, "
-            f"this node supports {FORMAT_VERSION} and {RULES_VERSION}; "
+            f"this node supports {FORMAT_VERSION} and {STATE_MACHINE_VERSION}; "
             "install the version that the other nodes run"
         )
     return commands.Entry(

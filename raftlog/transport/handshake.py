@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 from tallymq.proto.hello_pb2 import Hello, TurnedAway
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.storage.starts import EARLIER_RUNS_MAX
-from tallymq.txn.model.types import RULES_VERSION
+from tallymq.txn.model.types import STATE_MACHINE_VERSION
 
 FORMAT_VERSION = 1
 """Version of the peer protocol."""
@@ -120,7 +120,7 @@ class Identity:
             directory=self.directory,
             start=self.start,
             run=self.run,
-            rules_version=RULES_VERSION,
+            rules_version=STATE_MACHINE_VERSION,
             member=member,
             client_address=self.reached[0],
             peer_address=self.reached[1],

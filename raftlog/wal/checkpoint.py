@@ -64,7 +64,7 @@ BEGINNING = Checkpoint(start=Position(1, 0), start_group_commit=1, start_crc=0, 
 """The checkpoint of a log whose store was never flushed."""
 
 
-def encode_mark(checkpoint: Checkpoint) -> bytes:
+def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
     """Return the value stored under `checkpoint_key`."""
     storage_id = max([shard.storage_id for shard in checkpoint.shards.values()], default=0)
     version = _VERSION_DISCARDED if storage_id >= DISCARDED else _VERSION_LOSS if storage_id else _VERSION
@@ -100,7 +100,7 @@ def encode_mark(checkpoint: Checkpoint) -> bytes:
     return b"".join(parts)
 
 
-def decode_mark(value: bytes) -> Checkpoint:
+def decode_checkpoint(value: bytes) -> Checkpoint:
     """Decode a checkpoint. Raises DirectoryFormatUnknown if a later version wrote it."""
     version, segment, offset, start_group_commit, crc, synced_segment, synced_offset, count = _HEAD.unpack_from(value)
     if not 1 <= version <= _VERSION_DISCARDED:

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from tallymq.raftlog.storage.disk import Disk
-from tallymq.raftlog.storage.keys import log_mark_key
-from tallymq.raftlog.wal.checkpoint import Checkpoint, ShardCheckpoint, encode_mark
+from tallymq.raftlog.storage.keys import checkpoint_key
+from tallymq.raftlog.wal.checkpoint import Checkpoint, ShardCheckpoint, encode_checkpoint
 from tallymq.raftlog.wal.group_commits import GroupCommitIndex, GroupCommitStart
 from tallymq.raftlog.wal.payloads import Position
 from tallymq.raftlog.wal.records import round_up
@@ -103,7 +103,7 @@ class Flushes:
         # Never name an earlier first segment again: the segments before this one may be deleted.
         self._stated_first = first
         self._pending = _Pending(checkpoint, self._writer.bytes_written, self._entries)
-        return [(log_mark_key(), encode_mark(checkpoint))]
+        return [(checkpoint_key(), encode_checkpoint(checkpoint))]
 
     def completed(self) -> None:
         """Record the completion of the flush that started after the last checkpoint was written."""

@@ -62,11 +62,11 @@ class NodeLog:
         self._writer = writer
         # An unknown shard has an empty log.
         self._shards = defaultdict(ShardLog, shards)
-        self.round_open = writer.round_open
+        self.open_group_commit = writer.open_group_commit
         """The group commit that new records join."""
-        self.round_synced = writer.round_open - 1
+        self.synced_group_commit = writer.open_group_commit - 1
         """The latest group commit known to be durable."""
-        self._recovered_group_commit = self.round_synced
+        self._recovered_group_commit = self.synced_group_commit
         self._drafts: list[Draft] = []
         self._copies: dict[int, BodyCopy] = {}  # Body copies in the open group commit, by position in `_drafts`.
         self._sealed = True
@@ -115,7 +115,7 @@ class NodeLog:
         length = len(joined)
         if length > PAYLOAD_BYTES_MAX:
             raise ValueError(f"an entry of {length} bytes is too large")
-        log.append(term, None, self.round_open, length)
+        log.append(term, None, self.open_group_commit, length)
         log.hold_payload(index, joined)
         self._drafts.append(Draft(Kind.ENTRY, shard, term, index, (joined,), length))
         self._flushes.note_entry()
@@ -128,7 +128,7 @@ class NodeLog:
             raise ValueError(
                 f"cannot truncate shard {shard} at {from_index}: outside {log.applied + 1} to {log.last_index}"
             )
-        self.scan_start.note_truncated(log, from_index, self.round_open)
+        self.scan_start.note_truncated(log, from_index, self.open_group_commit)
         log.truncate(from_index)
         self._drafts.append(Draft(Kind.TRUNCATE, shard, 0, from_index, (), 0))
 
@@ -138,7 +138,7 @@ class NodeLog:
         log = self._shards[shard]
         if term < log.term:
             raise ValueError(f"the term of shard {shard} cannot decrease from {log.term} to {term}")
-        log.set_hard_state(term, voted_for, self.round_open)
+        log.set_hard_state(term, voted_for, self.open_group_commit)
         voter = voted_for.encode()
         self._drafts.append(Draft(Kind.HARD_STATE, shard, term, 0, (voter,), len(voter)))
 
@@ -153,11 +153,11 @@ class NodeLog:
         if base.index <= log.applied:
             raise ValueError(f"base {base.index} of shard {shard} is not above its applied index {log.applied}")
         if log.last_index > log.applied:
-            self.scan_start.note_truncated(log, log.applied + 1, self.round_open)
+            self.scan_start.note_truncated(log, log.applied + 1, self.open_group_commit)
         if log.holds(base.index) and log.term_of(base.index) != base.term:
             # This needs its own record: replay skips a base record that its checkpoint already contains.
             self.append_truncate(shard, base.index)
-        log.set_base(base, self.round_open)
+        log.set_base(base, self.open_group_commit)
         payload = encode_base(base)
         self._drafts.append(Draft(Kind.BASE, shard, base.term, base.index, (payload,), len(payload)))
 
@@ -175,7 +175,7 @@ class NodeLog:
         if self.term_at(shard, index) != term:
             raise ValueError(f"entry {index} of shard {shard} does not have term {term}")
         base = Base(index, term, log.base.generation, configuration)
-        log.raise_base(base, self.round_open)
+        log.raise_base(base, self.open_group_commit)
         payload = encode_base(base)
         self._drafts.append(Draft(Kind.BASE, shard, term, index, (payload,), len(payload)))
 
@@ -183,8 +183,8 @@ class NodeLog:
         """Reset a shard's log to `base` under a new storage ID, because its earlier records are lost or obsolete."""
         log = self._shards[shard]
         if log.last_index > log.applied:
-            self.scan_start.note_truncated(log, log.applied + 1, self.round_open)
-        log.reset(base, storage_id, self.round_open)
+            self.scan_start.note_truncated(log, log.applied + 1, self.open_group_commit)
+        log.reset(base, storage_id, self.open_group_commit)
         payload = encode_loss(storage_id, base)
         self._drafts.append(Draft(Kind.LOSS, shard, base.term, base.index, (payload,), len(payload)))
         # Rewrite the hard state so that nothing under the new storage ID depends on earlier records. The store may hold
@@ -205,7 +205,7 @@ class NodeLog:
         Raft never sees the copy. The entry's `location_key` may point to it only after its group commit is synced.
         """
         self._writer.raise_if_failed()
-        copy = BodyCopy(shard, index, term, start, len(body), self.round_open)
+        copy = BodyCopy(shard, index, term, start, len(body), self.open_group_commit)
         pieces = copy_pieces(start, body)
         self._copies[len(self._drafts)] = copy
         self._drafts.append(Draft(Kind.BODY_COPY, shard, term, index, pieces, sum(map(len, pieces))))
@@ -236,7 +236,7 @@ class NodeLog:
         """Whether the last write failed for lack of space."""
         return self._writer.is_full
 
-    def write_round(self, is_followed: Callable[[int], bool] | None = None) -> int | None:
+    def write_group_commit(self, is_followed: Callable[[int], bool] | None = None) -> int | None:
         """Write the open group commit and open the next. Return its number, or None if it is empty.
 
         This node serves no bodies of a shard for which `is_followed` is true, so they need not stay in the page cache.
@@ -249,7 +249,7 @@ class NodeLog:
         if not self._drafts:
             return None
         positions = self._writer.write(self._drafts, is_followed)
-        written, self.round_open = self.round_open, self.round_open + 1
+        written, self.open_group_commit = self.open_group_commit, self.open_group_commit + 1
         for draft, position in zip(self._drafts, positions, strict=True):
             if draft.kind == Kind.ENTRY:
                 # If an index occurs twice, the first entry was truncated in this group commit and the last wins.
@@ -271,7 +271,7 @@ class NodeLog:
 
     def note_synced(self, group_commit: int) -> set[int]:
         """Record that a `sync` started after `group_commit` was written has returned. Return the affected shards."""
-        self.round_synced = max(self.round_synced, group_commit)
+        self.synced_group_commit = max(self.synced_group_commit, group_commit)
         if self.scan_start.is_awaiting:
             self.scan_start.note_synced(group_commit)
         shards = self._writer.note_synced(group_commit)
@@ -393,7 +393,7 @@ class NodeLog:
         """Return the last index of the shard's current generation that a completed store flush covers."""
         return self._flushes.applied(shard, self._shards[shard].base.generation)
 
-    def flush_mark(self, applied: Mapping[int, int]) -> list[tuple[bytes, bytes]]:
+    def checkpoint_pairs(self, applied: Mapping[int, int]) -> list[tuple[bytes, bytes]]:
         """Return the checkpoint to write immediately before `store.flush()`. Call `flushes.completed()` afterwards.
 
         `applied` maps each shard to the last index whose effects the store accepted. An omitted shard uses the index
@@ -432,6 +432,6 @@ class NodeLog:
             self._segments.close()
 
     def _write_and_sync(self) -> None:
-        self.write_round()
+        self.write_group_commit()
         self.sync()
-        self.note_synced(self.round_open - 1)
+        self.note_synced(self.open_group_commit - 1)

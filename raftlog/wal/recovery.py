@@ -12,9 +12,9 @@ from dataclasses import dataclass
 
 from tallymq.raftlog.errors import LogDamaged, LogFull
 from tallymq.raftlog.storage.disk import Disk, DiskFile
-from tallymq.raftlog.storage.keys import log_mark_key
+from tallymq.raftlog.storage.keys import checkpoint_key
 from tallymq.raftlog.storage.store import Store
-from tallymq.raftlog.wal.checkpoint import BEGINNING, Checkpoint, decode_mark
+from tallymq.raftlog.wal.checkpoint import BEGINNING, Checkpoint, decode_checkpoint
 from tallymq.raftlog.wal.damage import DamagedLogReader
 from tallymq.raftlog.wal.group_commits import GroupCommitIndex
 from tallymq.raftlog.wal.payloads import Base, Position, SegmentStart, encode_segment
@@ -74,9 +74,9 @@ def recover(
         LogFull: There is no space for a new segment.
         DirectoryFormatUnknown: A later version wrote the log.
     """
-    value = store.get(log_mark_key())
+    value = store.get(checkpoint_key())
     try:
-        checkpoint = BEGINNING if value is None else decode_mark(value)
+        checkpoint = BEGINNING if value is None else decode_checkpoint(value)
         _check_beginning(segments, checkpoint, known=value is not None)
         reader, replay = _read(segments, store, checkpoint, may_lose)
         if reader.needed > reader.end:

@@ -60,10 +60,10 @@ class ScanStart:
             self._truncations.append((open_group_commit, log.group_commit_of(index)))
             self.is_awaiting = True
 
-    def note_synced(self, round_synced: int) -> None:
+    def note_synced(self, synced_group_commit: int) -> None:
         """Record that everything through the given group commit is durable."""
-        self._truncations = [item for item in self._truncations if item[0] > round_synced]
-        while self._repeated and self._repeated[0].group_commit <= round_synced:
+        self._truncations = [item for item in self._truncations if item[0] > synced_group_commit]
+        while self._repeated and self._repeated[0].group_commit <= synced_group_commit:
             self._move(self._repeated.pop(0))
             self.is_repeating = bool(self._repeated)
         self.is_awaiting = bool(self._truncations or self._repeated)

@@ -104,7 +104,7 @@ class LogWriter:
         self.bytes_written = 0
 
     @property
-    def round_open(self) -> int:
+    def open_group_commit(self) -> int:
         """Number of the next group commit to be written."""
         return self._end.group_commit + 1
 
@@ -195,7 +195,7 @@ class LogWriter:
     def _encode(
         self, target: _Target, drafts: Sequence[Draft], payload: bytes
     ) -> tuple[list[bytes], list[Position], GroupCommitEnd]:
-        offset, salt, number = target.start, target.salt, self.round_open
+        offset, salt, number = target.start, target.salt, self.open_group_commit
         header, crc = encode_header(salt, target.crc, offset, Kind.GROUP_COMMIT, (payload,), len(payload), index=number)
         pieces = [*target.pieces, header, payload]
         offset += HEADER_BYTES + len(payload)

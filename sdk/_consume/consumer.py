@@ -72,7 +72,7 @@ class Consumer:
         """
         shards = await self._engine.routes.queue_shards(self._spec.topic, deadline)
         if self._spec.topic in self._engine.routes.ordered_by_key:
-            await probe(self._workers[0].probe_turns(), "tallymq_turn")
+            await probe(self._workers[0].probe_key_locks(), "tallymq_turn")
         has_position = await join_group(self._engine, self._spec, self._calls, shards, deadline)
         self._tasks += [asyncio.create_task(self._work(worker)) for worker in self._workers]
         self._watcher = asyncio.create_task(self._watch_buffer())

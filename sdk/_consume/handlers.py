@@ -21,7 +21,7 @@ from tallymq._consume.inbox import Inbox
 from tallymq.databases import steps
 from tallymq.databases.sources import Source
 from tallymq.databases.steps import Plain
-from tallymq.databases.turns import probe_turns
+from tallymq.databases.turns import probe_key_locks
 from tallymq.exceptions import ConfigurationError, StaleAttempt
 from tallymq.types import Message, Retry
 
@@ -276,9 +276,9 @@ class Worker:
         """Raise the driver's error if the inbox table is missing."""
         await self._run(lambda _inbox, _dialect: steps.probe_inbox(), commit=False)
 
-    async def probe_turns(self) -> None:
+    async def probe_key_locks(self) -> None:
         """Raise the driver's error if the table of key locks is missing."""
-        await self._run(lambda _inbox, _dialect: probe_turns(), commit=False)
+        await self._run(lambda _inbox, _dialect: probe_key_locks(), commit=False)
 
     async def probe_claim(self, like: Message) -> BaseException | None:
         """Return the error that would keep any such message from being claimed now, or None.

@@ -16,7 +16,7 @@ from tallymq._base.backoff import backoff_s
 from tallymq._consume.key_locks import KeyLocks, SplitBatch
 from tallymq.databases import errors, steps
 from tallymq.databases.sources import Source
-from tallymq.databases.stack import Stack, drive, drive_async
+from tallymq.databases.stack import Adapter, drive, drive_async
 from tallymq.databases.steps import Plain
 from tallymq.types import Message
 
@@ -45,7 +45,7 @@ class Inbox:
     def __init__(self, source: Source, group: str, topic: str) -> None:
         self._source = source
         self._group = group
-        self._kept: tuple[Stack, Any] | None = None
+        self._kept: tuple[Adapter, Any] | None = None
         self._claimed_ms = 0
         self._in_handler = False
         """True from the call of the handler until it returns, so also after it raised."""
@@ -54,7 +54,7 @@ class Inbox:
     def handle(self, messages: Sequence[Message], handler: Callable[[Any], None]) -> bool:
         """Claim the messages and call `handler(connection)` in one transaction. Return False if already handled."""
 
-        def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - any driver's
+        def work(stack: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             first = drive(stack, connection, self.claims(stack.dialect, messages))
             if first:
                 self._in_handler = True
@@ -68,7 +68,7 @@ class Inbox:
     async def handle_async(self, messages: Sequence[Message], handler: Callable[[Any], Awaitable[None]]) -> bool:
         """The async form of `handle`."""
 
-        async def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - any driver's
+        async def work(stack: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             first = await drive_async(stack, connection, self.claims(stack.dialect, messages))
             if first:
                 self._in_handler = True
@@ -82,7 +82,7 @@ class Inbox:
     def run(self, make: Callable[[str], Plain], commit: bool) -> None:
         """Run the statements of `make(dialect)` in a transaction, then commit or roll back."""
 
-        def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - any driver's
+        def work(stack: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             drive(stack, connection, make(stack.dialect))
             return commit
 
@@ -91,7 +91,7 @@ class Inbox:
     async def run_async(self, make: Callable[[str], Plain], commit: bool) -> None:
         """The async form of `run`."""
 
-        async def work(stack: Stack, connection: Any) -> bool:  # noqa: ANN401 - any driver's
+        async def work(stack: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             await drive_async(stack, connection, make(stack.dialect))
             return commit
 
@@ -147,7 +147,7 @@ class Inbox:
         if not found:
             raise RolledBack("its transaction was rolled back, by the handler or with an error that it caught")
 
-    def _in_transaction(self, work: Callable[[Stack, Any], bool]) -> bool:
+    def _in_transaction(self, work: Callable[[Adapter, Any], bool]) -> bool:
         """Run `work` in a transaction, and commit if it returns True. Retry after a conflict."""
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
@@ -162,7 +162,7 @@ class Inbox:
         """Return whether a conflict hit the inbox's statements or COMMIT. One in the handler fails the attempt."""
         return not self._in_handler and errors.is_conflict(error)
 
-    def _try_transaction(self, work: Callable[[Stack, Any], bool]) -> bool:
+    def _try_transaction(self, work: Callable[[Adapter, Any], bool]) -> bool:
         self._in_handler = False
         stack, connection = self._kept or self._source.open_blocking()
         self._kept = None
@@ -179,7 +179,7 @@ class Inbox:
         finally:
             self._put_away(stack, connection, clean)
 
-    def _put_away(self, stack: Stack, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
+    def _put_away(self, stack: Adapter, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
         try:
             if not clean:
                 stack.rollback(connection)
@@ -189,7 +189,7 @@ class Inbox:
             else:
                 self._source.give_back(stack, connection)
 
-    async def _async_in_transaction(self, work: Callable[[Stack, Any], Awaitable[bool]]) -> bool:
+    async def _async_in_transaction(self, work: Callable[[Adapter, Any], Awaitable[bool]]) -> bool:
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
                 return await self._try_async_transaction(work)
@@ -199,7 +199,7 @@ class Inbox:
             await asyncio.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
         return await self._try_async_transaction(work)
 
-    async def _try_async_transaction(self, work: Callable[[Stack, Any], Awaitable[bool]]) -> bool:
+    async def _try_async_transaction(self, work: Callable[[Adapter, Any], Awaitable[bool]]) -> bool:
         self._in_handler = False
         stack, connection = self._kept or await self._source.open_async()
         self._kept = None
@@ -216,7 +216,7 @@ class Inbox:
         finally:
             await asyncio.shield(self._put_away_async(stack, connection, clean))
 
-    async def _put_away_async(self, stack: Stack, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
+    async def _put_away_async(self, stack: Adapter, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
         try:
             if not clean:
                 await stack.rollback(connection)

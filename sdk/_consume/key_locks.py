@@ -25,9 +25,9 @@ class KeyLocks:
 
     def take(self, dialect: str, messages: Sequence[Message]) -> Plain:
         """Lock the keys before the handler runs. Raises StaleAttempt, or SplitBatch for a batch."""
-        wanted: dict[int, turns.Turn] = {}
+        wanted: dict[int, turns.FencingToken] = {}
         for each in messages:
-            turn = turns.Turn(each.queue, each.key_hash, each.attempt_token)
+            turn = turns.FencingToken(each.queue, each.key_hash, each.attempt_token)
             if turn.token and wanted.setdefault(each.key_hash, turn) != turn:
                 # Two messages of a key from different leases: one lease has ended.
                 raise SplitBatch

@@ -21,7 +21,7 @@ from tallymq._produce.claims import Claim
 from tallymq._runtime.runtime import Runtime
 from tallymq._transactions.outbox import Deferred
 from tallymq.databases import outbox, status, steps, undone
-from tallymq.databases.stack import DetectsRollback, Stack, begin_async, drive, drive_async
+from tallymq.databases.stack import DetectsRollback, Adapter, begin_async, drive, drive_async
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError
 from tallymq.types import DeliveryPath, Receipt
 
@@ -56,7 +56,7 @@ Flow = Generator[Ask | Do, Any, Result]
 class Work:
     """One database transaction and its messages."""
 
-    def __init__(self, adapter: Stack, connection: Any, timeout_s: float, by_status: bool = False) -> None:  # noqa: ANN401 - a driver's connection
+    def __init__(self, adapter: Adapter, connection: Any, timeout_s: float, by_status: bool = False) -> None:  # noqa: ANN401 - a driver's connection
         self.adapter = adapter
         self.connection = connection
         self.timeout_s = timeout_s

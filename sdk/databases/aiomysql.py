@@ -9,7 +9,7 @@ import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
 from pymysql.converters import escape_item
 
 from tallymq.databases.pymysql import PyMySqlAdapter
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 
 
@@ -72,6 +72,6 @@ class AiomysqlAdapter:
 _ADAPTER = AiomysqlAdapter()
 
 
-def adapter_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Adapter:
     """Return the adapter."""
     return _ADAPTER

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import aiosqlite
 
 from tallymq.databases.sqlite import SqliteAdapter
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement
 
 Result = TypeVar("Result")
@@ -64,6 +64,6 @@ class AiosqliteAdapter:
 _ADAPTER = AiosqliteAdapter()
 
 
-def adapter_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Adapter:
     """Return the adapter."""
     return _ADAPTER

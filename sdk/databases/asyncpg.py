@@ -7,7 +7,7 @@ from typing import Any
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
 from tallymq.databases import errors
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 
 
@@ -78,6 +78,6 @@ class AsyncpgAdapter:
 _ADAPTER = AsyncpgAdapter()
 
 
-def adapter_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Adapter:
     """Return the adapter."""
     return _ADAPTER

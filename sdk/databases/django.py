@@ -9,7 +9,7 @@ from django.db.transaction import TransactionManagementError
 from django.db.utils import IntegrityError
 
 from tallymq.databases.schema import known_dialect
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.django.transactions import Atomic, is_inside
 from tallymq.django.undone import is_undone
@@ -88,7 +88,7 @@ class DjangoAdapter:
         return not (isinstance(state, str) and state[:2] in {"23", "40"} and state != "40003")
 
 
-def adapter_for(connection: BaseDatabaseWrapper) -> Stack:
+def adapter_for(connection: BaseDatabaseWrapper) -> Adapter:
     """Return the adapter. Raises ConfigurationError for an unsupported backend, or one that cannot commit."""
     dialect = known_dialect(connection.vendor)
     if dialect == "sqlite" and isinstance(connection.settings_dict["OPTIONS"].get("autocommit"), bool):

@@ -8,7 +8,7 @@ import MySQLdb
 from MySQLdb.cursors import Cursor
 
 from tallymq.databases import errors
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, number, with_style
 
 _TRANSACTION_IN_PROGRESS = 1568
@@ -68,6 +68,6 @@ class MysqlclientAdapter:
 _ADAPTER = MysqlclientAdapter()
 
 
-def adapter_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Adapter:
     """Return the adapter."""
     return _ADAPTER

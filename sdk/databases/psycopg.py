@@ -10,7 +10,7 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from tallymq.databases import errors
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.databases.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
 
@@ -177,6 +177,6 @@ def _query(statement: Statement) -> bytes:
 _BLOCKING, _ASYNC = PsycopgAdapter(), AsyncPsycopgAdapter()
 
 
-def adapter_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Adapter:
     """Return the adapter for this connection."""
     return _ASYNC if isinstance(connection, psycopg.AsyncConnection) else _BLOCKING

@@ -10,7 +10,7 @@ from psycopg2 import extensions
 from psycopg2.extensions import connection as Connection  # noqa: N812 - it is a class
 
 from tallymq.databases import errors
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.databases.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
 from tallymq.exceptions import ConfigurationError
@@ -108,7 +108,7 @@ class Psycopg2Adapter:
 _ADAPTER = Psycopg2Adapter()
 
 
-def adapter_for(connection: Connection) -> Stack:
+def adapter_for(connection: Connection) -> Adapter:
     """Return the adapter. Raises ConfigurationError for an asynchronous connection."""
     if connection.async_:
         raise ConfigurationError(

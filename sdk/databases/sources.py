@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from tallymq.databases import preparing
-from tallymq.databases.stack import Stack, adapter_of
+from tallymq.databases.stack import Adapter, adapter_of
 from tallymq.databases.steps import Statement, number
 from tallymq.exceptions import ConfigurationError
 
@@ -36,7 +36,7 @@ class Source:
     def __init__(
         self,
         open_: Callable[[], Any],
-        give_back: Callable[[Stack, Any], Any] | None = None,
+        give_back: Callable[[Adapter, Any], Any] | None = None,
         *,
         pooled: bool = False,
     ) -> None:
@@ -58,13 +58,13 @@ class Source:
         """Return a connection, or an awaitable of one."""
         return self._open()
 
-    def give_back(self, adapter: Stack, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
+    def give_back(self, adapter: Adapter, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
         """Close a connection or return it to its pool. With an async adapter the result is awaitable."""
         if self._give_back is not None:
             return self._give_back(adapter, connection)
         return adapter.close(connection)
 
-    def open_blocking(self) -> tuple[Stack, Any]:
+    def open_blocking(self) -> tuple[Adapter, Any]:
         """Return an adapter and a blocking connection. Raises ConfigurationError if the connection is async."""
         connection = self.open()
         if inspect.isawaitable(connection):
@@ -73,7 +73,7 @@ class Source:
             raise ConfigurationError("An async connection cannot be used here.", hint="Use AsyncTally with it.")
         return adapter_of(connection), connection
 
-    async def open_async(self) -> tuple[Stack, Any]:
+    async def open_async(self) -> tuple[Adapter, Any]:
         """Return an adapter and an async connection. Raises ConfigurationError if the connection is blocking."""
         connection = self.open() if self.open_for_async is None else self.open_for_async()
         if inspect.isawaitable(connection):
@@ -227,7 +227,7 @@ def _from_aiomysql_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need
             raise
         return connection
 
-    async def give_back(_adapter: Stack, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
+    async def give_back(_adapter: Adapter, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
         settings = lent.pop(connection, None)
         try:
             if settings is not None:
@@ -323,11 +323,11 @@ def _beside(engine: Any) -> Source:  # noqa: ANN401 - SQLAlchemy need not be ins
 
         return AsyncEngine(alone).connect()
 
-    def close(_adapter: Stack, connection: Any) -> None:  # noqa: ANN401 - SQLAlchemy's
+    def close(_adapter: Adapter, connection: Any) -> None:  # noqa: ANN401 - SQLAlchemy's
         connection.close()
         connection.engine.dispose()
 
-    async def close_async(_adapter: Stack, connection: Any) -> None:  # noqa: ANN401 - SQLAlchemy's
+    async def close_async(_adapter: Adapter, connection: Any) -> None:  # noqa: ANN401 - SQLAlchemy's
         await connection.close()
         await connection.engine.dispose()
 

@@ -17,7 +17,7 @@ from sqlalchemy.util import await_only
 from tallymq.databases.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq.databases.schema import known_dialect
 from tallymq.databases.sqlite import autocommit_of
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.databases.undone import has_undone
 from tallymq.exceptions import ConfigurationError
@@ -303,7 +303,7 @@ def _dialect_of(connection: Any) -> str:  # noqa: ANN401 - one of the four kinds
     return known_dialect(connection.dialect.name)
 
 
-def adapter_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Adapter:
     """Return the adapter for this connection or session."""
     if isinstance(connection, AsyncConnection | AsyncSession):
         return AsyncSqlAlchemyAdapter(_dialect_of(connection))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement
 
 _NOT_DONE = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_FULL}
@@ -75,6 +75,6 @@ class SqliteAdapter:
 _ADAPTER = SqliteAdapter()
 
 
-def adapter_for(connection: object) -> Stack:
+def adapter_for(connection: object) -> Adapter:
     """Return the adapter."""
     return _ADAPTER

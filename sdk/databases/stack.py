@@ -35,7 +35,7 @@ packages it is `commit`.
 """
 
 
-class Stack(Protocol):
+class Adapter(Protocol):
     """The adapter for one database driver. With `is_async`, the methods return awaitables."""
 
     dialect: str
@@ -74,13 +74,13 @@ class DetectsRollback(Protocol):
         """Return whether the transaction of `begin` has already been rolled back or committed."""
 
 
-def adapter_of(connection: object) -> Stack:
+def adapter_of(connection: object) -> Adapter:
     """Return the adapter for a connection or session. Raises ConfigurationError for an unsupported one."""
     for each in type(connection).__mro__:
         package = each.__module__.partition(".")[0]
         if package in _MODULES and hasattr(connection, _OF_CONNECTIONS.get(package, "commit")):
             module = importlib.import_module(f"tallymq.databases.{_MODULES[package]}")
-            return cast("Stack", module.adapter_for(connection))
+            return cast("Adapter", module.adapter_for(connection))
     kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
     raise ConfigurationError(
         f"A {kind} is not a connection we know.",
@@ -89,7 +89,7 @@ def adapter_of(connection: object) -> Stack:
     )
 
 
-def drive(adapter: Stack, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
+def drive(adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
     """Run steps on a blocking connection."""
     try:
         statement = next(steps)
@@ -104,7 +104,7 @@ def drive(adapter: Stack, connection: object, steps: Generator[Statement, Rows, 
         return cast("Result", stop.value)
 
 
-async def drive_async(adapter: Stack, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
+async def drive_async(adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
     """Run steps on an async connection."""
     try:
         statement = next(steps)
@@ -119,7 +119,7 @@ async def drive_async(adapter: Stack, connection: object, steps: Generator[State
         return cast("Result", stop.value)
 
 
-async def begin_async(adapter: Stack, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
+async def begin_async(adapter: Adapter, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
     """Begin a transaction on an async connection and run the `first` steps. Cancellation leaves none open.
 
     BEGIN itself is not interrupted. The database might still begin, and some drivers would then not know of the
@@ -134,7 +134,7 @@ async def begin_async(adapter: Stack, connection: object, first: Generator[State
         raise
 
 
-async def _begin(adapter: Stack, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
+async def _begin(adapter: Adapter, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
     await adapter.begin(connection)
     if first is not None:
         try:
@@ -145,7 +145,7 @@ async def _begin(adapter: Stack, connection: object, first: Generator[Statement,
             raise
 
 
-async def _undo_begin(adapter: Stack, connection: object, opening: asyncio.Future[None]) -> None:
+async def _undo_begin(adapter: Adapter, connection: object, opening: asyncio.Future[None]) -> None:
     await asyncio.wait([opening], timeout=BEGIN_S_MAX)
     opening.cancel()
     (error,) = await asyncio.gather(opening, return_exceptions=True)

@@ -29,7 +29,7 @@ _WATERMARK = "queue "
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
+class FencingToken:
     """The fencing token of one delivery, with its key's hash and its queue."""
 
     queue: int
@@ -91,12 +91,12 @@ def _select_tokens(dialect: str, place: Sequence[str], queue: int, names: Sequen
     return Statement(sql, [*place, _watermark(queue), *place, *names])
 
 
-def take(dialect: str, group: str, topic: str, deliveries: Sequence[Turn]) -> Generator[Statement, Rows, list[Turn]]:
+def take(dialect: str, group: str, topic: str, deliveries: Sequence[FencingToken]) -> Generator[Statement, Rows, list[FencingToken]]:
     """Record the tokens of distinct keys, in the handler's transaction and before it runs. Return the stale ones."""
     place = (group, topic)
     # Sorted, so that concurrent handlers of overlapping keys cannot deadlock.
     ordered = sorted(deliveries, key=lambda delivery: delivery.name)
-    stale: list[Turn] = []
+    stale: list[FencingToken] = []
     for start in range(0, len(ordered), IDS_MAX // _PARAMETERS):
         chunk = ordered[start : start + IDS_MAX // _PARAMETERS]
         upserted = yield _upsert(
@@ -113,8 +113,8 @@ def take(dialect: str, group: str, topic: str, deliveries: Sequence[Turn]) -> Ge
 
 
 def _stale_at_serializable(
-    place: Sequence[str], deliveries: Sequence[Turn], upserted: Rows
-) -> Generator[Statement, Rows, list[Turn]]:
+    place: Sequence[str], deliveries: Sequence[FencingToken], upserted: Rows
+) -> Generator[Statement, Rows, list[FencingToken]]:
     """Return the stale tokens without a SELECT, for PostgreSQL at SERIALIZABLE.
 
     There a SELECT takes a predicate lock on a whole index page, so handlers of unrelated keys would abort one another.
@@ -134,8 +134,8 @@ def _stale_at_serializable(
     ]
 
 
-def _by_queue(deliveries: Iterable[Turn]) -> dict[int, dict[str, Turn]]:
-    found: dict[int, dict[str, Turn]] = {}
+def _by_queue(deliveries: Iterable[FencingToken]) -> dict[int, dict[str, FencingToken]]:
+    found: dict[int, dict[str, FencingToken]] = {}
     for delivery in deliveries:
         found.setdefault(delivery.queue, {})[delivery.name] = delivery
     return found
@@ -183,6 +183,6 @@ def _raise_watermarks(
         yield _upsert(dialect, place, rows[start : start + IDS_MAX // _PARAMETERS])
 
 
-def probe_turns() -> Generator[Statement, Rows, None]:
+def probe_key_locks() -> Generator[Statement, Rows, None]:
     """Query the table, so that the driver raises if it is missing."""
     yield Statement("SELECT token FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn = ?", ["", "", ""])

@@ -7,13 +7,13 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import load_backend
 
 from tallymq.databases.sources import Source
-from tallymq.databases.stack import Stack
+from tallymq.databases.stack import Adapter
 
 
 def source_of_alias(alias: str) -> Source:
     """Return an alias's connection source: the thread's connection for handlers, and a private one for checks."""
 
-    def give_back(adapter: Stack, connection: BaseDatabaseWrapper) -> None:
+    def give_back(adapter: Adapter, connection: BaseDatabaseWrapper) -> None:
         if connection is not connections[alias]:
             adapter.close(connection)
         else:

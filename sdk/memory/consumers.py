@@ -72,9 +72,9 @@ class Subscription:
                 refund_expired=start.refund_expired,
             )
             result = self._state.apply(command)
-            if not isinstance(result, Leased) or not result.pieces:
+            if not isinstance(result, Leased) or not result.runs:
                 return
-            for run in result.pieces:
+            for run in result.runs:
                 delivery = wire.delivery(run, self._state.shard.read(run.reference), result.ordered_by_key)
                 self._records -= delivery.count
                 self._bytes -= len(delivery.records)

@@ -35,8 +35,8 @@ from tallymq.txn.model.commands import (
     RaiseRules,
     RemoveTopic,
 )
-from tallymq.txn.model.outcomes import Expired, QueueDropped, Refusal, TopicMade
-from tallymq.txn.model.types import RULES_VERSION
+from tallymq.txn.model.outcomes import Expired, QueueDropped, Rejection, TopicCreated
+from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tallymq.txn.queries import lookup
 
 TIMERS_AT_ONCE = 1_000
@@ -208,8 +208,8 @@ class Core:
         with self.locked():
             shards = (self.state.shard.number,) * queues
             made = self.state.apply(CreateTopic(name, shards, KEPT_MS, 0, ordered_by_key))
-            if not isinstance(made, TopicMade):
-                raise refusal_error(made.value if isinstance(made, Refusal) else "INTERNAL_ERROR")
+            if not isinstance(made, TopicCreated):
+                raise refusal_error(made.value if isinstance(made, Rejection) else "INTERNAL_ERROR")
             for queue in range(queues):
                 place = (name, made.topic_id, queue, queues)
                 self.state.apply(EnsureQueue(*place, KEPT_MS, 0, self.state.shard.index, ordered_by_key))
@@ -231,7 +231,7 @@ class Core:
                     pass
             self.state.apply(RemoveTopic(name, topic.topic_id))
             # From now on lease tokens start from the time, so no token of this topic is valid for its successor.
-            self.state.apply(RaiseRules(RULES_VERSION))
+            self.state.apply(RaiseRules(STATE_MACHINE_VERSION))
             self.state.skip_ms(1)
             self.consumers.end_all(name)
 

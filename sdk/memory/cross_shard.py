@@ -15,12 +15,12 @@ NO_JITTER = 1.0
 
 def next_ms(state: State) -> int:
     """Return when a participant next inquires about its coordinator, or 0 if none is waiting."""
-    return min((queue.next_ms for queue in cross_shard.inquiry_lines(state.shard.view)), default=0)
+    return min((queue.next_ms for queue in cross_shard.inquiry_queues(state.shard.view)), default=0)
 
 
 def resolve(state: State) -> bool:
     """Send decisions to participants and answer their inquiries. Return whether anything was due."""
-    page = cross_shard.tellings(state.shard.view, wire.SHARD, wire.SHARD, PARTS_MAX)
+    page = cross_shard.undelivered_decisions(state.shard.view, wire.SHARD, wire.SHARD, PARTS_MAX)
     if page:
         state.apply(Resolve(tuple(each.resolution for each in page)))
         state.apply(Confirm(tuple(each.confirmation for each in page)))

@@ -7,7 +7,7 @@ from tallymq.memory.state import State
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.commands import Command, JoinGroup, PutGroup, PutTopicPolicy
-from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.types import TopicPolicy
 from tallymq.txn.queries import lookup
 
@@ -46,5 +46,5 @@ def join(state: State, request: messaging_pb2.JoinGroupRequest | messaging_pb2.S
 
 def _require(state: State, command: Command) -> None:
     result = state.apply(command)
-    if isinstance(result, Refusal):
+    if isinstance(result, Rejection):
         raise refusal_error(result.value)

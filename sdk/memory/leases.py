@@ -9,7 +9,7 @@ from tallymq.memory import faults, wire
 from tallymq.memory.state import State
 from tallymq.proto import messaging_pb2
 from tallymq.txn.model.commands import Acknowledge, Command, Extend, LeasedRange, NegativeAcknowledge, Release
-from tallymq.txn.model.outcomes import RangesDone, Refusal
+from tallymq.txn.model.outcomes import RangesDone, Rejection
 
 AT_ONCE_MS = 1
 """The shortest delay. 0 would select the group's backoff."""
@@ -69,7 +69,7 @@ def _lose_one(state: State, group: str, leased: LeasedRange) -> tuple[LeasedRang
 
 def _answer(state: State, command: Command) -> messaging_pb2.LeaseReply:
     result = state.apply(command)
-    if isinstance(result, Refusal):
+    if isinstance(result, Rejection):
         raise refusal_error(result.value)
     done = result.results if isinstance(result, RangesDone) else ()
     return messaging_pb2.LeaseReply(

@@ -24,7 +24,7 @@ from tallymq.txn.model.commands import (
     PrepareParticipant,
     Publish,
 )
-from tallymq.txn.model.outcomes import Decided, LeasedPiece, Prepared, Refusal, Result, Stored
+from tallymq.txn.model.outcomes import Decided, LeasedRun, Prepared, Rejection, Result, Stored
 from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant, TransactionState
 
 PRINCIPAL = ""
@@ -186,12 +186,12 @@ def produce_reply(correlation: int, result: Result, time_ms: int) -> messaging_p
             )
             for each in result.outcomes
         )
-    elif isinstance(result, Refusal):
+    elif isinstance(result, Rejection):
         reply.refusal.CopyFrom(refusal(result.value, time_ms))
     return reply
 
 
-def delivery(run: LeasedPiece, body: bytes, ordered_by_key: bool = False) -> frames_pb2.Delivery:
+def delivery(run: LeasedRun, body: bytes, ordered_by_key: bool = False) -> frames_pb2.Delivery:
     """Return the delivery of a leased or browsed range, with only that range's records."""
     records, crc32c = visible(body, run.reference.crc32c, run.reference.count, run.selected)
     positions = positions_of(run.selected)

@@ -19,7 +19,7 @@ log = structlog.get_logger("tallymq.service.auth.certificates")
 def expiry_times_ms(settings: ServerSettings) -> dict[str, int]:
     """Return when the certificate chains that this node presents to peers and to clients expire."""
     files = ((TO_PEERS, settings.peer_certificate), (TO_CLIENTS, settings.server_certificate))
-    return {side: end_ms for side, path in files if path is not None and (end_ms := ends_ms(path))}
+    return {side: end_ms for side, path in files if path is not None and (end_ms := expiry_ms(path))}
 
 
 def check_server_certificate(settings: ServerSettings) -> None:
@@ -57,7 +57,7 @@ def _cause(settings: ServerSettings, error: OSError) -> str:
     return f"one of them is not valid PEM ({error})" if "PEM lib" in str(error) else str(error)
 
 
-def ends_ms(path: Path) -> int:
+def expiry_ms(path: Path) -> int:
     """Return the earliest expiry in a certificate chain as Unix milliseconds, or 0 if it cannot be read."""
     try:
         chain = x509.load_pem_x509_certificates(path.read_bytes())

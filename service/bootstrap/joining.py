@@ -39,7 +39,7 @@ _BY_KEY = {setting.key: setting for setting in SETTINGS}
 
 
 @dataclass(frozen=True)
-class Wish:
+class JoinArguments:
     """The arguments of a join. `options` are settings as text, and are saved in the settings file."""
 
     addresses: tuple[Address, ...]
@@ -49,9 +49,9 @@ class Wish:
     options: Mapping[str, str]
 
 
-def read_wish(
+def parse_join_arguments(
     join: str, token: str, files: ClientFiles, environment: Mapping[str, str], options: Mapping[str, str]
-) -> Wish:
+) -> JoinArguments:
     """Parse and validate the arguments of a join. Raises SettingsError."""
     try:
         addresses = tuple(read_address(part, CLIENT_PORT) for part in _urls(join))
@@ -67,7 +67,7 @@ def read_wish(
         if path is not None and (problem := unreadable(path)):
             raise SettingsError(f"option {option}: {problem}")
     _check_client_files(files)
-    return Wish(addresses, parsed, files, environment, options)
+    return JoinArguments(addresses, parsed, files, environment, options)
 
 
 def _urls(join: str) -> list[str]:
@@ -92,7 +92,7 @@ def _check_client_files(files: ClientFiles) -> None:
         raise SettingsError(f"cannot use --tls-cert {files.certificate} with --tls-key {files.key}: {error}") from None
 
 
-def check_join(arguments: Wish) -> ServerSettings:
+def check_join(arguments: JoinArguments) -> ServerSettings:
     """Return the settings known before joining, without writing or connecting. Raises SettingsError, OSError."""
     settings = _initial_settings(arguments)
     files = JoiningFiles(settings.data)
@@ -104,7 +104,7 @@ def check_join(arguments: Wish) -> ServerSettings:
     return settings
 
 
-def join(arguments: Wish) -> Path:
+def join(arguments: JoinArguments) -> Path:
     """Join unless already joined, and return the path of the settings file. Raises SettingsError, JoinFailed."""
     settings = _initial_settings(arguments)
     files = JoiningFiles(settings.data)
@@ -128,7 +128,7 @@ def join(arguments: Wish) -> Path:
     return files.settings
 
 
-def _initial_settings(arguments: Wish) -> ServerSettings:
+def _initial_settings(arguments: JoinArguments) -> ServerSettings:
     """Return the settings known before joining, validated so that errors are found before the token is spent."""
     given = dict(arguments.options) | {"node": arguments.token.node}
     cluster_settings = [setting for setting in SETTINGS if setting.key in CLUSTER_SETTINGS]
@@ -175,7 +175,7 @@ def _check_same(files: JoiningFiles, token: Token) -> None:
         )
 
 
-def _confirm_membership(arguments: Wish, settings: ServerSettings, files: JoiningFiles) -> None:
+def _confirm_membership(arguments: JoinArguments, settings: ServerSettings, files: JoiningFiles) -> None:
     """Raise JoinFailed if this node was removed from the cluster: it would run, but its peers would ignore it.
 
     The secret is not sent, because a token issued since then is meant for a node with an empty data directory.
@@ -235,7 +235,7 @@ def _check_reply(reply: admin_pb2.JoinReply, token: Token, key: ec.EllipticCurve
 
 
 def _settings(
-    reply: admin_pb2.JoinReply, files: JoiningFiles, arguments: Wish
+    reply: admin_pb2.JoinReply, files: JoiningFiles, arguments: JoinArguments
 ) -> tuple[dict[str, object], list[MemberSetting]]:
     """Return the contents of the settings file: the cluster's values, overridden by the command line."""
     values: dict[str, object] = {

@@ -7,12 +7,12 @@ import socket
 from pathlib import Path
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown, DirectoryOfAnotherNode
-from tallymq.raftlog.node.opening import check_founder_count
+from tallymq.raftlog.node.opening import check_bootstrap_count
 from tallymq.raftlog.settings import SettingsRefused
 from tallymq.raftlog.storage.data_directory import DirectoryIdentity, refuse_foreign
 from tallymq.raftlog.transport.tls import check_own
 from tallymq.service.auth.authority import AuthorityUnusable, open_authority
-from tallymq.service.auth.certificates import check_server_certificate, ends_ms
+from tallymq.service.auth.certificates import check_server_certificate, expiry_ms
 from tallymq.service.config.loading import SettingsError, is_ip, listening_keys
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.server.local_cluster import check_made_so, nodes_of
@@ -49,7 +49,7 @@ def check_host_names(settings: ServerSettings) -> None:
 def certificate_warnings(settings: ServerSettings) -> list[str]:
     """Return what is wrong with certificates that the node starts with, but that others will reject."""
     warnings = []
-    if settings.server_certificate is not None and 0 < ends_ms(settings.server_certificate) < now_ms():
+    if settings.server_certificate is not None and 0 < expiry_ms(settings.server_certificate) < now_ms():
         warnings.append(f"server_certificate {settings.server_certificate} has expired: clients will refuse it")
     tls = host_settings(settings).tls
     if tls is not None and (problem := check_own(tls, settings.node)):
@@ -69,7 +69,7 @@ def _check_node(settings: ServerSettings) -> None:
             raise SettingsError(str(error)) from None
     identity = DirectoryIdentity(settings.data, host.node, host.cluster, host.shard_count, host.copies, host.founders)
     if not identity.check():
-        check_founder_count(host)
+        check_bootstrap_count(host)
 
 
 def check_writable(data: Path) -> None:

@@ -39,7 +39,7 @@ def transfer_target(eligible: Collection[str], leading: Mapping[str, int], node:
     return least if leading.get(node, 0) - leading.get(least, 0) >= 2 else ""
 
 
-class Balancing:
+class LeaderBalancer:
     """Transfers surplus leadership away from this node about every `interval_ms`; 0 disables it.
 
     A peer that was silent for over `silent_ms_max` gets nothing: a connection outlives a power failure by seconds.
@@ -85,7 +85,7 @@ class Balancing:
 
     async def _transfer_surplus(self, nodes: frozenset[str]) -> None:
         """Transfer this node's surplus leadership to these nodes."""
-        node, shards = self._cluster.node, self._cluster.bearing()
+        node, shards = self._cluster.node, self._cluster.data_shards()
         leading = Counter(shard.leader for shard in shards)
         share = sum(leading[each] for each in (node, *nodes)) // (len(nodes) + 1)
         # Random order, so that a shard that cannot be transferred does not always block the others.

@@ -13,7 +13,7 @@ from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.peers.replica_queries import POSITIONS_AT_ONCE
-from tallymq.txn.model.answers import Seat
+from tallymq.txn.model.answers import GroupPosition
 from tallymq.txn.model.commands import DropDeadLetters, rules_version
 from tallymq.txn.model.outcomes import DeadLettersDropped
 from tallymq.txn.queries import lookup
@@ -54,7 +54,7 @@ class ShardDeadLetters:
         self._after = b""
         self.alarm.set_due(self._shard.clock_ms + INTERVAL_MS)
 
-    async def _drop(self, position: Seat, until_ms: int) -> None:
+    async def _drop(self, position: GroupPosition, until_ms: int) -> None:
         """Delete the expired dead letters of one group on one queue, if all members support the command.
 
         There may be millions and no client waits, so pause after each command for as long as it took.

@@ -14,7 +14,7 @@ import structlog
 
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.membership import Change, Demote, Refusal, Remove
-from tallymq.raftlog.node.placement import NodePlace, Wished, is_as_wished, next_change, wished_members
+from tallymq.raftlog.node.placement import NodePlace, DesiredMembers, is_as_desired, next_change, desired_members
 from tallymq.raftlog.settings import METADATA_SHARD, Member
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
@@ -60,18 +60,18 @@ def places_of(nodes: Sequence[NodeInfo], *, adding: str = "", removing: str = ""
     return [NodePlace(*place) for place in zones.items()]
 
 
-def desired_members(cluster: Cluster, shard: int) -> Wished:
+def desired_members(cluster: Cluster, shard: int) -> DesiredMembers:
     """Return a shard's desired members according to the registry; none if the registry is empty.
 
     A node that lost its disk gets its old replicas back. Until it rejoins, its slots stay empty and nothing else moves.
     """
     nodes = lookup.nodes(cluster.metadata.view)
-    return _only_joined(wished_members(places_of(nodes), shard, cluster.copies), nodes)
+    return _only_joined(desired_members(places_of(nodes), shard, cluster.copies), nodes)
 
 
-def _only_joined(desired: Wished, nodes: Sequence[NodeInfo]) -> Wished:
+def _only_joined(desired: DesiredMembers, nodes: Sequence[NodeInfo]) -> DesiredMembers:
     joined = {node.name for node in nodes if node.stage is NodeStage.JOINED}
-    return Wished(desired.voters & joined, desired.learners & joined)
+    return DesiredMembers(desired.voters & joined, desired.learners & joined)
 
 
 class ShardPlacement:
@@ -112,11 +112,11 @@ class ShardPlacement:
             for node in registered
             if node.stage is NodeStage.JOINED and (shard.number == METADATA_SHARD or node.name in named)
         ]
-        complete = wished_members(places_of(registered), shard.number, self._cluster.copies)
+        complete = desired_members(places_of(registered), shard.number, self._cluster.copies)
         desired = _only_joined(complete, registered)
         change, pause_ms = None, POLL_MS
         if shard.is_configuration_applied:
-            if is_as_wished(shard.configuration, desired):
+            if is_as_desired(shard.configuration, desired):
                 return
             change = next_change(
                 shard.configuration,
@@ -137,7 +137,7 @@ class ShardPlacement:
         else:
             self.alarm.set_due(self._cluster.now_ms() + RETRY_MS)
 
-    def _awaited(self, complete: Wished, desired: Wished, registered: Sequence[NodeInfo]) -> set[str]:
+    def _awaited(self, complete: DesiredMembers, desired: DesiredMembers, registered: Sequence[NodeInfo]) -> set[str]:
         """Return the nodes that must get their replica before another node gives one up.
 
         These are the nodes that may return soon and the node that a running operation wants. They also include nodes
@@ -150,7 +150,7 @@ class ShardPlacement:
         soon = {node for node in desired.voters if node == wanted or self._absences.may_return(node)}
         return soon | lost & (complete.voters | {place.node for place in self._shard.configuration.places})
 
-    def _is_member_pending(self, desired: Wished) -> bool:
+    def _is_member_pending(self, desired: DesiredMembers) -> bool:
         """Return whether a connected node still lacks its replica or its vote."""
         voters, learners = {*self._shard.voters}, {*self._shard.learners}
         missing = (desired.voters - voters) | (desired.learners - voters - learners)
@@ -162,7 +162,7 @@ class ShardPlacement:
         Until then the settings alone define the members. But if shards are on a subset of the nodes, their bootstrap
         members were chosen without regard to zones, which only the registry has.
         """
-        if self._cluster.is_everywhere:
+        if self._cluster.is_fully_replicated:
             return False
         known = {node.name for node in lookup.nodes(self._cluster.metadata.view) if node.stage is NodeStage.JOINED}
         return known >= {*self._cluster.metadata.voters, *self._cluster.metadata.learners}
@@ -195,7 +195,7 @@ class ShardPlacement:
         return True
 
 
-class Placing:
+class PlacementController:
     """Changes the members of all led shards and, on the metadata leader, ends operations."""
 
     def __init__(self, cluster: Cluster, absences: Absences) -> None:
@@ -330,7 +330,7 @@ class Placing:
         """Return whether the node that a cancellation restores may be dead, or lacks the space for its replicas."""
         if running.stage is not OperationStage.CANCELLING or not running.wants:
             return False
-        if running.wants not in self._cluster.short_of_room():
+        if running.wants not in self._cluster.nodes_low_on_space():
             self._disk_full = (0, 0)
         elif self._disk_full[0] != running.operation:
             self._disk_full = (running.operation, self._cluster.now_ms())

@@ -21,10 +21,10 @@ from tallymq.service.controllers.removal import Removal
 from tallymq.service.core import leaderless
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.consume.groups import is_news, put_group
+from tallymq.service.core.consume.groups import is_unknown_to_metadata, put_group
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.time_slices import TURN_S, Turns
+from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.upgrade import enable_refunds
 from tallymq.service.peers.replica_queries import group_pages, group_pages_of, has_group_remnants, topic_pages
 from tallymq.txn.model.answers import GroupCopy, GroupInfo, TopicInfo
@@ -48,7 +48,7 @@ class _Synced:
     groups: dict[str, GroupCopy] = field(default_factory=dict)
 
 
-class Reconcile:
+class Reconciler:
     """Reconciles the led shards with the metadata shard: changes at once, and everything in a periodic sweep.
 
     `removal` runs alongside, and each wakes the other after making changes.
@@ -110,7 +110,7 @@ class Reconcile:
             alarm.set_due(self._cluster.now_ms() + BEHIND_MS)
 
     async def _compare_topics(self, synced: _Synced) -> None:
-        turns = Turns(TURN_S)
+        turns = TimeSlices(SLICE_S)
         for metadata_index, page in topic_pages(self._cluster.metadata):
             topics = [topic for topic in page if not topic.deleting and synced.topics.get(topic.name) != topic]
             wanted: list[tuple[Shard, Command]] = []
@@ -155,7 +155,7 @@ class Reconcile:
             await self._adopt_groups(shard)
         except Refused as refused:
             log.debug("cannot adopt groups yet", shard=shard.number, refusal=refused.name)
-            if shard.number not in self._cluster.leaderless.for_ms(leaderless.CHOSEN_MS):
+            if shard.number not in self._cluster.leaderless.for_ms(leaderless.ELECTION_WAIT_MS):
                 self._alarm.set_due(self._cluster.now_ms() + RETRY_MS)
 
     async def _adopt_groups(self, shard: Shard) -> None:
@@ -164,7 +164,7 @@ class Reconcile:
             adoptions = [
                 put_group(copy.info, copy.deletion, new_only=True)
                 for copy in page
-                if copy.info is not None and is_news(metadata, copy)
+                if copy.info is not None and is_unknown_to_metadata(metadata, copy)
             ]
             await self._propose_all([(metadata, command) for command in adoptions])
 

@@ -17,8 +17,8 @@ from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster, NodeAddress
 from tallymq.txn.model.answers import NodeInfo
 from tallymq.txn.model.commands import PutNode, rules_version
-from tallymq.txn.model.outcomes import Refusal, Result
-from tallymq.txn.model.types import RULES_VERSION_KEPT, NodeStage
+from tallymq.txn.model.outcomes import Rejection, Result
+from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED, NodeStage
 from tallymq.txn.queries import lookup
 
 MEMBERS = (NodeStage.JOINED, NodeStage.LEAVING)
@@ -121,7 +121,7 @@ class Registry:
             return
         for command in missing:
             result = await self._cluster.ask(metadata, command)
-            if isinstance(result, Refusal):
+            if isinstance(result, Rejection):
                 log.info("could not register a bootstrap member", node=command.name, refusal=result.value)
 
     def _is_missing(self, node: str) -> bool:
@@ -144,9 +144,9 @@ class Registry:
         connected = host.connected_peers() & members
         self._absent_since_s = {each: self._absent_since_s.get(each, now_s) for each in members - connected}
         # A version limited to five nodes cannot bootstrap a larger cluster, so no absent node can be running it.
-        waits_s = ABSENT_S_MAX if version <= RULES_VERSION_KEPT else 0.0
+        waits_s = ABSENT_S_MAX if version <= STATE_MACHINE_VERSION_RECORDED else 0.0
         gone = {each for each, since_s in self._absent_since_s.items() if now_s - since_s >= waits_s}
-        return sorted(self._cluster.ignorant(self._cluster.metadata, version) - gone)
+        return sorted(self._cluster.members_without_version(self._cluster.metadata, version) - gone)
 
 
 def declared_nodes_max(cluster: Cluster, nodes: int) -> int:
@@ -182,4 +182,4 @@ def names_of(info: NodeInfo) -> set[str]:
 
 
 def _refusal_of(result: Result) -> str:
-    return result.value if isinstance(result, Refusal) else ""
+    return result.value if isinstance(result, Rejection) else ""

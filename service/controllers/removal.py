@@ -30,7 +30,7 @@ from tallymq.service.peers.replica_queries import (
 )
 from tallymq.txn.model.answers import GroupCopy, TopicInfo
 from tallymq.txn.model.commands import Command, ConfirmDelete, DropGroup, DropQueue, RemoveTopic, UndeleteTopic
-from tallymq.txn.model.outcomes import GroupDropped, QueueDropped, Refusal
+from tallymq.txn.model.outcomes import GroupDropped, QueueDropped, Rejection
 
 REMOVED_AT_ONCE = 1_000
 SWEEP_MS = 30_000
@@ -109,7 +109,7 @@ class Removal:
         if is_settled(shard, topic, queue):
             return
         result = await self._cluster.ask(shard, DropQueue(topic.name, topic.topic_id, queue, 0, metadata_index))
-        if isinstance(result, Refusal):
+        if isinstance(result, Rejection):
             log.debug("could not mark a queue for deletion", topic=topic.name, queue=queue, refusal=result.value)
             return
         # The deletion may have been aborted meanwhile. Reconciliation then reopens the queue.
@@ -120,7 +120,7 @@ class Removal:
         while has_queue(shard, topic, queue):
             command = DropQueue(topic.name, topic.topic_id, queue, REMOVED_AT_ONCE, metadata_index)
             result = await self._cluster.ask(shard, command)
-            if isinstance(result, Refusal):
+            if isinstance(result, Rejection):
                 log.debug("could not remove a queue", topic=topic.name, queue=queue, refusal=result.value)
                 return
             if isinstance(result, QueueDropped) and result.complete:

@@ -21,7 +21,7 @@ from tallymq.txn.model.commands import TrimQueue
 from tallymq.txn.model.outcomes import QueueTrimmed
 from tallymq.txn.model.types import View
 from tallymq.txn.queries import lookup
-from tallymq.txn.queries.apply_cost import EFFORT_MAX
+from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
 
 PAGE = 100
 """Queues read per lookup. The scan yields to the event loop after each queue."""
@@ -44,7 +44,7 @@ class ShardRetention:
         self._cluster = cluster
         self._shard = shard
         self._interval_ms = interval_ms
-        self._batches_max = min(batches_max, EFFORT_MAX)
+        self._batches_max = min(batches_max, APPLY_COST_MAX)
         self.alarm = Alarm(lambda: shard.clock_ms)
         self.trimmed_batches = 0
         # The current scan's position, duration and held messages so far, and the last scan's held messages.

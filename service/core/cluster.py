@@ -101,7 +101,7 @@ class Cluster:
         self._client_addresses = {address.node: address.client_address for address in nodes}
 
     @property
-    def is_everywhere(self) -> bool:
+    def is_fully_replicated(self) -> bool:
         """Whether every node is meant to have a replica of every shard.
 
         If so, a node answers queries from its own replicas, even while they catch up or have no leader. The answer may
@@ -114,7 +114,7 @@ class Cluster:
 
         With full replication, a node that is still waiting for its replicas counts as having them.
         """
-        return self.is_everywhere or self.host.membership(shard.number) != "none"
+        return self.is_fully_replicated or self.host.membership(shard.number) != "none"
 
     def held(self) -> list[Shard]:
         """Return the shards that have a replica on this node."""
@@ -127,7 +127,7 @@ class Cluster:
 
         `question` must be one of the queries registered in `service.peers`, and `arguments` are its positional ones.
         """
-        if self.can_say(shard):
+        if self.can_answer_locally(shard):
             return await answer_of(question(shard, *arguments))
         return await self.ask_leader(question, shard, *arguments)
 
@@ -138,11 +138,11 @@ class Cluster:
         assert self.elsewhere is not None, "set by the wiring"
         return await self.elsewhere.ask(question, shard, arguments)
 
-    async def query_in_turn(
+    async def query_time_sliced(
         self, question: Callable[[Shard, *Given], Answer], shard: Shard, *arguments: *Given
     ) -> Answer:
         """Like `query`, for queries that take milliseconds: local ones share a time slice per loop iteration."""
-        if self.can_say(shard):
+        if self.can_answer_locally(shard):
             await self.looks.pause()
         return await self.query(question, shard, *arguments)
 
@@ -153,16 +153,16 @@ class Cluster:
         *arguments: *Given,
     ) -> tuple[dict[int, Answer], dict[int, Refused]]:
         """Query shards concurrently. Return the answers and the errors, each by shard number."""
-        here = {shard.number: await answer_of(question(shard, *arguments)) for shard in shards if self.can_say(shard)}
+        here = {shard.number: await answer_of(question(shard, *arguments)) for shard in shards if self.can_answer_locally(shard)}
         others = [shard for shard in shards if shard.number not in here]
         answers, refused = await ask_each(lambda shard: self.query(question, shard, *arguments), others)
         return {**here, **answers}, refused
 
-    def can_say(self, shard: Shard) -> bool:
+    def can_answer_locally(self, shard: Shard) -> bool:
         """Return whether to query the local replica. Without full replication it must lead or be caught up."""
-        return self.is_everywhere or (self.holds(shard) and (shard.is_leader or shard.is_following))
+        return self.is_fully_replicated or (self.holds(shard) and (shard.is_leader or shard.is_following))
 
-    def bearing(self) -> list[Shard]:
+    def data_shards(self) -> list[Shard]:
         """Return the shards that may hold queues.
 
         With partial replication the metadata shard holds none: it is on all nodes, so messages cost most there.
@@ -170,10 +170,10 @@ class Cluster:
         return [
             shard
             for shard in self.host.shards.values()
-            if shard.number != METADATA_SHARD or self.is_everywhere or len(self.host.shards) == 1
+            if shard.number != METADATA_SHARD or self.is_fully_replicated or len(self.host.shards) == 1
         ]
 
-    def short_of_room(self) -> set[str]:
+    def nodes_low_on_space(self) -> set[str]:
         """Return the nodes without disk space for new replicas. Only the metadata shard's leader knows them all."""
         found = {copy.member for copy in self.metadata.peer_copies() if copy.lacks_space or copy.refuses_copies}
         is_short = self.host.refusal is not None or self.host.refuses_copies
@@ -185,15 +185,15 @@ class Cluster:
 
     def members_know(self, shard: Shard, version: int) -> bool:
         """Return whether all members of a shard support a state machine version, as recorded or as they report."""
-        return cross_shard.rules_known(shard.view) >= version or not self.ignorant(shard, version)
+        return cross_shard.recorded_version(shard.view) >= version or not self.members_without_version(shard, version)
 
     def require_known(self, shard: Shard, command: Command) -> None:
         """Raise Refused UPGRADE_UNFINISHED unless all members of a shard support the command's version."""
         version = rules_version([command])
         if not self.members_know(shard, version):
-            raise Refused("UPGRADE_UNFINISHED", ", ".join(sorted(self.ignorant(shard, version))))
+            raise Refused("UPGRADE_UNFINISHED", ", ".join(sorted(self.members_without_version(shard, version))))
 
-    def ignorant(self, shard: Shard, version: int) -> set[str]:
+    def members_without_version(self, shard: Shard, version: int) -> set[str]:
         """Return the members of a shard that have not reported support for a version since this node started.
 
         A connected member counts by its current report, because it may have restarted with another version. A
@@ -269,7 +269,7 @@ class Cluster:
     async def require(self, shard: Shard, command: Command) -> Result:
         """Like `ask`, but also raises Refused if the state machine rejects the command."""
         result = await self.ask(shard, command)
-        if isinstance(result, outcomes.Refusal):
+        if isinstance(result, outcomes.Rejection):
             raise from_outcome(result)
         return result
 

@@ -65,7 +65,7 @@ class Refused(Exception):
         return f"{self.row.message} ({clipped(self.detail, DETAIL_BYTES_MAX)})" if self.detail else self.row.message
 
 
-def from_outcome(refusal: outcomes.Refusal, detail: str = "") -> Refused:
+def from_outcome(refusal: outcomes.Rejection, detail: str = "") -> Refused:
     """Return the exception for a rejection by the state machine."""
     return Refused(refusal.value, detail)
 

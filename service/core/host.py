@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from tallymq.raftlog.membership import Change, Configuration, Membership, Refusal
-from tallymq.raftlog.node.shard import ToldLeader
+from tallymq.raftlog.node.shard import LeaderHint
 from tallymq.raftlog.raft.progress import PeerCopy
 from tallymq.raftlog.settings import Member
 from tallymq.txn.model.commands import Command
@@ -38,7 +38,7 @@ class Shard(Protocol):
         """The leader's name, or "" if it is unknown."""
 
     @property
-    def told(self) -> ToldLeader:
+    def told(self) -> LeaderHint:
         """The leader as other nodes report it, for a shard without a local replica."""
 
     @property
@@ -46,7 +46,7 @@ class Shard(Protocol):
         """Raft term."""
 
     @property
-    def majority_index(self) -> int:
+    def commit_index(self) -> int:
         """The commit index."""
 
     @property

@@ -10,7 +10,7 @@ from tallymq.service.core.host import Host
 
 AWAY_MS = 60_000
 """A node that is disconnected, or a shard that has no leader, for this long is no longer waited for."""
-CHOSEN_MS = 5_000
+ELECTION_WAIT_MS = 5_000
 """A shard with a healthy majority elects a leader within this time. Until then, callers should retry."""
 
 

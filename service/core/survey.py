@@ -47,7 +47,7 @@ async def known(
     this node is probably the one that is partitioned, and another node knows more.
     """
     answers, refused = await ask_each(ask, shards)
-    without_leader = cluster.leaderless.for_ms(leaderless.CHOSEN_MS) - {METADATA_SHARD}
+    without_leader = cluster.leaderless.for_ms(leaderless.ELECTION_WAIT_MS) - {METADATA_SHARD}
     for number, refusal in refused.items():
         if number not in without_leader:
             raise refusal

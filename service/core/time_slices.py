@@ -9,7 +9,7 @@ from typing import TypeVar
 
 ITERATION_BYTES_MAX = 4 << 20
 """Frame bytes per iteration: the size of the largest frame. The worst case takes about 0.1 s."""
-TURN_S = 0.002
+SLICE_S = 0.002
 """Length of a time slice for long scans."""
 
 Answer = TypeVar("Answer")
@@ -20,7 +20,7 @@ async def answer_of(asked: Answer | Awaitable[Answer]) -> Answer:
     return await asked if isinstance(asked, Awaitable) else asked
 
 
-class Turns:
+class TimeSlices:
     """Splits one long job into time slices. The job calls `pause` between its steps."""
 
     def __init__(self, slice_s: float) -> None:
@@ -47,7 +47,7 @@ class SharedTimeSlice:
         while self._until_s and loop.time() >= self._until_s:  # noqa: ASYNC110 - a turn is no event
             await asyncio.sleep(0)
         if not self._until_s:
-            self._until_s = loop.time() + TURN_S
+            self._until_s = loop.time() + SLICE_S
             loop.call_soon(self._next_iteration)
 
     def _next_iteration(self) -> None:

@@ -11,19 +11,19 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.txn.model.commands import RaiseRules
 from tallymq.txn.model.types import REFUNDS_VERSION
-from tallymq.txn.queries.cross_shard import rules_known
+from tallymq.txn.queries.cross_shard import recorded_version
 
 
 async def enable_refunds(cluster: Cluster, shard: Shard) -> bool:
     """Commit the version to a shard if all nodes support it; return whether it is in force there. Raises Refused."""
-    if rules_known(shard.view) >= REFUNDS_VERSION:
+    if recorded_version(shard.view) >= REFUNDS_VERSION:
         return True
     if not shard.is_leader:
         raise cluster.not_leader(shard)
     # Every node is a member of the metadata shard.
     metadata = cluster.metadata
-    if rules_known(metadata.view) < REFUNDS_VERSION and (
-        cluster.ignorant(metadata, REFUNDS_VERSION) or cluster.ignorant(shard, REFUNDS_VERSION)
+    if recorded_version(metadata.view) < REFUNDS_VERSION and (
+        cluster.members_without_version(metadata, REFUNDS_VERSION) or cluster.members_without_version(shard, REFUNDS_VERSION)
     ):
         return False
     await cluster.require(shard, RaiseRules(REFUNDS_VERSION))

@@ -23,7 +23,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.host import Shard
 from tallymq.service.core.time_slices import answer_of
-from tallymq.service.peers.rpc import Asking
+from tallymq.service.peers.rpc import PeerRpc
 
 RETRY_S = 0.1
 """Delay before resending announcements to a peer whose connection was congested."""
@@ -60,7 +60,7 @@ class QueryCodec:
             raise Refused("INTERNAL_ERROR", f"{node} sent a malformed query result: {error}") from None
 
 
-class Elsewhere:
+class RemoteShards:
     """Sends and receives the leader announcements and the queries of one node."""
 
     def __init__(self, cluster: Cluster, queries: Sequence[tuple[str, Callable[..., Any]]], random: Random) -> None:
@@ -71,7 +71,7 @@ class Elsewhere:
         self._unannounced: dict[str, set[int]] = {}
         self._retries: dict[str, asyncio.TimerHandle] = {}
         self._is_announcing = False
-        self._rpc = Asking[relay_pb2.QueryReply](
+        self._rpc = PeerRpc[relay_pb2.QueryReply](
             random, lambda error: log.error("peer query failed", exc_info=error), IN_FLIGHT_MAX
         )
 
@@ -91,7 +91,7 @@ class Elsewhere:
 
     def peer_connected(self, node: str) -> None:
         """Announce all led shards to a peer, unless every node has every shard and learns the leaders from Raft."""
-        if not self._cluster.is_everywhere:
+        if not self._cluster.is_fully_replicated:
             self._unannounced[node] = {shard.number for shard in self._cluster.led()}
             self._announce(node)
 
@@ -173,7 +173,7 @@ class Elsewhere:
 
     def was_asked(self, node: str, query: relay_pb2.Query) -> None:
         """Answer a peer's query, unless too many are in progress."""
-        self._rpc.hear(lambda: self._reply(node, query))
+        self._rpc.handle_request(lambda: self._reply(node, query))
 
     def was_answered(self, node: str, reply: relay_pb2.QueryReply) -> None:
         """Deliver a peer's reply to the query that waits for it."""

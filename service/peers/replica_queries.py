@@ -1,6 +1,6 @@
 """Queries about the topics, groups and members of a shard, and the progress of deletions on it.
 
-`Cluster.query` runs the functions in `QUESTIONS` on the local replica, or on the leader if there is none, so their
+`Cluster.query` runs the functions in `QUERIES` on the local replica, or on the leader if there is none, so their
 arguments and results must be serializable. Each reads the shard at one point in time, except the coroutines, which read
 a lot and yield in between.
 """
@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.core.time_slices import TURN_S, Turns
+from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.txn.maintenance import trimming
 from tallymq.txn.model.answers import DeadLetterInfo, GroupCopy, GroupQueueInfo, QueueInfo, TopicInfo
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.keys import place_of
+from tallymq.txn.model.keys import queue_id_of
 from tallymq.txn.queries import lookup
 
 PAGE = 1_000
@@ -76,7 +76,7 @@ def group_pages(shard: Shard) -> Iterator[list[GroupCopy]]:
 async def group_pages_of(cluster: Cluster, shard: Shard) -> AsyncIterator[list[GroupCopy]]:
     """Yield pages of any shard's groups, including tombstones."""
     after = ""
-    while page := await cluster.query_in_turn(group_page, shard, after):
+    while page := await cluster.query_time_sliced(group_page, shard, after):
         yield page
         after = page[-1].name
 
@@ -127,7 +127,7 @@ def has_group_remnants(shard: Shard, copy: GroupCopy) -> bool:
 async def count_dead_letters(shards: Iterable[Shard]) -> Counter[str]:
     """Return the number of dead letters of each group on these shards."""
     found = Counter[str]()
-    turns = Turns(TURN_S)
+    turns = TimeSlices(SLICE_S)
     for shard in shards:
         after: bytes | None = b""
         while after is not None:
@@ -196,7 +196,7 @@ async def group_watermarks(shard: Shard, topic: str, queue: int) -> dict[str, in
     """
     found: dict[str, int] = {}
     if (info := lookup.queue(shard.view, topic, queue)) is not None:
-        for group, watermark in trimming.floors(reading(shard.view), place_of(info.topic_id, queue)):
+        for group, watermark in trimming.floors(reading(shard.view), queue_id_of(info.topic_id, queue)):
             found[group] = watermark
             if len(found) % POSITIONS_AT_ONCE == 0:
                 await asyncio.sleep(0)
@@ -226,7 +226,7 @@ def applied_index(shard: Shard) -> int:
     return shard.applied_index
 
 
-QUESTIONS: Sequence[tuple[str, Callable[..., Any]]] = (
+QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("are_made", has_all_queues),
     ("standing", deletion_progress),
     ("topic_queues", topic_queues),

@@ -20,7 +20,7 @@ ANSWER_WAIT_S = 5.0
 Reply = TypeVar("Reply")
 
 
-class Asking(Generic[Reply]):
+class PeerRpc(Generic[Reply]):
     """The outgoing and incoming requests of one kind on one node."""
 
     def __init__(self, random: Random, on_error: Callable[[BaseException], None], in_flight_max: int) -> None:
@@ -71,7 +71,7 @@ class Asking(Generic[Reply]):
             if target == node and not waiting.done():
                 waiting.set_result(None)
 
-    def hear(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def handle_request(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Start handling an incoming request, or drop it if too many are in progress."""
         if self._incoming < self._in_flight_max * NODES_MAX:
             self._tasks.start(work()).add_done_callback(self._on_done)

@@ -73,7 +73,7 @@ def has_message(shard: Shard, message_id: bytes) -> bool:
     return lookup.message(shard.view, message_id, with_decisions=False) is not None
 
 
-QUESTIONS: Sequence[tuple[str, Callable[..., Any]]] = (
+QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("totals", totals),
     ("halves", halves),
     ("decisions", decisions),

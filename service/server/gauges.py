@@ -39,7 +39,7 @@ def _add_shard_gauges(metrics: Metrics, cluster: Cluster, sessions: Sessions, co
     def undelivered() -> Samples:
         # Only for led shards: a follower may learn late that a decision was delivered.
         for shard in cluster.led():
-            since_ms = cross_shard.untold_since_ms(shard.view)
+            since_ms = cross_shard.undelivered_since_ms(shard.view)
             yield {"shard": str(shard.number)}, (shard.clock_ms - since_ms) / 1_000 if since_ms else 0
 
     def leads() -> Samples:

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from tallymq.raftlog.membership import nodes_max
-from tallymq.service.auth.certificates import ends_ms
+from tallymq.service.auth.certificates import expiry_ms
 from tallymq.service.bootstrap.files import FOLDER, SETTINGS_FILE, settings_text, write
 from tallymq.service.config.addresses import ANYWHERE
 from tallymq.service.config.loading import PREFIX, SettingsError, load, read_document
@@ -207,7 +207,7 @@ def _make_certificates(folder: Path, nodes: Sequence[ServerSettings]) -> None:
 
 def _is_good(node: ServerSettings, until_ms: float) -> bool:
     certificate, key = node.peer_certificate, node.peer_key
-    return bool(certificate and key and certificate.is_file() and key.is_file() and ends_ms(certificate) > until_ms)
+    return bool(certificate and key and certificate.is_file() and key.is_file() and expiry_ms(certificate) > until_ms)
 
 
 def _values(settings: ServerSettings) -> dict[str, object]:

@@ -126,10 +126,10 @@ class Node:
         if self.parts is not None:
             self.parts.peer_disconnected(peer)
 
-    def peer_told(self, peer: str, payload: bytes | memoryview) -> None:
+    def peer_message(self, peer: str, payload: bytes | memoryview) -> None:
         """Forward a message from a peer's service."""
         if self.parts is not None:
-            self.parts.peer_told(peer, payload)
+            self.parts.peer_message(peer, payload)
 
     def membership_changed(self, shard: int) -> None:
         """Forward a membership change."""

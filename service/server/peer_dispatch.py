@@ -10,13 +10,13 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.transactions.relay import Relay
 from tallymq.service.core.transactions.resolution_rpc import ResolutionRpc
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode
-from tallymq.service.peers.remote_shards import Elsewhere
+from tallymq.service.peers.remote_shards import RemoteShards
 
 log = structlog.get_logger("tallymq.service.server.peer_dispatch")
 
 
 def dispatch_peer_message(
-    node: str, payload: bytes | memoryview, relay: Relay, resolution_rpc: ResolutionRpc, elsewhere: Elsewhere
+    node: str, payload: bytes | memoryview, relay: Relay, resolution_rpc: ResolutionRpc, elsewhere: RemoteShards
 ) -> None:
     """Handle a peer's message. Invalid messages and those from a disconnected peer are dropped."""
     if not relay.is_connected(node):
@@ -30,7 +30,7 @@ def dispatch_peer_message(
 
 
 def _dispatch(
-    node: str, message: relay_pb2.Relay, relay: Relay, resolution_rpc: ResolutionRpc, elsewhere: Elsewhere
+    node: str, message: relay_pb2.Relay, relay: Relay, resolution_rpc: ResolutionRpc, elsewhere: RemoteShards
 ) -> None:
     match message.WhichOneof("what"):
         case "news":

@@ -11,11 +11,11 @@ from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.access import build_authorizer
 from tallymq.service.auth.authority import Authority
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.controllers.balancing import Balancing
+from tallymq.service.controllers.balancing import LeaderBalancer
 from tallymq.service.controllers.dead_letters import DeadLetters
 from tallymq.service.controllers.group_lags import GroupLags
-from tallymq.service.controllers.placement import Placing
-from tallymq.service.controllers.reconcile import Reconcile
+from tallymq.service.controllers.placement import PlacementController
+from tallymq.service.controllers.reconcile import Reconciler
 from tallymq.service.controllers.registry import Registry
 from tallymq.service.controllers.retention import Retention
 from tallymq.service.controllers.timers import Timers
@@ -37,12 +37,12 @@ from tallymq.service.core.transactions.resolution_rpc import ResolutionRpc
 from tallymq.service.core.transactions.sessions import Sessions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers import replica_queries, transaction_queries
-from tallymq.service.peers.remote_shards import Elsewhere
+from tallymq.service.peers.remote_shards import RemoteShards
 from tallymq.service.server.gauges import add_gauges
 from tallymq.service.server.peer_dispatch import dispatch_peer_message
-from tallymq.txn.model.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, TimersDue
+from tallymq.txn.model.types import ChecksDue, Effect, CrossShardDue, MetadataChanged, QueueGrew, TimersDue
 
-QUESTIONS = (*replica_queries.QUESTIONS, *transaction_queries.QUESTIONS)
+QUERIES = (*replica_queries.QUERIES, *transaction_queries.QUERIES)
 """The queries that a node may send to the replicas of another."""
 
 
@@ -53,20 +53,20 @@ class Parts:
     cluster: Cluster
     metrics: Metrics
     draining: Draining
-    elsewhere: Elsewhere
+    elsewhere: RemoteShards
     resolution_rpc: ResolutionRpc
     delivery: Delivery
     consumers: Consumers
     checks: Checks
     timers: Timers
     resolvers: Resolvers
-    reconcile: Reconcile
+    reconcile: Reconciler
     retention: Retention
     dead_letters: DeadLetters
     group_lags: GroupLags
     registry: Registry
-    placing: Placing
-    balancing: Balancing
+    placing: PlacementController
+    balancing: LeaderBalancer
     broker: Broker
 
     def start(self) -> None:
@@ -107,7 +107,7 @@ class Parts:
                 self.checks.due(shard, (effect.producer_group, effect.principal), effect.due_ms)
             elif isinstance(effect, TimersDue):
                 self.timers.due(shard, effect.due_ms)
-            elif isinstance(effect, JointDue):
+            elif isinstance(effect, CrossShardDue):
                 self.resolvers.due(shard, effect.due_ms)
             elif isinstance(effect, MetadataChanged) and shard == METADATA_SHARD:
                 self.cluster.metadata_changed()
@@ -130,7 +130,7 @@ class Parts:
         self.placing.peer_disconnected(node)
         self.balancing.peer_disconnected(node)
 
-    def peer_told(self, node: str, payload: bytes | memoryview) -> None:
+    def peer_message(self, node: str, payload: bytes | memoryview) -> None:
         """Handle a message from a peer's service."""
         dispatch_peer_message(node, payload, self.checks.relay, self.resolution_rpc, self.elsewhere)
 
@@ -161,7 +161,7 @@ def build_parts(
     """Return the components of a node, not yet started."""
     draining = Draining()
     sessions = Sessions()
-    elsewhere = Elsewhere(cluster, QUESTIONS, random)
+    elsewhere = RemoteShards(cluster, QUERIES, random)
     cluster.elsewhere = elsewhere
     resolution_rpc = ResolutionRpc(cluster, random, metrics)
     checks = Checks(
@@ -211,12 +211,12 @@ def build_parts(
         checks,
         Timers(cluster),
         Resolvers(cluster, resolution_rpc, random),
-        Reconcile(cluster),
+        Reconciler(cluster),
         retention,
         DeadLetters(cluster, settings.dead_letters_kept_ms),
         group_lags,
         Registry(cluster, cluster.nodes, has_members=bool(settings.members)),
-        Placing(cluster, absences),
-        Balancing(cluster, settings.balance_interval_ms, settings.election_ms_min, random),
+        PlacementController(cluster, absences),
+        LeaderBalancer(cluster, settings.balance_interval_ms, settings.election_ms_min, random),
         broker,
     )

@@ -21,9 +21,9 @@ from tallymq.raftlog.snapshot.stage import Stage, decode_stage, encode_stage
 from tallymq.raftlog.storage.data_directory import DataDirectory
 from tallymq.raftlog.storage.keys import applied_key, encode_applied, encode_index, first_location_key, scrub_key
 from tallymq.raftlog.storage.locations import Location, decode_location, encode_location
-from tallymq.raftlog.storage.starts import STARTS_FILE, count_start, note_other_copy
+from tallymq.raftlog.storage.starts import STARTS_FILE, count_start, note_duplicate
 from tallymq.raftlog.wal import payloads
-from tallymq.raftlog.wal.checkpoint import Checkpoint, ShardCheckpoint, decode_mark, encode_mark
+from tallymq.raftlog.wal.checkpoint import Checkpoint, ShardCheckpoint, decode_checkpoint, encode_checkpoint
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
 from tallymq.raftlog.wal.payloads import Base, Position, SegmentStart
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, Record, encode_header, round_up, verify_next
@@ -145,7 +145,7 @@ def _sound_node() -> tuple[Mapping[str, bytes], Pairs]:
         log.append_hard_state(shard, 1, "node-1")
     for index in range(1, 9):
         log.append_entry(index % 2, (index + 1) // 2, 1, [b"payload %d" % index])
-        written = log.write_round()
+        written = log.write_group_commit()
         log.sync()
         if written is not None:
             log.note_synced(written)
@@ -153,7 +153,7 @@ def _sound_node() -> tuple[Mapping[str, bytes], Pairs]:
     check_format(store)
     store.write([(applied_key(shard), encode_applied(3, 1_700_000_000_000)) for shard in (0, 1)])
     store.write([log.location_pair(shard, index) for shard in (0, 1) for index in range(1, 4)])
-    store.write(log.flush_mark({0: 3, 1: 3}))
+    store.write(log.checkpoint_pairs({0: 3, 1: 3}))
     log.close()
     store.write([(scrub_key(), SCRUBBED), (first_location_key(0), encode_index(1))])
     return {name: bytes(content.data) for name, content in disk.files.items()}, store.pairs()
@@ -235,16 +235,16 @@ def payload_seeds() -> list[bytes]:
 def read_mark(data: bytes) -> None:
     """The log's mark in the store: refused, or what it says when it is encoded again."""
     try:
-        mark = decode_mark(data)
+        mark = decode_checkpoint(data)
     except (DirectoryFormatUnknown, struct.error, UnicodeDecodeError):
         return
-    assert decode_mark(encode_mark(mark)) == mark
+    assert decode_checkpoint(encode_checkpoint(mark)) == mark
 
 
 def mark_seeds() -> list[bytes]:
     """Without shards and with two."""
     shards = {0: ShardCheckpoint(7, 3, "node-2", Base()), 5: ShardCheckpoint(9, 4, "", Base(4, 2, 1, b"configuration"))}
-    return [encode_mark(Checkpoint(Position(2, 8192), 40, 99, Position(2, 4096), known)) for known in ({}, shards)]
+    return [encode_checkpoint(Checkpoint(Position(2, 8192), 40, 99, Position(2, 4096), known)) for known in ({}, shards)]
 
 
 def read_location(data: bytes) -> None:
@@ -331,7 +331,7 @@ def start_seeds() -> list[bytes]:
     (folder / STARTS_FILE).unlink(missing_ok=True)
     count_start(folder)
     first = (folder / STARTS_FILE).read_bytes()
-    note_other_copy(folder, "node-2")
+    note_duplicate(folder, "node-2")
     return [first, first.replace(b": 1", b": %d" % ((1 << 63) - 2)), (folder / STARTS_FILE).read_bytes()]
 
 

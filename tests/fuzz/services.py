@@ -21,7 +21,7 @@ from tallymq.service.core.transactions.resolution_rpc import ResolutionRpc
 from tallymq.service.core.transactions.sessions import Session, Sessions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers import replica_queries
-from tallymq.service.peers.remote_shards import Elsewhere, QueryCodec
+from tallymq.service.peers.remote_shards import RemoteShards, QueryCodec
 from tallymq.service.server import wiring
 from tallymq.service.server.peer_dispatch import dispatch_peer_message
 from tallymq.txn.model.commands import (
@@ -49,8 +49,8 @@ PARTICIPANT = Participant(HERE, 2, 0)
 ASKED = OpenCheck(HERE, 3, 0, INSTANCE, 3, 0b11)
 RESOLVE = Resolve((Resolution(PARTICIPANT.index, 0, COORDINATOR, GROUP, "", commit=True),))
 INQUIRE = Inquire((Question(PARTICIPANT, COORDINATOR, GROUP, ""),))
-QUESTIONS = [QueryCodec(each) for _, each in wiring.QUESTIONS]
-WIRE_NAMES = {each: name for name, each in wiring.QUESTIONS}
+QUERIES = [QueryCodec(each) for _, each in wiring.QUERIES]
+WIRE_NAMES = {each: name for name, each in wiring.QUERIES}
 """What nodes ask each other; to find out anew each time of what kinds the arguments are took half of the time."""
 
 
@@ -82,8 +82,8 @@ class _Node:
         cluster = Cluster(node="node-1", name="tests", host=host, nodes=(), now_ms=host.now_ms, copies=1)
         random, metrics = Random(1), _metrics()
         self.rpc = ResolutionRpc(cluster, random, metrics)
-        self.elsewhere = Elsewhere(cluster, (), random)
-        self.elsewhere._queries = {WIRE_NAMES[each.function]: each for each in QUESTIONS}
+        self.elsewhere = RemoteShards(cluster, (), random)
+        self.elsewhere._queries = {WIRE_NAMES[each.function]: each for each in QUERIES}
         self.elsewhere._wire_names = WIRE_NAMES
         producers = Producers(lambda: 0.0)
         self.checks = Checks(
@@ -182,7 +182,7 @@ def service_seeds() -> list[bytes]:
     ]
     rpc: list[tuple[int, ResolutionRequest]] = [(HERE, RESOLVE), (HOME, INQUIRE)]
     said += [relay_pb2.Relay(errand=request_message(9, shard, each)) for shard, each in rpc]
-    asked = [(WIRE_NAMES[each.function], _sample_of(each.arguments)) for each in QUESTIONS] + [
+    asked = [(WIRE_NAMES[each.function], _sample_of(each.arguments)) for each in QUERIES] + [
         ("halves", b'["ALL",0,0]')
     ]
     said += [
@@ -197,7 +197,7 @@ def service_seeds() -> list[bytes]:
 
 def read_question(data: bytes) -> None:
     """Arguments and answer of the question that the first byte names: refused, or of the right kinds and put to use."""
-    question = QUESTIONS[data[0] % len(QUESTIONS) if data else 0]
+    question = QUERIES[data[0] % len(QUERIES) if data else 0]
     with suppress(Refused):
         question.decode_answer(PEER, data[1:])
     try:
@@ -212,7 +212,7 @@ def question_seeds() -> list[bytes]:
     """Sound arguments and a sound answer of each."""
     return [
         bytes([number]) + _sample_of(decoder)
-        for number, question in enumerate(QUESTIONS)
+        for number, question in enumerate(QUERIES)
         for decoder in (question.arguments, question.answer)
     ]
 

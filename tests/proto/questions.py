@@ -26,7 +26,7 @@ from msgspec.inspect import (
     type_info,
 )
 
-from tallymq.service.server.wiring import QUESTIONS
+from tallymq.service.server.wiring import QUERIES
 from tests.proto import fingerprint
 from tests.proto.fingerprint import Fingerprint
 
@@ -74,7 +74,7 @@ def of(questions: Iterable[tuple[str, Callable[..., Any]]]) -> Fingerprint:
 
 def current() -> Fingerprint:
     """All questions as they are."""
-    return of(QUESTIONS)
+    return of(QUERIES)
 
 
 def recorded() -> Fingerprint:

@@ -22,19 +22,19 @@ from tallymq.txn.model.outcomes import (
     Expired,
     GroupDropped,
     Leased,
-    LeasedPiece,
+    LeasedRun,
     OperationBegun,
     Prepared,
     QueueDropped,
     QueueTrimmed,
     RangesDone,
-    Refusal,
+    Rejection,
     Resolved,
     Result,
     Stored,
-    TopicMade,
+    TopicCreated,
 )
-from tallymq.txn.model.types import ChecksDue, Effect, JointDue, MetadataChanged, QueueGrew, Role, TimersDue
+from tallymq.txn.model.types import ChecksDue, Effect, CrossShardDue, MetadataChanged, QueueGrew, Role, TimersDue
 
 START_MS = 1_000_000
 
@@ -57,7 +57,7 @@ def bit_text(bits: int) -> str:
 
 def result_lines(result: Result) -> list[str]:
     """What one command was answered."""
-    if isinstance(result, Refusal):
+    if isinstance(result, Rejection):
         return [f"refused {result.value}"]
     if isinstance(result, Done):
         return ["done"]
@@ -74,7 +74,7 @@ def result_lines(result: Result) -> list[str]:
         return [_outcome(outcome) for outcome in result.outcomes]
     if isinstance(result, Leased):
         lease = "token" if result.ordered_by_key else "lease"
-        lines = [piece_line(piece, lease) for piece in result.pieces] or ["nothing to lease"]
+        lines = [piece_line(piece, lease) for piece in result.runs] or ["nothing to lease"]
         return lines + ([f"next due {clock(result.next_due_ms)}"] if result.next_due_ms else [])
     if isinstance(result, Answers):
         return [state.name.lower().replace("_", " ") for state in result.states]
@@ -84,11 +84,11 @@ def result_lines(result: Result) -> list[str]:
 
 
 def _other(
-    result: Expired | TopicMade | QueueDropped | GroupDropped | DeadLettersDropped | QueueTrimmed | OperationBegun,
+    result: Expired | TopicCreated | QueueDropped | GroupDropped | DeadLettersDropped | QueueTrimmed | OperationBegun,
 ) -> str:
     if isinstance(result, Expired):
         return f"handled {result.handled}, next {clock(result.next_due_ms)}"
-    if isinstance(result, TopicMade):
+    if isinstance(result, TopicCreated):
         return f"topic {result.topic_id}" + (" (repeated)" if result.repeated else "")
     if isinstance(result, QueueTrimmed):
         return f"begins at {result.first_offset}, {result.removed} batches went, held from {result.held_offset}"
@@ -110,7 +110,7 @@ def _outcome(outcome: DecisionOutcome) -> str:
     return ", ".join(texts) or "as asked"
 
 
-def piece_line(piece: LeasedPiece, lease: str = "lease") -> str:
+def piece_line(piece: LeasedRun, lease: str = "lease") -> str:
     """One piece, leased or looked at. `lease`: what its number is called; a token where it is one of its keys too."""
     held = f" attempt {piece.attempt} {lease} {piece.lease} until {clock(piece.lease_until_ms)}" if piece.lease else ""
     held += " suspect" if piece.suspect else ""
@@ -126,7 +126,7 @@ def notice_line(effect: Effect) -> str:
         return f"! {effect.topic}/{effect.queue} has more" + (f" for {effect.group}" if effect.group else "")
     if isinstance(effect, ChecksDue):
         return f"! check due {clock(effect.due_ms)}"
-    if isinstance(effect, JointDue):
+    if isinstance(effect, CrossShardDue):
         return f"! joint due {clock(effect.due_ms)}"
     if isinstance(effect, TimersDue):
         return f"! timer due {clock(effect.due_ms)}"

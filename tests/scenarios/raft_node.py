@@ -17,13 +17,13 @@ from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import AppendReply, Message, Payload, RequestVote, VoteReply
 from tallymq.raftlog.raft.state import CANDIDATE, LEADER
-from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.admission import ReplicaAdmission
 from tallymq.raftlog.snapshot.messages import Envelope
 from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapshots, SnapshotSettings
-from tallymq.raftlog.storage.keys import log_mark_key
+from tallymq.raftlog.storage.keys import checkpoint_key
 from tallymq.raftlog.storage.locations import decode_location
 from tallymq.raftlog.transport.codec import encode_entry
-from tallymq.raftlog.wal.checkpoint import BEGINNING, decode_mark
+from tallymq.raftlog.wal.checkpoint import BEGINNING, decode_checkpoint
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
 from tallymq.raftlog.wal.reader import LogReader
 from tallymq.raftlog.wal.records import HEADER_BYTES, Kind
@@ -120,8 +120,8 @@ class Node:
 
     def decay(self, index: int) -> None:
         """Flip a bit of a log entry that the store has not flushed."""
-        value, segments = self.store.get(log_mark_key()), Segments(self.disk, 2)
-        reader = LogReader(segments, BEGINNING if value is None else decode_mark(value))
+        value, segments = self.store.get(checkpoint_key()), Segments(self.disk, 2)
+        reader = LogReader(segments, BEGINNING if value is None else decode_checkpoint(value))
         found = [item for item in reader.records() if (item.record.kind, item.record.index) == (Kind.ENTRY, index)]
         assert found, f"{self.name} has no entry {index} that its next start would read"
         number, record = found[-1].segment, found[-1].record
@@ -148,7 +148,7 @@ class Node:
                 now_ms=lambda: self.world.now_ms,
                 installed=lambda: self.world.note(f"installs the state at {self.replica.applied_index}"),
                 peers=lambda: sorted(self.consensus.configuration.names - {self.consensus.member}),
-                intake=Intake(lambda: None, lambda: 1 << 40, 0, lambda: 0),
+                intake=ReplicaAdmission(lambda: None, lambda: 1 << 40, 0, lambda: 0),
             ),
             SNAPSHOTS,
             Rate(SNAPSHOTS.bytes_per_s, self.world.now_ms),
@@ -183,7 +183,7 @@ class Node:
 
     def write(self) -> bool:
         """Write the open group commit. Return False if nothing was appended."""
-        self.written = self.log.write_round()
+        self.written = self.log.write_group_commit()
         return self.written is not None
 
     def sync(self) -> None:
@@ -201,7 +201,7 @@ class Node:
         """Flush the store at once, as snapshots require of a host."""
         self.replica.flush_writes()
         self.log.applied(SHARD, self.replica.applied_index)
-        self.store.write(self.log.flush_mark({SHARD: self.replica.applied_index}))
+        self.store.write(self.log.checkpoint_pairs({SHARD: self.replica.applied_index}))
         self.store.flush()
         self.log.flushes.completed()
         return 0

@@ -52,18 +52,18 @@ def show_checks(shard: Shard, words: Words) -> list[str]:
 
 
 def show_lines(shard: Shard, words: Words) -> list[str]:
-    lines = lookup.check_lines(shard.view, None, 100)
+    lines = lookup.check_queues(shard.view, None, 100)
     found = []
     for line in lines:
         who = (line.producer_group, line.principal)
-        assert lookup.line_next_ms(shard.view, *who) == line.next_check_ms
-        behind = lookup.check_lines(shard.view, who, 100)
+        assert lookup.check_queue_next_ms(shard.view, *who) == line.next_check_ms
+        behind = lookup.check_queues(shard.view, who, 100)
         assert behind == lines[lines.index(line) + 1 :]
         until_ms = shard.now_ms if "due" in words.alone else 1 << 60
-        due = lookup.line_due(shard.view, *who, until_ms, 100)
+        due = lookup.check_queue_due(shard.view, *who, until_ms, 100)
         for first, half in enumerate(due):
             place = (half.next_check_ms, half.index, half.batch)
-            assert lookup.line_due(shard.view, *who, until_ms, 100, place) == due[first + 1 :]
+            assert lookup.check_queue_due(shard.view, *who, until_ms, 100, place) == due[first + 1 :]
         names = ", ".join(f"{half.index}.{half.batch}" for half in due)
         found.append(f"{'/'.join(who)} {printer.clock(line.next_check_ms)}: {names or '-'}")
     return found or ["nothing"]
@@ -72,12 +72,12 @@ def show_lines(shard: Shard, words: Words) -> list[str]:
 def show_joint(shard: Shard, words: Words) -> list[str]:
     """Who is to be told, and who asks when."""
     found = []
-    for to in cross_shard.shards_to_tell(shard.view):
-        for one in cross_shard.tellings(shard.view, 0, to, 100):
+    for to in cross_shard.shards_with_undelivered(shard.view):
+        for one in cross_shard.undelivered_decisions(shard.view, 0, to, 100):
             told, half = one.resolution, one.confirmation
             what = "commit" if told.commit else "roll back"
             found.append(f"tell {to}.{told.index}.{told.batch} of {half.index}.{half.batch}: {what}")
-    for line in cross_shard.inquiry_lines(shard.view):
+    for line in cross_shard.inquiry_queues(shard.view):
         found += [
             f"ask {line.shard} about {half.index}.{half.batch} {printer.clock(half.next_check_ms)}"
             for half in cross_shard.inquiries(shard.view, line.shard, 1 << 60, 100)
@@ -87,7 +87,7 @@ def show_joint(shard: Shard, words: Words) -> list[str]:
 
 def show_rules(shard: Shard, words: Words) -> list[str]:
     """The version that all members know."""
-    return [str(cross_shard.rules_known(shard.view))]
+    return [str(cross_shard.recorded_version(shard.view))]
 
 
 def show_unanswered(shard: Shard, words: Words) -> list[str]:

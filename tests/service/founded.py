@@ -9,7 +9,7 @@ from tallymq.proto import admin_pb2
 from tallymq.service.auth.tokens import Token
 from tallymq.txn.model import commands
 from tallymq.txn.model.outcomes import OperationBegun
-from tallymq.txn.model.types import RULES_VERSION_KEPT, OperationStage, View
+from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED, OperationStage, View
 from tallymq.txn.queries import cross_shard, lookup
 from tests.service.bad_admin_requests import join_request
 from tests.service.running import SECONDS, Running
@@ -30,7 +30,7 @@ async def settle(node: Running) -> None:
     for shard in shards:
         # It would look again by itself, a second later.
         node.node.parts.resolvers.began_to_lead(shard)
-    await until(lambda: all(cross_shard.rules_known(shard.view) == RULES_VERSION_KEPT for shard in shards.values()))
+    await until(lambda: all(cross_shard.recorded_version(shard.view) == STATE_MACHINE_VERSION_RECORDED for shard in shards.values()))
     await until(lambda: len(lookup.nodes(view(node))) == 3)
 
 

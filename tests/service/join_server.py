@@ -15,7 +15,7 @@ from tallymq.proto.admin_pb2_grpc import AdminServicer, add_AdminServicer_to_ser
 from tallymq.service.auth.authority import Authority, SigningRequest
 from tallymq.service.auth.tokens import Token
 from tallymq.service.bootstrap.calls import ClientFiles
-from tallymq.service.bootstrap.joining import join, read_wish
+from tallymq.service.bootstrap.joining import join, parse_join_arguments
 from tests.cli.canned import Bare, Refuse
 from tests.support import certificates
 
@@ -85,7 +85,7 @@ def token_of(made: certificates.Authority | None, *, tls: bool = True) -> Token:
 
 def run(data: Path, address: str, token: Token, options: dict[str, str], files: ClientFiles | None = None) -> Path:
     given = {"data": str(data), "free_bytes_min": "0"} | options
-    return join(read_wish(address, token.text, files or ClientFiles(), {}, given))
+    return join(parse_join_arguments(address, token.text, files or ClientFiles(), {}, given))
 
 
 def content(data: Path) -> bytes:

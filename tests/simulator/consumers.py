@@ -15,7 +15,7 @@ from tallymq.txn.model.commands import (
     NegativeAcknowledge,
     PutGroup,
 )
-from tallymq.txn.model.outcomes import Leased, LeasedPiece, RangesDone, TopicMade
+from tallymq.txn.model.outcomes import Leased, LeasedRun, RangesDone, TopicCreated
 from tallymq.txn.queries import lookup
 from tests.simulator.calls import Answer, Call, Client, Script, Sleep
 from tests.simulator.handle import Handle
@@ -32,7 +32,7 @@ REPAIR_TRIES = 30
 REPAIR_PAUSE_US = 1_000_000
 
 
-def read_pieces(handle: Handle, pieces: tuple[LeasedPiece, ...] | list[LeasedPiece]) -> list[history.Record]:
+def read_pieces(handle: Handle, pieces: tuple[LeasedRun, ...] | list[LeasedRun]) -> list[history.Record]:
     """Return what the bytes of these pieces say, up to the first damaged body: that one is served to nobody."""
     records: list[history.Record] = []
     for piece in pieces:
@@ -51,7 +51,7 @@ def read_pieces(handle: Handle, pieces: tuple[LeasedPiece, ...] | list[LeasedPie
 
 
 def _read_lease(handle: Handle, result: Any) -> Any:
-    return (result, read_pieces(handle, result.pieces)) if isinstance(result, Leased) else result
+    return (result, read_pieces(handle, result.runs)) if isinstance(result, Leased) else result
 
 
 class Consumer(Client):
@@ -77,20 +77,20 @@ class Consumer(Client):
         if answer.outcome is not Outcome.OK or not isinstance(answer.value, tuple):
             return
         leased, records = answer.value
-        if not leased.pieces:
+        if not leased.runs:
             return
-        token = leased.pieces[0].lease
+        token = leased.runs[0].lease
         self.world.record(
             history.Deliver(self.name, began_us, self.world.now_us, self.group, topic, queue, tuple(records), token)
         )
-        if len(records) == sum(piece.count for piece in leased.pieces):
+        if len(records) == sum(piece.count for piece in leased.runs):
             yield from self._finish(shard, topic, queue, leased)
 
     def _finish(
         self, shard: int, topic: str, queue: int, leased: Leased
     ) -> Generator[Sleep | Call, Answer | None, None]:
         handling, calm = self.steps.handling(), self.world.winding_down
-        ranges = tuple(LeasedRange(topic, queue, p.lease, p.first_offset, p.count) for p in leased.pieces)
+        ranges = tuple(LeasedRange(topic, queue, p.lease, p.first_offset, p.count) for p in leased.runs)
         if handling is Handling.LATE and not calm:
             yield Sleep(LEASE_MS * 1_200)
         elif handling is Handling.SENT_BACK and not calm:
@@ -106,7 +106,7 @@ class Consumer(Client):
             results = answer.value.results if isinstance(answer.value, RangesDone) else (answer.value,)
             if any(result is not None for result in results):
                 outcome = Outcome.UNKNOWN
-        offsets = tuple(o for p in leased.pieces for o in range(p.first_offset, p.first_offset + p.count))
+        offsets = tuple(o for p in leased.runs for o in range(p.first_offset, p.first_offset + p.count))
         self.world.record(
             history.Acknowledge(self.name, began_us, self.world.now_us, outcome, self.group, topic, queue, offsets)
         )
@@ -144,7 +144,7 @@ class Operator(Client):
     def _create(self, number: int) -> Generator[Sleep | Call, Answer | None, None]:
         shards = tuple(queue % self.world.shape.shards for queue in range(2 * self.world.shape.shards))
         made = yield from self._insist(0, CreateTopic(f"topic-{number}", shards, 0, 0))
-        if not isinstance(made, TopicMade):
+        if not isinstance(made, TopicCreated):
             raise TypeError(f"a topic was not made: {made}")
         self.world.topics = max(self.world.topics, number + 1)
 

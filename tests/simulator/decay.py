@@ -2,8 +2,8 @@
 
 from random import Random
 
-from tallymq.raftlog.storage.keys import log_mark_key
-from tallymq.raftlog.wal.checkpoint import BEGINNING, decode_mark
+from tallymq.raftlog.storage.keys import checkpoint_key
+from tallymq.raftlog.wal.checkpoint import BEGINNING, decode_checkpoint
 from tallymq.raftlog.wal.damage import DamagedLogReader
 from tallymq.raftlog.wal.payloads import NOWHERE, Position
 from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind
@@ -16,8 +16,8 @@ ROUNDS_SHARE = 0.2
 
 def decay(disk: SimulatedDisk, store: SimulatedStore, stated: Position, chance: Random) -> Position:
     """Spoil a record above the store's mark and below `stated`; return where, NOWHERE if there is none."""
-    value = store.get(log_mark_key())
-    mark = BEGINNING if value is None else decode_mark(value)
+    value = store.get(checkpoint_key())
+    mark = BEGINNING if value is None else decode_checkpoint(value)
     segments = Segments(disk, 4)
     reader = DamagedLogReader(segments, mark, stated)
     found = [(item.segment, item.record) for item in reader.records()]

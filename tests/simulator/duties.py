@@ -78,7 +78,7 @@ class Duties:
         for shard, index in applied.items():
             node.log.applied(shard, index)
         node.log.repeat_waiting(2 * self._world.shape.segment_bytes, 1 << 20)
-        if node.store.write(node.log.flush_mark(applied)):
+        if node.store.write(node.log.checkpoint_pairs(applied)):
             self._flushing = True
             self._begun += 1
             self._after(self._world.sync_us(node) * 3, self._flushed, node.store.unflushed, self._begun)

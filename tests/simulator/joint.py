@@ -34,7 +34,7 @@ from tallymq.txn.model.commands import (
     RecordChecks,
 )
 from tallymq.txn.model.outcomes import Prepared, Result
-from tallymq.txn.model.types import RULES_VERSION, Batch, Coordinator, Identity, JointDue, Participant
+from tallymq.txn.model.types import STATE_MACHINE_VERSION, Batch, Coordinator, Identity, CrossShardDue, Participant
 from tallymq.txn.queries import cross_shard, lookup
 from tests.hotpath.loop import VirtualLoop
 from tests.support.view import Shard
@@ -110,7 +110,7 @@ class Host:
         self._name = name
 
     def rules_version_of(self, node: str) -> int:
-        return RULES_VERSION
+        return STATE_MACHINE_VERSION
 
     def connected_peers(self) -> frozenset[str]:
         return frozenset(self._world.nodes) - {self._name}
@@ -203,7 +203,7 @@ class World:
         return (
             self.producer is not None
             and self.producer.done()
-            and not any(lookup.in_doubt_total(view) or cross_shard.shards_to_tell(view) for view in views)
+            and not any(lookup.in_doubt_total(view) or cross_shard.shards_with_undelivered(view) for view in views)
             and not any(info is not None and (info.delayed or info.held) for info in waits)
         )
 
@@ -273,7 +273,7 @@ class World:
         shard.now_ms = max(shard.now_ms, self.now_ms)
         result = shard.do(command)
         for notice in shard.notices:
-            if isinstance(notice, JointDue):
+            if isinstance(notice, CrossShardDue):
                 self.nodes[name].joint.due(number, notice.due_ms)
         if when == "behind":
             self.killed.append(("node", number))
@@ -359,8 +359,8 @@ class World:
         assert seen == dict.fromkeys(SHARDS, wanted), (seen, self.database)
         for number, shard in self.shards.items():
             assert lookup.in_doubt_total(shard.view) == 0, number
-            assert cross_shard.shards_to_tell(shard.view) == [], number
-            assert cross_shard.inquiry_lines(shard.view) == [], number
+            assert cross_shard.shards_with_undelivered(shard.view) == [], number
+            assert cross_shard.inquiry_queues(shard.view) == [], number
             shard.now_ms += 10 * 3_600_000
             while 0 < lookup.next_timer_ms(shard.view) <= shard.now_ms:
                 shard.do(Expire(100))

@@ -60,7 +60,7 @@ def _of_queues(shard: int, view: View, topics: dict[int, TopicInfo]) -> Iterator
     found = {(queue.topic, queue.queue, queue.topic_id, queue.dropping) for queue in lookup.queues(view, "", 0, PLENTY)}
     for topic, queue, _, _ in sorted(found ^ wanted):
         yield f"queue {queue} of {topic} is not as its topic is"
-    places = {keys.place_of(topic_id, queue) for _, queue, topic_id, _ in found}
+    places = {keys.queue_id_of(topic_id, queue) for _, queue, topic_id, _ in found}
     for letter in AT_A_PLACE:
         if any(key[1:13] not in places for key, _ in view.range(letter, keys.end_of(letter), PLENTY)):
             yield f"keys {letter.decode()} are left of a queue that is gone"

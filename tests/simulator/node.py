@@ -20,9 +20,9 @@ from tallymq.raftlog.errors import (
     ShardStopped,
     SyncFailed,
 )
-from tallymq.raftlog.maintenance.disk_space import Settling
+from tallymq.raftlog.maintenance.disk_space import SpaceStatus
 from tallymq.raftlog.membership import Place, is_configuration, node_of
-from tallymq.raftlog.node.placement import Wished
+from tallymq.raftlog.node.placement import DesiredMembers
 from tallymq.raftlog.raft.consensus import Consensus, Space
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message, VoteReply
@@ -106,7 +106,7 @@ class Node(Machine):
         # A node starts on a full disk, and knows of it.
         self.is_store_full = self.store.is_full
         consensus = self.world.shape.consensus
-        self._room, self._space = Settling(consensus.election_ms_max, consensus.heartbeat_ms), Space.ENOUGH
+        self._room, self._space = SpaceStatus(consensus.election_ms_max, consensus.heartbeat_ms), Space.ENOUGH
         self.backlog.clear()
         self._deadlines_ms: dict[int, int] = {}
         settings = LogSettings(
@@ -164,7 +164,7 @@ class Node(Machine):
                 handle.lost_leadership()
             self.duties.role(shard, is_leader)
 
-        founders = self.world.founders_of(shard) if self.is_founder else Wished(frozenset())
+        founders = self.world.founders_of(shard) if self.is_founder else DesiredMembers(frozenset())
         consensus = Consensus(
             shard=shard,
             node=self.name,
@@ -340,7 +340,7 @@ class Node(Machine):
 
     def _write(self) -> None:
         try:
-            written = self.log.write_round()
+            written = self.log.write_group_commit()
         except LogFull:
             self._no_room()
             self.world.after(FULL_RETRY_US, self.do, self.life, lambda: None)
@@ -375,10 +375,10 @@ class Node(Machine):
             self.members[shard].synced()
             self.members[shard].advance()
         self.snapshots.synced()
-        self.world.after(SEAL_IDLE_US, self.do, self.life, self._seal, self.log.round_open)
+        self.world.after(SEAL_IDLE_US, self.do, self.life, self._seal, self.log.open_group_commit)
 
-    def _seal(self, round_open: int) -> None:
-        if self.log.round_open == round_open and self.syncing is None:
+    def _seal(self, open_group_commit: int) -> None:
+        if self.log.open_group_commit == open_group_commit and self.syncing is None:
             self.log.seal()
 
     def _set_timer(self, now_ms: int) -> None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from tallymq.raftlog.errors import NotLeader
 from tallymq.raftlog.membership import VOTERS_MAX, Change, Configuration, Demote, Promote, Remove, node_of
-from tallymq.raftlog.node.placement import COPIES_MIN, NodePlace, Wished, is_as_wished, next_change, wished_members
+from tallymq.raftlog.node.placement import COPIES_MIN, NodePlace, DesiredMembers, is_as_desired, next_change, desired_members
 from tallymq.raftlog.settings import Member
 from tests.simulator.calls import Answered, Ask
 from tests.simulator.steward import NOTHING_YET, Steward, change
@@ -21,19 +21,19 @@ class Placer(Steward):
     """Has each shard brought to where it is wished; `wanted` says which machines are the cluster's."""
 
     def _is_done(self, shard: int, found: Configuration) -> bool:
-        return is_as_wished(found, self._wished(shard))
+        return is_as_desired(found, self._wished(shard))
 
     def _work(self, shard: int, now: Configuration) -> Ask | None:
-        return None if is_as_wished(now, self._present(shard)) else self._place
+        return None if is_as_desired(now, self._present(shard)) else self._place
 
-    def _wished(self, shard: int) -> Wished:
-        return wished_members([NodePlace(name) for name in sorted(self.wanted)], shard, self.world.shape.copies)
+    def _wished(self, shard: int) -> DesiredMembers:
+        return desired_members([NodePlace(name) for name in sorted(self.wanted)], shard, self.world.shape.copies)
 
-    def _present(self, shard: int) -> Wished:
+    def _present(self, shard: int) -> DesiredMembers:
         """Return the wished ones that are there: the place of one that lost its disk stays free until it is back."""
         lost = {name for name in self.wanted if self.world.nodes[name].is_lost}
         voters, learners = self._wished(shard)
-        return Wished(voters - lost, learners - lost)
+        return DesiredMembers(voters - lost, learners - lost)
 
     def _place(self, node: "Node", shard: int, answered: Answered) -> None:
         """Have the leader of a shard take the next step: answer with a Refusal, or None once it is done."""

@@ -13,7 +13,7 @@ import google_crc32c
 
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.commands import Decide, Decision, Prepare, Publish
-from tallymq.txn.model.outcomes import Decided, Prepared, Refusal, Stored
+from tallymq.txn.model.outcomes import Decided, Prepared, Rejection, Stored
 from tallymq.txn.model.types import Batch, Identity
 from tests.simulator.calls import Answer, Call, Client, Script, Sleep
 from tests.workloads import history
@@ -125,15 +125,15 @@ class Producer(Client):
         answer = yield from self.submit(frame.shard, command, frame.bodies)
         if answer.outcome is not Outcome.OK:
             return answer.outcome, None
-        if isinstance(answer.value, Refusal):
+        if isinstance(answer.value, Rejection):
             self._learn(frame.shard, answer.value)
             # Refused now; an earlier try of it may be stored all the same.
             return Outcome.REFUSED if answer.is_first else Outcome.UNKNOWN, None
         return Outcome.OK, answer.value
 
-    def _learn(self, shard: int, refusal: Refusal) -> None:
+    def _learn(self, shard: int, refusal: Rejection) -> None:
         """Each shard has a time of its own: where one got it from clocks that were ahead, it stays ahead."""
-        wrong_ms = {Refusal.DEADLINE_PASSED: DEADLINE_MS, Refusal.DEADLINE_TOO_FAR: -DEADLINE_MS}.get(refusal, 0)
+        wrong_ms = {Rejection.DEADLINE_PASSED: DEADLINE_MS, Rejection.DEADLINE_TOO_FAR: -DEADLINE_MS}.get(refusal, 0)
         self.clocks_ahead_ms[shard] = self.clocks_ahead_ms.get(shard, 0) + wrong_ms
 
     def _publish(self) -> Generator[Sleep | Call, Answer | None, None]:

@@ -17,7 +17,7 @@ from tallymq.service.core.errors import from_exception
 from tallymq.service.fronts.native.services import admin_service
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.wiring import build_parts
-from tallymq.txn.model.types import RULES_VERSION
+from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tests.simulator.handle import Handle
 from tests.simulator.network import SERVICE
 
@@ -51,7 +51,7 @@ class Host:
         """The registry is empty here, and everybody connected whom the network lets through."""
 
     def rules_version_of(self, node: str) -> int:
-        return RULES_VERSION
+        return STATE_MACHINE_VERSION
 
 
 class Service:
@@ -98,7 +98,7 @@ class Service:
 
     def told(self, peer: str, payload: bytes) -> None:
         """Take what the service of another node says of its shards, or asks about them."""
-        self._parts.peer_told(peer, payload)
+        self._parts.peer_message(peer, payload)
 
     def ask(self, call: Callable[["Service"], Coroutine[Any, Any, object]], answered: "Answered") -> None:
         """Answer a call: with the reply, or the refusal where that is certain and not of who leads."""

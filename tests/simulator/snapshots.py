@@ -4,11 +4,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from tallymq.raftlog.errors import Taken
+from tallymq.raftlog.errors import Accepts
 from tallymq.raftlog.maintenance.reclaiming import Reclaiming
 from tallymq.raftlog.membership import VOTERS_MAX, node_of
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.admission import ReplicaAdmission
 from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
 from tallymq.raftlog.snapshot.messages import Envelope
 from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapshots, SnapshotSettings
@@ -42,8 +42,8 @@ class NodeSnapshots:
         self._due_us = -1
         # What a disk that is short of room takes all the same; some are so for ten seconds of each twenty.
         chance = node.world.random(f"space {node.name} {node.life}")
-        self._short, self._is_short_often = chance.choice(list(Taken)), chance.random() < 0.5
-        self._intake = Intake(self._taken, node.disk.free_bytes, 0, node.now_ms)
+        self._short, self._is_short_often = chance.choice(list(Accepts)), chance.random() < 0.5
+        self._intake = ReplicaAdmission(self._taken, node.disk.free_bytes, 0, node.now_ms)
         rate, slots = Rate(SETTINGS.bytes_per_s, node.now_ms()), Slots(SETTINGS.sends_max)
         self.shards = {shard: Snapshots(self._parts(shard), SETTINGS, rate, slots) for shard in node.members}
         live_share_max = node.chance.choice((0.2, 0.6, 1.0))
@@ -52,7 +52,7 @@ class NodeSnapshots:
         self._reclaiming = Reclaiming(node.log, node.store, node.replicas, live_share_max, self._drop_prefix)
         self._reclaiming.kept_bytes = KEPT_BYTES
 
-    def _taken(self) -> Taken | None:
+    def _taken(self) -> Accepts | None:
         is_short = self._is_short_often and self._world.now_us // SHORT_US % 2 == 0
         return self._short if is_short or self._node.refusal is not None else None
 

@@ -58,15 +58,15 @@ def test_an_assertion_that_breaks_where_a_shard_applies_fails_the_run(monkeypatc
 
 
 def test_an_assertion_that_breaks_once_in_a_carrier_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    tellings, asked = cross_shard.tellings, 0
+    undelivered_decisions, asked = cross_shard.undelivered_decisions, 0
 
     def breaks(view: View, own_shard: int, shard: int, limit: int) -> Sequence[UndeliveredDecision]:
         nonlocal asked
         asked += 1
         assert asked > 1, "broken by the test"
-        return tellings(view, own_shard, shard, limit)
+        return undelivered_decisions(view, own_shard, shard, limit)
 
-    monkeypatch.setattr(cross_shard, "tellings", breaks)
+    monkeypatch.setattr(cross_shard, "undelivered_decisions", breaks)
     with pytest.raises(AssertionError, match="broken by the test"):
         play(1, ())
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 from zlib import crc32
 
-from tallymq.raftlog.membership import Configuration, is_configuration, member_and_memory
+from tallymq.raftlog.membership import Configuration, is_configuration, split_address
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Message, RequestVote, VoteReply
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.payloads import NOWHERE, Base, Position
@@ -137,24 +137,24 @@ class WatchedLog(NodeLog):
     def append_entry(self, shard: int, index: int, term: int, payload: Sequence[bytes | memoryview]) -> None:
         super().append_entry(shard, index, term, payload)
         assert self.shadow is not None
-        self.shadow.since.append((self.round_open, shard, ("entry", term, "")))
+        self.shadow.since.append((self.open_group_commit, shard, ("entry", term, "")))
         self.node.world.watch.appended(self, self.node, shard, index, term, payload)
 
     def append_truncate(self, shard: int, from_index: int) -> None:
         super().append_truncate(shard, from_index)
         assert self.shadow is not None
-        self.shadow.since.append((self.round_open, shard, ("truncate", from_index, "")))
+        self.shadow.since.append((self.open_group_commit, shard, ("truncate", from_index, "")))
 
     def append_base(self, shard: int, base: Base) -> None:
         super().append_base(shard, base)
         assert self.shadow is not None
-        self.shadow.since.append((self.round_open, shard, ("base", base.index, str(base.term))))
+        self.shadow.since.append((self.open_group_commit, shard, ("base", base.index, str(base.term))))
 
     def append_loss(self, shard: int, base: Base, storage_id: int) -> None:
         if self.shadow is not None:
             # Not at a start that finds damage: the shadow takes over what is found then.
             self.node.world.watch.given_up(self.node, shard)
-            self.shadow.since.append((self.round_open, shard, ("loss", storage_id, "")))
+            self.shadow.since.append((self.open_group_commit, shard, ("loss", storage_id, "")))
         super().append_loss(shard, base, storage_id)
 
     def append_hard_state(self, shard: int, term: int, voted_for: str) -> None:
@@ -162,13 +162,13 @@ class WatchedLog(NodeLog):
         if self.shadow is None:
             # At a start that gives a shard up: the shadow takes over what is found then.
             return
-        self.shadow.since.append((self.round_open, shard, ("hard state", term, voted_for)))
+        self.shadow.since.append((self.open_group_commit, shard, ("hard state", term, voted_for)))
 
-    def write_round(self, is_followed: Callable[[int], bool] | None = None) -> int | None:
+    def write_group_commit(self, is_followed: Callable[[int], bool] | None = None) -> int | None:
         if not self._drafts:
             return None
         stated = self._writer.synced_end.position
-        written = super().write_round(is_followed)
+        written = super().write_group_commit(is_followed)
         if written is not None:
             self._stating = (written, stated)
         return written
@@ -235,7 +235,7 @@ class Watch:
             if message.pre_vote:  # type: ignore[union-attr]
                 return
             if kind is VoteReply and message.granted:  # type: ignore[union-attr]
-                self._voted(node, shard, message.term, member_and_memory(peer)[0])
+                self._voted(node, shard, message.term, split_address(peer)[0])
             elif kind is RequestVote:
                 self._voted(node, shard, message.term, member)
         disk = _promising(node, shard)

@@ -11,7 +11,7 @@ from zlib import crc32
 from structlog.testing import capture_logs
 
 from tallymq.raftlog.membership import VOTERS_MAX
-from tallymq.raftlog.node.placement import NodePlace, Wished, wished_members
+from tallymq.raftlog.node.placement import NodePlace, DesiredMembers, desired_members
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.storage.keys import state_key, state_range_end
 from tallymq.txn.model.answers import HalfInfo
@@ -85,9 +85,9 @@ class World:
         self._answerers = 0
         self.installed = 0
 
-    def founders_of(self, shard: int) -> Wished:
+    def founders_of(self, shard: int) -> DesiredMembers:
         """Return who founded a shard; whoever comes later learns from its log who the members are."""
-        return wished_members([NodePlace(name) for name in self.founders], shard, self.shape.copies)
+        return desired_members([NodePlace(name) for name in self.founders], shard, self.shape.copies)
 
     def random(self, what: str) -> Random:
         """Return a stream of chance of its own."""

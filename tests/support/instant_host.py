@@ -13,13 +13,13 @@ import google_crc32c
 from tallymq.raftlog import errors
 from tallymq.raftlog.membership import Change, Membership, Place, Refusal, changed, founding
 from tallymq.raftlog.node.proposal_future import Answer
-from tallymq.raftlog.node.shard import ToldLeader
+from tallymq.raftlog.node.shard import LeaderHint
 from tallymq.raftlog.settings import Member
 from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
 from tallymq.txn import machine
 from tallymq.txn.model.commands import Command, Entry, Prepare, Publish
 from tallymq.txn.model.outcomes import Result
-from tallymq.txn.model.types import RULES_VERSION, Delete, Effect, Put, Reference
+from tallymq.txn.model.types import STATE_MACHINE_VERSION, Delete, Effect, Put, Reference
 from tests.support.view import SortedView
 
 
@@ -45,7 +45,7 @@ class InstantShard:
         self.is_configuration_applied = True
         self.caught_up: set[str] = set()
         self.changes: list[Change] = []
-        self.told = ToldLeader()
+        self.told = LeaderHint()
 
     @property
     def voters(self) -> tuple[str, ...]:
@@ -90,7 +90,7 @@ class InstantShard:
         return max(self.stamped_ms, self._host.now_ms())
 
     @property
-    def majority_index(self) -> int:
+    def commit_index(self) -> int:
         return self.applied_index
 
     @property
@@ -204,7 +204,7 @@ class InstantHost:
         return self.told.get(node, ("", ""))
 
     def rules_version_of(self, node: str) -> int:
-        return self.rules.get(node, RULES_VERSION) if node in self.connected else 0
+        return self.rules.get(node, STATE_MACHINE_VERSION) if node in self.connected else 0
 
     def admits(self, node: str) -> bool:
         return node in self.admitting & self.connected

@@ -107,7 +107,7 @@ class LogMachine:
         # What a majority has: never withdrawn again, whatever becomes of the store.
         self.committed = dict.fromkeys(SHARDS, 0)
         self.applied = dict.fromkeys(SHARDS, 0)
-        self.written = self.log.round_synced
+        self.written = self.log.synced_group_commit
         self.crashes = 0
         self.repeated = 0
 
@@ -171,10 +171,10 @@ class LogMachine:
 
     def note(self, operation: Operation) -> None:
         self.model[operation[1]].do(operation)
-        self.since.append((self.log.round_open, operation))
+        self.since.append((self.log.open_group_commit, operation))
 
     def write(self) -> None:
-        self.written = self.log.write_round() or self.written
+        self.written = self.log.write_group_commit() or self.written
 
     def sync(self) -> None:
         """In a thread of its own: another round may be written meanwhile, which the sync says nothing of."""
@@ -192,7 +192,7 @@ class LogMachine:
         durable = self.applied[shard]
         while (
             durable < len(self.model[shard].entries)
-            and self.log.group_commit_of(shard, durable + 1) <= self.log.round_synced
+            and self.log.group_commit_of(shard, durable + 1) <= self.log.synced_group_commit
         ):
             durable += 1
         until = self.random.randint(self.applied[shard], durable)
@@ -210,7 +210,7 @@ class LogMachine:
         return applied_key(shard, self.log.shard_state(shard).generation)
 
     def flush(self) -> None:
-        assert self.store.write(self.log.flush_mark(self.applied))
+        assert self.store.write(self.log.checkpoint_pairs(self.applied))
         if self.random.random() < 0.5:
             self.apply()
         if self.random.random() < 0.7:
@@ -237,7 +237,7 @@ class LogMachine:
             payload = entries[index - 1][1]
             start = self.random.randint(0, len(payload))
             length = self.random.randint(0, len(payload) - start)
-            if self.log.group_commit_of(shard, index) < self.log.round_open or self.random.random() < 0.5:
+            if self.log.group_commit_of(shard, index) < self.log.open_group_commit or self.random.random() < 0.5:
                 assert self.log.read_entry(shard, index) == payload
                 assert self.log.read_slice(shard, index, start, length) == payload[start : start + length]
 
@@ -282,7 +282,7 @@ class LogMachine:
             model.entries = candidate[shard].entries
         self.model = {shard: model.copy() for shard, model in found.items()}
         self.durable = found
-        self.written = self.log.round_synced
+        self.written = self.log.synced_group_commit
         self.applied = {shard: decode_applied(self.store.get(self.applied_key(shard))) for shard in SHARDS}
         for shard in SHARDS:
             behind = range(self.log.shard_state(shard).base_index + 1, len(found[shard].entries) + 1)

@@ -26,7 +26,7 @@ def main(folder: Path) -> None:
             first = log.shard_state(shard).last_index + 1
             for index in range(first, first + 1 + shard):
                 log.append_entry(shard, index, 1, [body(shard, index)])
-        written = log.write_round()
+        written = log.write_group_commit()
         assert written is not None
         log.sync()
         log.note_synced(written)
@@ -39,7 +39,7 @@ def main(folder: Path) -> None:
             applied[shard] = last[shard]
             log.applied(shard, last[shard])
         if written % 40 == 0:
-            store.write(log.flush_mark(applied))
+            store.write(log.checkpoint_pairs(applied))
             store.flush()
             log.flushes.completed()
 

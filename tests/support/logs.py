@@ -17,7 +17,7 @@ def open_log(disk: Disk, store: Store, *, seed: int = 1, segment_bytes: int = 64
 
 def finish_round(log: NodeLog) -> int:
     """Write and sync what is open; returns the round."""
-    written = log.write_round()
+    written = log.write_group_commit()
     assert written is not None
     log.sync()
     log.note_synced(written)

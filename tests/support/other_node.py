@@ -18,7 +18,7 @@ class OtherNode:
         node.node.peer_connected(name)
 
     def says(self, what: relay_pb2.Relay) -> None:
-        self._node.node.peer_told(self._name, what.SerializeToString())
+        self._node.node.peer_message(self._name, what.SerializeToString())
 
     def opens(self, session: int, instance: int, checks_max: int = 64) -> None:
         opened = relay_pb2.Opened(

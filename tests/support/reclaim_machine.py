@@ -90,7 +90,7 @@ class ReclaimMachine(LogMachine):
         self.write()
         self.sync()
         self.apply()
-        assert self.store.write(self.log.flush_mark(self.applied))
+        assert self.store.write(self.log.checkpoint_pairs(self.applied))
         self.store.flush()
         self.log.flushes.completed()
         self.free()

@@ -35,7 +35,7 @@ class RemovalMachine(ReclaimMachine):
         if self.random.random() < 0.4:
             if self.random.random() < 0.5:
                 # A flush of the store may come between, and another record is then all that the start goes by.
-                assert self.store.write(self.log.flush_mark(self.applied))
+                assert self.store.write(self.log.checkpoint_pairs(self.applied))
                 self.store.flush()
                 self.log.flushes.completed()
             if self.random.random() < 0.7:

@@ -248,7 +248,7 @@ class History:
         group = model.groups[name]
         waits = [group.by_offset[offset].due_ms for offset in group.offsets("waiting")]
         assert result.next_due_ms == min(waits, default=0)
-        for piece in result.pieces:
+        for piece in result.runs:
             leased = LeasedRange(TOPIC, command.queue, piece.lease, piece.first_offset, piece.count)
             self.ranges.append((command.group, leased))
 

@@ -19,7 +19,7 @@ from tallymq.txn.model.commands import (
     Resolution,
     Resolve,
 )
-from tallymq.txn.model.outcomes import Answers, DecisionOutcome, Done, Prepared, Refusal, Resolved, Stored
+from tallymq.txn.model.outcomes import Answers, DecisionOutcome, Done, Prepared, Rejection, Resolved, Stored
 from tallymq.txn.model.types import Coordinator, Participant, TransactionState, View
 from tallymq.txn.queries import cross_shard
 from tests.txn.parts import Half
@@ -48,13 +48,13 @@ class Joint:
         self.to_tell: dict[Name, set[Participant]] = {}
         self.fences: dict[tuple[int, int, str], int] = {}
 
-    def refusal(self, frame: Publish | Prepare, now_ms: int) -> Refusal | None:
+    def refusal(self, frame: Publish | Prepare, now_ms: int) -> Rejection | None:
         if isinstance(frame, PrepareCoordinator | PrepareParticipant) and any(b.count == 0 for b in frame.batches):
-            return Refusal.EMPTY_BATCH
+            return Rejection.EMPTY_BATCH
         if isinstance(frame, PrepareParticipant) and frame.coordinator.deadline_ms - now_ms > QUARTER_MS:
-            return Refusal.DEADLINE_TOO_FAR
+            return Rejection.DEADLINE_TOO_FAR
         name = (frame.identity.instance, frame.identity.sequence, frame.principal)
-        return Refusal.FENCED if isinstance(frame, PrepareCoordinator) and name in self.fences else None
+        return Rejection.FENCED if isinstance(frame, PrepareCoordinator) and name in self.fences else None
 
     def stored(self, frame: Prepare, half: Half, *, is_first: bool) -> None:
         """Note what a half batch is part of."""
@@ -70,9 +70,9 @@ class Joint:
     ) -> DecisionOutcome:
         """The first record of the first batch stands for everything."""
         if half.role != "coordinator":
-            return DecisionOutcome(0, 0, Refusal.NOT_COORDINATOR)
+            return DecisionOutcome(0, 0, Rejection.NOT_COORDINATOR)
         if decision.commit > 1 or decision.roll_back > 1:
-            return DecisionOutcome(0, 0, Refusal.NOT_COORDINATOR)
+            return DecisionOutcome(0, 0, Rejection.NOT_COORDINATOR)
         before = half.states[0]
         if before == "committed":
             return DecisionOutcome(decision.roll_back, 0)
@@ -121,22 +121,22 @@ class Joint:
     def resolve(self, command: Resolve, move: Callable[[Half, Decision], DecisionOutcome]) -> Resolved:
         return Resolved(tuple(self._resolve(one, move) for one in command.resolutions))
 
-    def _resolve(self, one: Resolution, move: Callable[[Half, Decision], DecisionOutcome]) -> Refusal | None:
+    def _resolve(self, one: Resolution, move: Callable[[Half, Decision], DecisionOutcome]) -> Rejection | None:
         half = self.halves.get((one.index, one.batch))
         if half is None:
-            return Refusal.HANDLE_EXPIRED
+            return Rejection.HANDLE_EXPIRED
         named, told = half.coordinator, one.coordinator
         if named is None or (named.shard, named.instance, named.sequence) != (
             told.shard,
             told.instance,
             told.sequence,
         ):
-            return Refusal.WRONG_HANDLE
+            return Rejection.WRONG_HANDLE
         if (half.producer_group, half.principal) != (one.producer_group, one.principal):
-            return Refusal.WRONG_HANDLE
+            return Rejection.WRONG_HANDLE
         if half.states[0] == "in doubt":
             move(half, whole(half, commit=one.commit))
-        return None if (half.states[0] == "committed") is one.commit else Refusal.CONTRADICTION
+        return None if (half.states[0] == "committed") is one.commit else Rejection.CONTRADICTION
 
     def confirm(self, command: Confirm) -> Done:
         for one in command.confirmations:
@@ -231,7 +231,7 @@ class Words:
 
 def compare_joint(view: View, joint: Joint) -> None:
     """Who asks whom and when, and who is to be told what: exactly those."""
-    asking = {(line.shard, line.next_ms) for line in cross_shard.inquiry_lines(view)}
+    asking = {(line.shard, line.next_ms) for line in cross_shard.inquiry_queues(view)}
     wanted: dict[int, list[int]] = {}
     for half in joint.halves.values():
         if half.coordinator is not None and half.settled_ms == 0:
@@ -239,8 +239,8 @@ def compare_joint(view: View, joint: Joint) -> None:
     assert asking == {(shard, min(times)) for shard, times in wanted.items()}
     told = {
         (one.confirmation.index, one.confirmation.batch, one.confirmation.participant, one.resolution.commit)
-        for shard in cross_shard.shards_to_tell(view)
-        for one in cross_shard.tellings(view, OWN, shard, 10_000)
+        for shard in cross_shard.shards_with_undelivered(view)
+        for one in cross_shard.undelivered_decisions(view, OWN, shard, 10_000)
     }
     assert told == {
         (*name, one, joint.halves[name].states[0] == "committed")

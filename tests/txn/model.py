@@ -28,7 +28,7 @@ from tallymq.txn.model.outcomes import (
     Prepared,
     QueueTrimmed,
     RangesDone,
-    Refusal,
+    Rejection,
     Stored,
     StoredBatch,
 )
@@ -51,7 +51,7 @@ class Model:
         self.ordered = ordered
         self.lines = Lines()
         self.key_of: dict[MessageId, int] = {}
-        self.place_of: dict[MessageId, Place] = {}
+        self.queue_id_of: dict[MessageId, Place] = {}
         self.attempts_max = attempts_max
         self.lease_ms = lease_ms
         self.backoff_ms_min, self.backoff_ms_max = backoff_ms_min, backoff_ms_max
@@ -69,7 +69,7 @@ class Model:
         self.first = [0] * QUEUE_COUNT
         self.together: list[list[tuple[int, int]]] = [[] for _ in range(QUEUE_COUNT)]
 
-    def store(self, frame: Publish | Prepare, index: int, batch_first: int, now_ms: int) -> Stored | Prepared | Refusal:
+    def store(self, frame: Publish | Prepare, index: int, batch_first: int, now_ms: int) -> Stored | Prepared | Rejection:
         """Publish or prepare."""
         name = (frame.identity.instance, frame.identity.sequence)
         if name in self.frames:
@@ -87,7 +87,7 @@ class Model:
             self.index_of.update(dict.fromkeys(ids, index))
             if self.ordered:
                 self.key_of.update(zip(ids, batch.key_hashes, strict=True))
-                self.place_of.update({one: (index, number, record) for record, one in enumerate(ids)})
+                self.queue_id_of.update({one: (index, number, record) for record, one in enumerate(ids)})
             due_ms = list(batch.delivery_times_ms) or [0] * batch.count
             if isinstance(frame, Publish):
                 now_visible = self._part(batch.queue, index, number, ids, due_ms, now_ms)
@@ -102,7 +102,7 @@ class Model:
                 self.joint.stored(frame, half, is_first=number == batch_first)
                 for one, due in zip(ids, due_ms, strict=True):
                     if self.ordered and due <= now_ms:
-                        self.lines.stand(self.place_of[one], batch.queue, self.key_of[one])
+                        self.lines.stand(self.queue_id_of[one], batch.queue, self.key_of[one])
                 halves.append(HalfBatchStored(index, number, batch.queue, position, batch.count))
             position += batch.count
         answer = (
@@ -115,38 +115,38 @@ class Model:
 
     def _again(
         self, before: Publish | Prepare, answer: Stored | Prepared, frame: Publish | Prepare, now_ms: int
-    ) -> Stored | Prepared | Refusal:
+    ) -> Stored | Prepared | Rejection:
         same = type(before) is type(frame) and all(
             getattr(before, field, None) == getattr(frame, field, None)
             for field in ("producer_group", "principal", "batches", "participants", "coordinator")
         )
         if not same:
-            return Refusal.FRAME_DIFFERS
+            return Rejection.FRAME_DIFFERS
         name = (frame.identity.instance, frame.identity.sequence)
         until_ms = max(before.identity.deadline_ms, min(frame.identity.deadline_ms, now_ms + QUARTER_MS))
         self.frames[name] = (replace(before, identity=replace(before.identity, deadline_ms=until_ms)), answer)
         return type(answer)(answer.batches, True)
 
-    def _refusal(self, frame: Publish | Prepare, now_ms: int) -> Refusal | None:
+    def _refusal(self, frame: Publish | Prepare, now_ms: int) -> Rejection | None:
         if now_ms > frame.identity.deadline_ms:
-            return Refusal.DEADLINE_PASSED
+            return Rejection.DEADLINE_PASSED
         if frame.identity.deadline_ms - now_ms > QUARTER_MS:
-            return Refusal.DEADLINE_TOO_FAR
+            return Rejection.DEADLINE_TOO_FAR
         seen = set()
         for batch in frame.batches:
             if batch.topic != TOPIC or batch.queue >= QUEUE_COUNT:
-                return Refusal.UNKNOWN_QUEUE
+                return Rejection.UNKNOWN_QUEUE
             if batch.queue_count != QUEUE_COUNT:
-                return Refusal.QUEUE_COUNT_CHANGED
+                return Rejection.QUEUE_COUNT_CHANGED
             if self.ordered and len(batch.key_hashes) != batch.count:
-                return Refusal.TOPIC_ORDER_CHANGED
+                return Rejection.TOPIC_ORDER_CHANGED
             if self.ordered and any(key_hash % QUEUE_COUNT != batch.queue for key_hash in batch.key_hashes):
-                return Refusal.WRONG_QUEUE
+                return Rejection.WRONG_QUEUE
             if batch.queue in seen:
-                return Refusal.QUEUE_TWICE
+                return Rejection.QUEUE_TWICE
             seen.add(batch.queue)
             if any(due_ms - now_ms > 40 * DAY_MS for due_ms in batch.delivery_times_ms):
-                return Refusal.DELIVERY_TIME_TOO_FAR
+                return Rejection.DELIVERY_TIME_TOO_FAR
         return None
 
     def _part(
@@ -160,7 +160,7 @@ class Model:
         """A published message stands behind all others of its key."""
         if not self.ordered or not self.lines.has_line(queue, self.key_of[one]):
             return False
-        self.lines.held[self.place_of[one]] = (queue, self.key_of[one], one)
+        self.lines.held[self.queue_id_of[one]] = (queue, self.key_of[one], one)
         return True
 
     def decide(self, command: Decide, now_ms: int) -> Decided:
@@ -171,21 +171,21 @@ class Model:
         name = (decision.index, decision.batch)
         half = self.halves.get(name)
         if half is None:
-            return DecisionOutcome(0, 0, Refusal.HANDLE_EXPIRED)
+            return DecisionOutcome(0, 0, Rejection.HANDLE_EXPIRED)
         if half.ids[0][:2] != (decision.instance, decision.sequence):
-            return DecisionOutcome(0, 0, Refusal.WRONG_HANDLE)
+            return DecisionOutcome(0, 0, Rejection.WRONG_HANDLE)
         operator = command.producer_group == "" and command.decided_by.startswith("operator")
         if not operator and (half.producer_group, half.principal) != (command.producer_group, command.principal):
-            return DecisionOutcome(0, 0, Refusal.FOREIGN_HANDLE)
+            return DecisionOutcome(0, 0, Rejection.FOREIGN_HANDLE)
         if max(decision.commit, decision.roll_back) >= 2 ** len(half.ids):
-            return DecisionOutcome(0, 0, Refusal.WRONG_HANDLE)
+            return DecisionOutcome(0, 0, Rejection.WRONG_HANDLE)
         fellows = [other for other in command.decisions if (other.index, other.batch) == name]
         for record in range(len(half.ids)):
             asked = (decision.commit | decision.roll_back) >> record & 1
             commit = any(other.commit >> record & 1 for other in fellows)
             roll_back = any(other.roll_back >> record & 1 for other in fellows)
             if asked and commit and roll_back:
-                return DecisionOutcome(0, 0, Refusal.CONTRADICTION)
+                return DecisionOutcome(0, 0, Rejection.CONTRADICTION)
         if half.role != "alone":
             return self.joint.decide(half, decision, self.mover(now_ms))
         return self._decide_records(half, decision, now_ms)
@@ -208,7 +208,7 @@ class Model:
                     self.visible.setdefault((half.index, half.batch), []).append(one)
                 if self.ordered:
                     goes_on = one if commit and is_due else None
-                    self.lines.decided(self.place_of[one], half.queue, self.key_of[one], goes_on)
+                    self.lines.decided(self.queue_id_of[one], half.queue, self.key_of[one], goes_on)
                 if "in doubt" not in half.states:
                     half.settled_ms = now_ms
             elif half.states[record] == "committed" and roll_back:
@@ -230,15 +230,15 @@ class Model:
         for queue, freed in self.lines.take_freed():
             self._append(queue, freed, now_ms)
 
-    def trim(self, command: TrimQueue) -> QueueTrimmed | Refusal:
+    def trim(self, command: TrimQueue) -> QueueTrimmed | Rejection:
         """What became visible together goes together, if every group is done with all of it."""
         if command.queue >= QUEUE_COUNT or command.topic != TOPIC:
-            return Refusal.UNKNOWN_QUEUE
+            return Rejection.UNKNOWN_QUEUE
         queue = command.queue
         end = len(self.logs[queue])
         held = min([end, *(group.floor() for name, group in self.groups.items() if name[1] == queue)])
         removed = 0
-        for _, after in self.pieces(queue):
+        for _, after in self.runs(queue):
             if after <= min(held, command.first_offset) and removed < max(command.limit, 1):
                 self.first[queue] = after
                 removed += 1
@@ -253,7 +253,7 @@ class Model:
     def past(self, queue: int, now_ms: int, retention_ms: int, messages_max: int) -> int:
         """The offset below which nothing need be kept: too old, or too many behind it."""
         until = self.first[queue]
-        for when_ms, after in self.pieces(queue):
+        for when_ms, after in self.runs(queue):
             too_many = messages_max and len(self.logs[queue]) - until > messages_max
             if not too_many and not (retention_ms and when_ms + retention_ms <= now_ms):
                 break
@@ -301,7 +301,7 @@ class Model:
                 self._append(queue, ids, now_ms)
                 continue
             for one in ids:
-                self.lines.decided(self.place_of[one], queue, self.key_of[one], one)
+                self.lines.decided(self.queue_id_of[one], queue, self.key_of[one], one)
             self.append_visible(now_ms)
         self.delayed = [delayed for delayed in self.delayed if delayed[0] > now_ms]
 
@@ -335,10 +335,10 @@ class Model:
             end = len(self.logs[name[1]])
             in_turn = group.go_on(end, records_max - len(due), key_records_max, self.key_at(name[1]))
         fresh = len(in_turn) if self.ordered else len(self.logs[name[1]]) - group.next_offset
-        count = sum(piece.count for piece in answer.pieces)
+        count = sum(piece.count for piece in answer.runs)
         assert count == min(records_max, len(due) + fresh), "as much as there is, as far as it fits"
         group.lease_last += bool(count)
-        for piece in answer.pieces:
+        for piece in answer.runs:
             assert piece.lease == group.lease_last
             assert piece.lease_until_ms == until_ms
             records = [p for p in range(piece.reference.count) if piece.selected >> p & 1]
@@ -374,19 +374,19 @@ class Model:
         leased: LeasedRange,
         command: Acknowledge | NegativeAcknowledge | Extend,
         now_ms: int,
-    ) -> Refusal | None:
+    ) -> Rejection | None:
         group = self.groups.get((group_name, leased.queue))
         if group is None or not 0 < leased.lease <= group.lease_last or leased.count == 0:
-            return Refusal.LEASE_LOST
+            return Rejection.LEASE_LOST
         offsets = range(leased.first_offset, leased.first_offset + leased.count)
         if offsets[-1] >= group.next_offset:
-            return Refusal.LEASE_LOST
+            return Rejection.LEASE_LOST
         touched = [group.by_offset[offset] for offset in offsets if offset in group.by_offset]
         if any(status.word == "dead" for status in touched):
-            return Refusal.LEASE_LOST
+            return Rejection.LEASE_LOST
         held = sorted(set(offsets).intersection(group.offsets(*OPEN)))
         if any(group.by_offset[offset].lease != leased.lease for offset in held):
-            return Refusal.LEASE_LOST
+            return Rejection.LEASE_LOST
         if isinstance(command, NegativeAcknowledge):
             self._fail(group, leased.queue, held, now_ms, command.delay_ms, dead=command.dead_letter)
             held = []

@@ -43,11 +43,11 @@ from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant
 from tallymq.txn.queries import apply_cost, lookup
 from tallymq.txn.queries.apply_cost import (
     HALF_COST,
-    decisions_in_portions,
-    effort,
+    decisions_in_chunks,
+    estimate_cost,
     expiry_limit,
-    ranges_in_portions,
-    resolutions_in_portions,
+    ranges_in_chunks,
+    resolutions_in_chunks,
 )
 from tests.support.view import Shard
 
@@ -103,7 +103,7 @@ def lease_one_by_one(shard: Shard, count: int, *, attempts_max: int = 3) -> tupl
     for first_offset in range(0, count, 40):
         leased = shard.do(Lease("g", "t", 0, 1, 40, 1 << 20, 1_000, start_at_latest=False))
         assert isinstance(leased, Leased)
-        ranges.append(LeasedRange("t", 0, leased.pieces[0].lease, first_offset, 40))
+        ranges.append(LeasedRange("t", 0, leased.runs[0].lease, first_offset, 40))
     return tuple(ranges)
 
 
@@ -112,30 +112,30 @@ def test_a_coordinators_decision_counts_all_that_it_moves_and_once_only() -> Non
     part = take_part(shard, 1, of=2, count=30)
     decision = coordinate(shard, 2, 20, part)
     command = deciding(decision)
-    assert effort(shard.view, command, shard.index) == 1 + 20 + 20 + 30 + 3 * HALF_COST + 1
+    assert estimate_cost(shard.view, command, shard.index) == 1 + 20 + 20 + 30 + 3 * HALF_COST + 1
     shard.do(command)
     info = lookup.queue(shard.view, "t", 0)
     assert info is not None
     assert info.next_offset == 20 + 30, "it moved them all"
-    assert effort(shard.view, command, shard.index) == 1
+    assert estimate_cost(shard.view, command, shard.index) == 1
 
 
 def test_records_decided_in_bulk_cost_little() -> None:
     shard = shard_with(ordered=False)
     decision = coordinate(shard, 1, 1_000, ordered=False)
-    assert effort(shard.view, deciding(decision), shard.index) == 1 + 2 * HALF_COST
+    assert estimate_cost(shard.view, deciding(decision), shard.index) == 1 + 2 * HALF_COST
 
 
 def test_decisions_are_chunked_by_the_records_they_move(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     shard = shard_with(ordered=True)
     decisions = [coordinate(shard, sequence, 20) for sequence in range(1, 6)]
-    portions = list(decisions_in_portions(shard.view, deciding(*decisions), shard.index))
+    portions = list(decisions_in_chunks(shard.view, deciding(*decisions), shard.index))
     assert [len(portion) for portion in portions] == [2, 2, 1]
     assert [one for portion in portions for one in portion] == decisions
     # One that is too large by itself stands alone.
     large = coordinate(shard, 6, 200)
-    portions = list(decisions_in_portions(shard.view, deciding(large, *decisions), shard.index))
+    portions = list(decisions_in_chunks(shard.view, deciding(large, *decisions), shard.index))
     assert [len(portion) for portion in portions] == [1, 2, 2, 1]
 
 
@@ -143,54 +143,54 @@ def test_listed_participants_count_on_any_shard() -> None:
     shard = shard_with(ordered=False)
     elsewhere = [Participant(HOME + 1, index, 0) for index in range(1, 501)]
     decision = coordinate(shard, 1, 2, *elsewhere, ordered=False)
-    assert effort(shard.view, deciding(decision), shard.index) == 1 + 500 + 2 * HALF_COST
+    assert estimate_cost(shard.view, deciding(decision), shard.index) == 1 + 500 + 2 * HALF_COST
 
 
 def test_a_half_batch_counts_once_and_an_unapplied_one_as_the_maximum() -> None:
     shard = shard_with(ordered=True)
     decision = coordinate(shard, 1, 20)
     again = [replace(decision, sequence=sequence) for sequence in range(2, 50)]
-    weight = effort(shard.view, deciding(decision), shard.index)
-    assert effort(shard.view, deciding(decision, *again), shard.index) == weight + len(again)
+    weight = estimate_cost(shard.view, deciding(decision), shard.index)
+    assert estimate_cost(shard.view, deciding(decision, *again), shard.index) == weight + len(again)
     guessed = [replace(decision, index=shard.index + number) for number in (1, 2, 3)]
-    assert [len(portion) for portion in decisions_in_portions(shard.view, deciding(*guessed), shard.index)] == [1, 1, 1]
+    assert [len(portion) for portion in decisions_in_chunks(shard.view, deciding(*guessed), shard.index)] == [1, 1, 1]
 
 
 def test_leased_ranges_count_by_message_and_one_that_is_too_large_stands_alone() -> None:
     ranges = tuple(LeasedRange("t", 0, 1, first, 1_000) for first in range(0, 10_000, 1_000))
     largest = LeasedRange("t", 0, 1, 0, RECORDS_MAX)
     command = Acknowledge("g", (*ranges, largest, *ranges[:2]))
-    portions = list(ranges_in_portions(shard_with(ordered=False).view, command))
+    portions = list(ranges_in_chunks(shard_with(ordered=False).view, command))
     assert [len(portion) for portion in portions] == [4, 4, 2, 1, 2]
     assert [one for portion in portions for one in portion] == [*ranges, largest, *ranges[:2]]
     for ordered in (True, False):
         view = shard_with(ordered=ordered).view
         for command in (Acknowledge("g", ranges), Extend("g", ranges, 1_000)):
-            assert effort(view, command, 0) == 10_000
+            assert estimate_cost(view, command, 0) == 10_000
 
 
 def test_dead_lettering_singly_published_messages_costs_per_message() -> None:
     shard = shard_with(ordered=False)
     command = NegativeAcknowledge("g", lease_one_by_one(shard, 200), 0, "reason", dead_letter=True)
-    weight = effort(shard.view, command, shard.index)
+    weight = estimate_cost(shard.view, command, shard.index)
     assert shard.do(command) == RangesDone((None,) * 5)
     assert weight == sum(key[:1] == keys.DEAD_LETTERS for key, _ in shard.view.items()) == 200
 
 
 def test_a_failure_is_charged_for_the_messages_it_revokes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of each key the first fails; all that are leased behind it wait for their turn again."""
-    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     shard = shard_with(ordered=True)
     shard.do(default_group("g"))
     of_ten_keys = replace(batch(0, 200, ordered=True), key_hashes=tuple(sorted(range(0, 20, 2)) * 20))
     shard.do(Publish(named(shard, 1), "p", "x", (of_ten_keys,)))
     leased = shard.do(Lease("g", "t", 0, 1, 200, 1 << 20, 60_000, start_at_latest=False, key_records_max=20))
     assert isinstance(leased, Leased)
-    firsts = tuple([LeasedRange("t", 0, leased.pieces[0].lease, offset, 1) for offset in range(10)])
+    firsts = tuple([LeasedRange("t", 0, leased.runs[0].lease, offset, 1) for offset in range(10)])
     command = NegativeAcknowledge("g", firsts, 0, "", dead_letter=False)
-    assert effort(shard.view, command, shard.index) == 200
-    assert effort(shard.view, replace(command, dead_letter=True), shard.index) == 10
-    portions = list(ranges_in_portions(shard.view, command))
+    assert estimate_cost(shard.view, command, shard.index) == 200
+    assert estimate_cost(shard.view, replace(command, dead_letter=True), shard.index) == 10
+    portions = list(ranges_in_chunks(shard.view, command))
     assert [len(portion) for portion in portions] == [5, 5]
     for portion in portions:
         assert shard.do(replace(command, ranges=portion)) == RangesDone((None,) * 5)
@@ -202,7 +202,7 @@ def test_a_failure_is_charged_for_the_messages_it_revokes(monkeypatch: pytest.Mo
 @pytest.mark.parametrize(("attempts_max", "limit"), [(1, 2), (2, 5)])
 def test_last_attempt_expiries_are_chunked(monkeypatch: pytest.MonkeyPatch, attempts_max: int, limit: int) -> None:
     """Each message becomes a dead letter; before that all of a lease wait together."""
-    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     shard = shard_with(ordered=False)
     lease_one_by_one(shard, 200, attempts_max=attempts_max)
     shard.now_ms += 1_000
@@ -210,18 +210,18 @@ def test_last_attempt_expiries_are_chunked(monkeypatch: pytest.MonkeyPatch, atte
 
 
 def test_resolutions_are_chunked_by_record_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     shard = shard_with(ordered=True)
     owner = Coordinator(HOME, 1, 9, shard.now_ms + 60_000)
     parts = [take_part(shard, sequence, of=9, count=40) for sequence in range(1, 6)]
     resolutions = [Resolution(part.index, 0, owner, "p", "x", commit=True) for part in parts]
-    portions = list(resolutions_in_portions(shard.view, resolutions))
+    portions = list(resolutions_in_chunks(shard.view, resolutions))
     assert [len(portion) for portion in portions] == [2, 2, 1]
-    assert effort(shard.view, Resolve(tuple(resolutions)), shard.index) == 5 * (40 + HALF_COST)
+    assert estimate_cost(shard.view, Resolve(tuple(resolutions)), shard.index) == 5 * (40 + HALF_COST)
 
 
 def test_what_falls_due_together_is_released_in_portions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     shard = shard_with(ordered=True)
     due_ms = shard.now_ms + 60_000
     for sequence in range(1, 11):
@@ -269,12 +269,12 @@ def test_a_half_batch_decided_record_by_record_expires_in_one_command() -> None:
 def test_rejected_and_whole_batch_decisions_cost_little() -> None:
     shard = shard_with(ordered=True)
     decision = coordinate(shard, 1, 500)
-    assert effort(shard.view, deciding(decision, group="other"), shard.index) == 1
-    assert effort(shard.view, deciding(replace(decision, sequence=2)), shard.index) == 1
+    assert estimate_cost(shard.view, deciding(decision, group="other"), shard.index) == 1
+    assert estimate_cost(shard.view, deciding(replace(decision, sequence=2)), shard.index) == 1
     plain = shard_with(ordered=False)
     prepared(plain.do(Prepare(named(plain, 1), "p", "x", (batch(0, 500, ordered=False),), 6_000)))
     whole = Decision(plain.index, 0, 1, 1, bits.full(500), 0)
-    assert effort(plain.view, deciding(whole), plain.index) == HALF_COST
+    assert estimate_cost(plain.view, deciding(whole), plain.index) == HALF_COST
 
 
 def test_a_lease_counts_the_messages_it_may_scan() -> None:
@@ -284,10 +284,10 @@ def test_a_lease_counts_the_messages_it_may_scan() -> None:
         shard = shard_with(ordered=ordered)
         shard.do(default_group("g"))
         shard.do(Publish(named(shard, 1), "p", "x", (batch(0, 500, ordered=ordered),)))
-        assert effort(shard.view, command, shard.index) == before
-        assert effort(shard.view, replace(command, start_at_latest=True), shard.index) == 0
+        assert estimate_cost(shard.view, command, shard.index) == before
+        assert estimate_cost(shard.view, replace(command, start_at_latest=True), shard.index) == 0
         shard.do(command)
-        assert effort(shard.view, command, shard.index) == 200
+        assert estimate_cost(shard.view, command, shard.index) == 200
 
 
 def test_a_lease_counts_redeliveries() -> None:
@@ -297,10 +297,10 @@ def test_a_lease_counts_redeliveries() -> None:
             one = replace(leased, first_offset=offset, count=1)
             assert shard.do(NegativeAcknowledge("g", (one,), 0, "", dead_letter=False)) == RangesDone((None,))
     command = Lease("g", "t", 0, 1, 150, 1 << 20, 1_000, start_at_latest=False)
-    assert effort(shard.view, command, shard.index) == 150
-    assert effort(shard.view, replace(command, records_max=1_000), shard.index) == 200
+    assert estimate_cost(shard.view, command, shard.index) == 150
+    assert estimate_cost(shard.view, replace(command, records_max=1_000), shard.index) == 200
     shard.do(Publish(named(shard, 1_000), "p", "x", (batch(0, 500, ordered=False),)))
-    assert effort(shard.view, replace(command, records_max=300), shard.index) == 300
+    assert estimate_cost(shard.view, replace(command, records_max=300), shard.index) == 300
 
 
 def test_a_lease_counts_messages_behind_key_lock_holders() -> None:
@@ -314,13 +314,13 @@ def test_a_lease_counts_messages_behind_key_lock_holders() -> None:
     assert isinstance(first, Leased)
     # It comes to all of them, and finds none whose turn it is.
     shard.do(replace(command, records_max=100))
-    held = LeasedRange("t", 0, first.pieces[0].lease, 0, 1)
+    held = LeasedRange("t", 0, first.runs[0].lease, 0, 1)
     assert shard.do(Acknowledge("g", (held,))) == RangesDone((None,))
     more = replace(command, records_max=100, key_records_max=20)
-    weight = effort(shard.view, more, shard.index)
+    weight = estimate_cost(shard.view, more, shard.index)
     leased = shard.do(more)
     assert isinstance(leased, Leased)
-    assert weight == sum(piece.count for piece in leased.pieces) == 20
+    assert weight == sum(piece.count for piece in leased.runs) == 20
 
 
 @pytest.mark.parametrize(
@@ -334,7 +334,7 @@ def test_a_lease_counts_messages_behind_key_lock_holders() -> None:
     ids=lambda command: type(command).__name__,
 )
 def test_a_removal_costs_its_limit(command: Command) -> None:
-    assert effort(shard_with(ordered=False).view, command, 0) == 300
+    assert estimate_cost(shard_with(ordered=False).view, command, 0) == 300
 
 
 def test_cross_shard_commands_cost_per_half_batch() -> None:
@@ -343,13 +343,13 @@ def test_cross_shard_commands_cost_per_half_batch() -> None:
     questions = (Question(Participant(3, 7, 0), owner, "p", "x"),) * 256
     confirmations = (Confirmation(7, 0, Participant(3, 7, 0)),) * 256
     view = shard_with(ordered=False).view
-    assert effort(view, Inquire(questions), 0) == 256 * HALF_COST
-    assert effort(view, Confirm(confirmations), 0) == 256
-    assert effort(view, RecordChecks((CheckSent(7, 0, 1),) * 256), 0) == 256
+    assert estimate_cost(view, Inquire(questions), 0) == 256 * HALF_COST
+    assert estimate_cost(view, Confirm(confirmations), 0) == 256
+    assert estimate_cost(view, RecordChecks((CheckSent(7, 0, 1),) * 256), 0) == 256
 
 
 def test_simultaneous_lease_expiries_are_chunked(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     shard = shard_with(ordered=True)
     shard.do(default_group("g"))
     shard.do(Publish(named(shard, 1), "p", "x", (batch(0, 200, ordered=True),)))

@@ -21,7 +21,7 @@ def test_every_kind_of_key_has_a_unique_prefix() -> None:
 
 
 def test_the_keys_of_a_queue_and_no_others_lie_in_its_range() -> None:
-    places = [keys.place_of(topic_id, queue) for topic_id in (1, 2, 255, 256) for queue in (0, 1, 255)]
+    places = [keys.queue_id_of(topic_id, queue) for topic_id in (1, 2, 255, 256) for queue in (0, 1, 255)]
     all_keys = [keys.entry_key(place, last) for place in places for last in (0, 255, 256, 1 << 40)]
     for place in places:
         prefix = keys.entry_key(place, 0)[:-8]

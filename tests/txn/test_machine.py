@@ -21,7 +21,7 @@ from tallymq.txn.model.commands import (
     Publish,
     PutGroup,
 )
-from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.types import Batch, Identity, Put, Struct, TransactionState
 from tallymq.txn.queries import lookup
 from tests.support.view import Shard, SortedView
@@ -67,14 +67,14 @@ def test_every_command_has_a_handler() -> None:
 
 def test_only_the_metadata_shard_accepts_topic_commands() -> None:
     shard = Shard(metadata_shard=False)
-    assert shard.do(CreateTopic("t", (0,), 0, 0)) is Refusal.NOT_METADATA_SHARD
+    assert shard.do(CreateTopic("t", (0,), 0, 0)) is Rejection.NOT_METADATA_SHARD
     for command in (
         commands.DeleteTopic("t"),
         commands.UndeleteTopic("t", 1),
         commands.ConfirmDelete("t", 1, 1),
         commands.RemoveTopic("t", 1),
     ):
-        assert shard.do(command) is Refusal.NOT_METADATA_SHARD
+        assert shard.do(command) is Rejection.NOT_METADATA_SHARD
     assert shard.view.items() == []
 
 
@@ -122,7 +122,7 @@ def test_no_value_grows_with_the_messages_a_group_has_had() -> None:
     for sequence in range(400):
         batch = Batch("t", 0, 1, 1, 0, 10, 9)
         shard.do(Publish(Identity(1, sequence, shard.now_ms), "", "", (batch,)))
-        (piece,) = shard.do(Lease("g", "t", 0, 1, 10, 1000, 0, False)).pieces
+        (piece,) = shard.do(Lease("g", "t", 0, 1, 10, 1000, 0, False)).runs
         shard.do(commands.Acknowledge("g", (commands.LeasedRange("t", 0, piece.lease, sequence, 1),)))
         sizes.append(max(len(value) for _, value in shard.view.items()))
     assert max(sizes) <= sizes[0] + 8

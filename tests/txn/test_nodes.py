@@ -19,7 +19,7 @@ from tallymq.txn.model.commands import (
     PutNode,
     rules_version,
 )
-from tallymq.txn.model.outcomes import Done, OperationBegun, Refusal
+from tallymq.txn.model.outcomes import Done, OperationBegun, Rejection
 from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
 from tallymq.txn.queries import cross_shard, lookup
 from tests.support.view import Shard
@@ -99,7 +99,7 @@ def test_any_command_order_keeps_a_node_and_runs_one_operation_at_most(seed: int
         shard.now_ms += chance.choice([0, 0, 500])
         before = shard.view.items()
         results = shard.apply(*[asked(chance, shard) for _ in range(chance.choice([1, 1, 2]))])
-        if all(isinstance(result, Refusal) for result in results):
+        if all(isinstance(result, Rejection) for result in results):
             assert shard.view.items() == before
         begun += sum(isinstance(result, OperationBegun) for result in results)
         ended += lookup.running_operation(shard.view) is None
@@ -112,27 +112,27 @@ def test_a_command_can_raise_the_node_limit_above_five() -> None:
     """Only so an entry means the same to every version that ever applies it."""
     shard = founded(5)
     sixth = replace(put("n6"), nodes_max=7)
-    assert [shard.do(put("n6")), shard.do(sixth)] == [Refusal.TOO_MANY_NODES, Done()]
-    assert shard.do(add("n7", shard)) == Refusal.TOO_MANY_NODES
+    assert [shard.do(put("n6")), shard.do(sixth)] == [Rejection.TOO_MANY_NODES, Done()]
+    assert shard.do(add("n7", shard)) == Rejection.TOO_MANY_NODES
     assert isinstance(shard.do(replace(add("n7", shard), nodes_max=7)), OperationBegun)
     shard = founded(5)
     shard.do(sixth)
-    assert shard.do(replace(add("n7", shard), nodes_max=6)) == Refusal.TOO_MANY_NODES
+    assert shard.do(replace(add("n7", shard), nodes_max=6)) == Rejection.TOO_MANY_NODES
 
 
 @pytest.mark.parametrize("count", [4, 5])
 def test_raising_the_node_limit_records_the_state_machine_version(count: int) -> None:
     shard = founded(count)
-    assert shard.do(replace(add("n7", shard), nodes_max=count)) == Refusal.TOO_MANY_NODES
-    assert cross_shard.rules_known(shard.view) == 0
+    assert shard.do(replace(add("n7", shard), nodes_max=count)) == Rejection.TOO_MANY_NODES
+    assert cross_shard.recorded_version(shard.view) == 0
     enters = replace(put("n6"), nodes_max=16) if count == 4 else replace(add("n6", shard), nodes_max=16)
-    assert not isinstance(shard.do(enters), Refusal)
-    assert cross_shard.rules_known(shard.view) == rules_version([enters]) == 9
+    assert not isinstance(shard.do(enters), Rejection)
+    assert cross_shard.recorded_version(shard.view) == rules_version([enters]) == 9
 
 
 def test_only_the_metadata_shard_accepts_node_commands() -> None:
     shard = Shard(metadata_shard=False)
-    assert {shard.do(command) for command in ALONE} == {Refusal.NOT_METADATA_SHARD}
+    assert {shard.do(command) for command in ALONE} == {Rejection.NOT_METADATA_SHARD}
     assert shard.view.items() == []
 
 

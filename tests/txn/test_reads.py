@@ -28,7 +28,7 @@ from tallymq.txn.model.commands import (
     Publish,
     PutGroup,
 )
-from tallymq.txn.model.outcomes import GroupDropped, Leased, RangesDone, Refusal
+from tallymq.txn.model.outcomes import GroupDropped, Leased, RangesDone, Rejection
 from tallymq.txn.model.types import Batch, Delete, Effect, Identity, StandingStage
 from tallymq.txn.queries import lookup
 from tests.support.view import Shard, SortedView
@@ -82,7 +82,7 @@ def lease(shard: Shard, count: int) -> LeasedRange:
     """Lease the next messages of the queue."""
     leased = shard.do(Lease("g", "t", 0, 1, count, 1 << 20, 60_000, start_at_latest=False))
     assert isinstance(leased, Leased)
-    return LeasedRange("t", 0, leased.pieces[0].lease, leased.pieces[0].first_offset, count)
+    return LeasedRange("t", 0, leased.runs[0].lease, leased.runs[0].first_offset, count)
 
 
 def hot_key(count: int) -> tuple[Shard, Command]:
@@ -153,7 +153,7 @@ def test_acting_on_a_dead_letter_does_not_read_the_later_ones() -> None:
     held = lease(shard, 1_000)
     shard.do(NegativeAcknowledge("g", (held,), 0, "", dead_letter=True))
     view.pairs_read = 0
-    assert shard.do(Acknowledge("g", (held,) * 100)) == RangesDone((Refusal.LEASE_LOST,) * 100)
+    assert shard.do(Acknowledge("g", (held,) * 100)) == RangesDone((Rejection.LEASE_LOST,) * 100)
     assert view.pairs_read <= 100 * 20
 
 
@@ -232,8 +232,8 @@ def test_revoked_messages_are_read_in_bulk() -> None:
     command = Lease("g", "t", 0, 1, 500, 1 << 20, 60_000, start_at_latest=False, key_records_max=500)
     leased = shard.do(command)
     assert isinstance(leased, Leased)
-    assert sum(one.count for one in leased.pieces) == 500
-    first = LeasedRange("t", 0, leased.pieces[0].lease, 0, 1)
+    assert sum(one.count for one in leased.runs) == 500
+    first = LeasedRange("t", 0, leased.runs[0].lease, 0, 1)
     view.looks = 0
     assert shard.do(NegativeAcknowledge("g", (first,), 0, "", dead_letter=False)) == RangesDone((None,))
     standing = lookup.group_queue(view, "g", "t", 0)

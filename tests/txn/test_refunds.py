@@ -20,7 +20,7 @@ from tallymq.txn.model.commands import (
     PutTopicPolicy,
     Release,
 )
-from tallymq.txn.model.outcomes import Done, RangesDone, Refusal
+from tallymq.txn.model.outcomes import Done, RangesDone, Rejection
 from tallymq.txn.model.types import Batch, Identity, TopicPolicy
 from tallymq.txn.queries import lookup
 from tests.support.view import Shard
@@ -53,7 +53,7 @@ class History:
 
     def lease(self):
         wanted, of_key = self.random.choice((1, 3, 20)), self.random.choice((1, 4))
-        pieces = self.shard.do(Lease("g", "pay", 0, 1, wanted, 1 << 20, 0, False, of_key, refund_expired=True)).pieces
+        pieces = self.shard.do(Lease("g", "pay", 0, 1, wanted, 1 << 20, 0, False, of_key, refund_expired=True)).runs
         leased = {piece.first_offset + step: piece for piece in pieces for step in range(piece.count)}
         for offset, piece in leased.items():
             assert offset not in {*self.held, *self.done}
@@ -126,5 +126,5 @@ def test_at_the_limit_of_topic_policies_only_those_of_missing_topics_make_way():
     shard, topics = Shard(), [f"topic-{number}" for number in range(POLICIES_MAX - 1)]
     shard.apply(PutGroup("g", 1, 1, 1, 1), *(CreateTopic(topic, (0,), 0, 0) for topic in [*topics, "last"]))
     shard.apply(*map(put, [*topics, "missing"]))
-    assert shard.apply(put("last"), put("last"), put("too-many")) == (Done(), Done(), Refusal.TOO_MANY_POLICIES)
+    assert shard.apply(put("last"), put("last"), put("too-many")) == (Done(), Done(), Rejection.TOO_MANY_POLICIES)
     assert [policy.topic for policy in lookup.group(shard.view, "g").policies] == sorted([*topics, "last"])

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.messages.transaction import DECIDED_KEPT_MS
 from tallymq.txn.model import keys
-from tallymq.txn.model.answers import Seat
+from tallymq.txn.model.answers import GroupPosition
 from tallymq.txn.model.commands import (
     Command,
     Decide,
@@ -59,7 +59,7 @@ def with_dead_letters() -> Shard:
         shard.do(Publish(identity, "p", "", (Batch("t", 0, 1, RECORDS, 0, 300, 0),)))
         leased = shard.do(Lease("g", "t", 0, 1, 100, 1 << 30, 0, start_at_latest=False))
         assert isinstance(leased, Leased)
-        (piece,) = leased.pieces
+        (piece,) = leased.runs
         those = LeasedRange("t", 0, piece.lease, piece.first_offset, piece.count)
         shard.do(NegativeAcknowledge("g", (those,), 0, "no", dead_letter=True))
     return shard
@@ -79,7 +79,7 @@ def test_dead_letters_are_counted_by_group_until_it_is_deleted(limit: int) -> No
     shard.do(PutGroup("other", 1, 30_000, 0, 0))
     leased = shard.do(Lease("other", "t", 0, 1, 3, 1 << 30, 0, start_at_latest=False))
     assert isinstance(leased, Leased)
-    (piece,) = leased.pieces
+    (piece,) = leased.runs
     those = LeasedRange("t", 0, piece.lease, piece.first_offset, piece.count)
     shard.do(NegativeAcknowledge("other", (those,), 0, "no", dead_letter=True))
     assert counted(shard, limit) == {"g": FRAMES * RECORDS, "other": 3}
@@ -88,8 +88,8 @@ def test_dead_letters_are_counted_by_group_until_it_is_deleted(limit: int) -> No
     assert counted(shard, limit) == {"other": 3}
 
 
-def past(shard: Shard, until_ms: int, limit: int) -> list[Seat]:
-    found, after = list[Seat](), b""
+def past(shard: Shard, until_ms: int, limit: int) -> list[GroupPosition]:
+    found, after = list[GroupPosition](), b""
     while after is not None:
         some, after = lookup.dead_letters_past(shard.view, until_ms, after, limit)
         found += some
@@ -103,13 +103,13 @@ def test_expired_dead_letters_are_found_until_deleted(limit: int) -> None:
     shard.do(Lease("other", "t", 0, 1, 3, 1 << 30, 0, start_at_latest=False))
     died_ms = shard.now_ms
     assert past(shard, died_ms - 1, limit) == []
-    assert past(shard, died_ms, limit) == [Seat("g", "t", 1, 0)]
+    assert past(shard, died_ms, limit) == [GroupPosition("g", "t", 1, 0)]
     shard.now_ms += 1_000
     drop = DropDeadLetters("g", "t", 1, 0, died_ms - 1, 1_000)
     assert shard.do(drop) == DeadLettersDropped(0, FRAMES * RECORDS, complete=True)
     first = replace(drop, until_ms=died_ms, limit=FRAMES - 1)
     assert shard.do(first) == DeadLettersDropped((FRAMES - 1) * RECORDS, RECORDS, complete=False)
-    assert past(shard, died_ms, limit) == [Seat("g", "t", 1, 0)]
+    assert past(shard, died_ms, limit) == [GroupPosition("g", "t", 1, 0)]
     assert shard.do(first) == DeadLettersDropped(RECORDS, 0, complete=True)
     assert past(shard, died_ms, limit) == []
 
@@ -152,7 +152,7 @@ def test_dropping_a_queue_skips_its_trimmed_entries() -> None:
     view.starts.clear()
     assert shard.do(DropQueue("t", 1, 0, 1_000)) == QueueDropped(complete=True)
     read = [start for start in view.starts if start[:1] == keys.ENTRIES]
-    assert min(read) == keys.entry_key(keys.place_of(1, 0), 9 * RECORDS)
+    assert min(read) == keys.entry_key(keys.queue_id_of(1, 0), 9 * RECORDS)
     assert not view.range(keys.ENTRIES, keys.end_of(keys.ENTRIES), 1)
 
 

@@ -12,7 +12,7 @@ acknowledged-delivered  a message came again after the group had been told that 
 from collections.abc import Iterator
 from itertools import pairwise
 
-from tests.workloads.checker_seen import Anomaly, Seat, Seen
+from tests.workloads.checker_seen import Anomaly, GroupPosition, Seen
 from tests.workloads.history import Deliver, Outcome
 
 
@@ -35,7 +35,7 @@ def duplicate_deliveries(seen: Seen) -> int:
     return count
 
 
-def _order(seen: Seen, seat: Seat, deliveries: list[Deliver]) -> Iterator[Anomaly]:
+def _order(seen: Seen, seat: GroupPosition, deliveries: list[Deliver]) -> Iterator[Anomaly]:
     there = seen.at.get(seat[1:], {})
     highest: dict[str, int] = {}
     for delivery in deliveries:
@@ -51,7 +51,7 @@ def _order(seen: Seen, seat: Seat, deliveries: list[Deliver]) -> Iterator[Anomal
         highest[delivery.client] = max([highest.get(delivery.client, -1), *first])
 
 
-def _missed(seen: Seen, seat: Seat, deliveries: list[Deliver]) -> Iterator[Anomaly]:
+def _missed(seen: Seen, seat: GroupPosition, deliveries: list[Deliver]) -> Iterator[Anomaly]:
     log = seen.logs.get(seat[1:])
     if log is None or seat not in seen.drained:
         return
@@ -64,7 +64,7 @@ def _missed(seen: Seen, seat: Seat, deliveries: list[Deliver]) -> Iterator[Anoma
             yield Anomaly(kind, f"{_name(seat)} took all there was, and never got {offset}")
 
 
-def _backwards(seen: Seen, seat: Seat) -> Iterator[Anomaly]:
+def _backwards(seen: Seen, seat: GroupPosition) -> Iterator[Anomaly]:
     turns = [(stand.ended_us, 1, number) for number, stand in enumerate(seen.stands[seat])]
     turns += [(stand.began_us, 0, number) for number, stand in enumerate(seen.stands[seat])]
     floor_offset = next_offset = 0
@@ -81,7 +81,7 @@ def _backwards(seen: Seen, seat: Seat) -> Iterator[Anomaly]:
         next_offset = max(next_offset, stand.next_offset)
 
 
-def _again(seen: Seen, seat: Seat, deliveries: list[Deliver]) -> Iterator[Anomaly]:
+def _again(seen: Seen, seat: GroupPosition, deliveries: list[Deliver]) -> Iterator[Anomaly]:
     done_us: dict[int, int] = {}
     for acknowledge in seen.acknowledges[seat]:
         if acknowledge.outcome is Outcome.OK:
@@ -94,5 +94,5 @@ def _again(seen: Seen, seat: Seat, deliveries: list[Deliver]) -> Iterator[Anomal
                 yield Anomaly("acknowledged-delivered", f"{_name(seat)} got {record.offset} again, which it had done")
 
 
-def _name(seat: Seat) -> str:
+def _name(seat: GroupPosition) -> str:
     return f"{seat[0]} on {seat[1]}/{seat[2]}"

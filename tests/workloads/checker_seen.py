@@ -27,7 +27,7 @@ from tests.workloads.history import (
 Queue = tuple[str, int]
 """Topic and number."""
 
-Seat = tuple[str, str, int]
+GroupPosition = tuple[str, str, int]
 """Group, topic and number."""
 
 
@@ -68,10 +68,10 @@ class Seen:
         self.publishes: list[Publish] = []
         self.sent: dict[str, Message] = {}
         self.transactions: defaultdict[str, Transaction] = defaultdict(Transaction)
-        self.deliveries: defaultdict[Seat, list[Deliver]] = defaultdict(list)
-        self.acknowledges: defaultdict[Seat, list[Acknowledge]] = defaultdict(list)
-        self.stands: defaultdict[Seat, list[Stand]] = defaultdict(list)
-        self.drained: set[Seat] = set()
+        self.deliveries: defaultdict[GroupPosition, list[Deliver]] = defaultdict(list)
+        self.acknowledges: defaultdict[GroupPosition, list[Acknowledge]] = defaultdict(list)
+        self.stands: defaultdict[GroupPosition, list[Stand]] = defaultdict(list)
+        self.drained: set[GroupPosition] = set()
         self.logs: dict[Queue, Log] = {}
         self.calms: list[Calm] = []
         self.topics: defaultdict[str, list[Topic]] = defaultdict(list)

@@ -18,7 +18,7 @@ from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_dead_let
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import RangesDone, Refusal
+from tallymq.txn.model.outcomes import RangesDone, Rejection
 from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlightRange, QueueState
 
 
@@ -34,7 +34,7 @@ class _Held:
 _Change = Callable[[GroupState, bytes, CursorState, _Held], CursorState]
 
 
-def acknowledge(draft: Draft, command: Acknowledge) -> RangesDone | Refusal:
+def acknowledge(draft: Draft, command: Acknowledge) -> RangesDone | Rejection:
     """Acknowledge leased messages."""
 
     def change(group: GroupState, cursor_id: bytes, cursor: CursorState, held: _Held) -> CursorState:
@@ -48,7 +48,7 @@ def acknowledge(draft: Draft, command: Acknowledge) -> RangesDone | Refusal:
     return _each(draft, command.group, command.ranges, change)
 
 
-def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDone | Refusal:
+def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDone | Rejection:
     """Schedule leased messages for redelivery, or dead-letter them on request or after their last attempt."""
     due_ms = draft.stamped_ms + command.delay_ms if command.delay_ms else 0
 
@@ -69,7 +69,7 @@ def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDo
     return _each(draft, command.group, command.ranges, change)
 
 
-def extend(draft: Draft, command: Extend) -> RangesDone | Refusal:
+def extend(draft: Draft, command: Extend) -> RangesDone | Rejection:
     """Make leases end `lease_ms` from now, which may also shorten them."""
 
     def change(group: GroupState, cursor_id: bytes, cursor: CursorState, held: _Held) -> CursorState:
@@ -82,7 +82,7 @@ def extend(draft: Draft, command: Extend) -> RangesDone | Refusal:
     return _each(draft, command.group, command.ranges, change)
 
 
-def release(draft: Draft, command: Release) -> RangesDone | Refusal:
+def release(draft: Draft, command: Release) -> RangesDone | Rejection:
     """Return unhandled messages: refund the attempt and make them due at once.
 
     An earlier range or failure may already have revoked some of them, because they follow another message of the same
@@ -98,24 +98,24 @@ def release(draft: Draft, command: Release) -> RangesDone | Refusal:
 
 def _each(
     draft: Draft, name: str, ranges: tuple[LeasedRange, ...], change: _Change, *, partly: bool = False
-) -> RangesDone | Refusal:
+) -> RangesDone | Rejection:
     group = present(draft, name)
-    if isinstance(group, Refusal):
-        return Refusal.UNKNOWN_GROUP
+    if isinstance(group, Rejection):
+        return Rejection.UNKNOWN_GROUP
     return RangesDone(tuple([_one(draft, group, leased, change, partly) for leased in ranges]))
 
 
-def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, partly: bool) -> Refusal | None:
+def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, partly: bool) -> Rejection | None:
     queue = draft.get(keys.queue_key(leased.topic, leased.queue), QueueState)
     if queue is None or queue.dropping:
-        return Refusal.UNKNOWN_QUEUE
+        return Rejection.UNKNOWN_QUEUE
     cursor_id = keys.cursor_id_of(queue.topic_id, leased.queue, group.number)
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
     if cursor is None or not _was_leased(cursor, leased):
-        return Refusal.LEASE_LOST
+        return Rejection.LEASE_LOST
     held = _held(draft, cursor_id, cursor, leased, partly)
     if held is None:
-        return Refusal.LEASE_LOST
+        return Rejection.LEASE_LOST
     # Go from the highest offset down, because a failed message revokes later messages of its key from their ranges.
     for part in reversed(held):
         cursor = change(group, cursor_id, cursor, part)

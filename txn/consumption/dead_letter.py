@@ -14,17 +14,17 @@ from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import DropDeadLetters
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import DeadLettersDropped, Refusal
+from tallymq.txn.model.outcomes import DeadLettersDropped, Rejection
 from tallymq.txn.model.state import CursorState, DeadState
 
 
-def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Refusal:
+def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Rejection:
     """Delete the oldest dead letters of a group on a queue, at most `limit` keys."""
     group = present(draft, command.group)
-    if isinstance(group, Refusal):
+    if isinstance(group, Rejection):
         return group
     queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
-    if isinstance(queue, Refusal):
+    if isinstance(queue, Rejection):
         return queue
     cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)

@@ -10,7 +10,7 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.model.commands import PutGroup, PutTopicPolicy
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Done, Refusal
+from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import GroupState, TopicState
 
 ATTEMPTS_MAX_DEFAULT = 16
@@ -31,17 +31,17 @@ def default_group(name: str) -> PutGroup:
     )
 
 
-def put_group(draft: Draft, command: PutGroup) -> Done | Refusal:
+def put_group(draft: Draft, command: PutGroup) -> Done | Rejection:
     """Create a group or update its settings. A proposer that has not seen the name's last deletion is rejected."""
     key = keys.group_key(command.name)
     known = draft.get(key, GroupState) or _NONE
     if known.number:
         if known.leaving or known.deletion < command.deletion:
-            return Refusal.GROUP_DELETING
+            return Rejection.GROUP_DELETING
         if command.new_only:
             return Done()
     if command.deletion < known.deletion:
-        return Refusal.METADATA_BEHIND
+        return Rejection.METADATA_BEHIND
     number = known.number
     if not number:
         counts = draft.counts()
@@ -56,17 +56,17 @@ def put_group(draft: Draft, command: PutGroup) -> Done | Refusal:
     return Done()
 
 
-def put_topic_policy(draft: Draft, command: PutTopicPolicy) -> Done | Refusal:
+def put_topic_policy(draft: Draft, command: PutTopicPolicy) -> Done | Rejection:
     """Set or remove a group's policy for one topic. At the limit, policies for nonexistent topics are dropped."""
     group = present(draft, command.name)
-    if isinstance(group, Refusal):
+    if isinstance(group, Rejection):
         return group
     policies = [policy for policy in group.policies if policy.topic != command.policy.topic]
     if not command.remove:
         if len(policies) >= POLICIES_MAX:
             policies = [policy for policy in policies if draft.get(keys.topic_key(policy.topic), TopicState)]
         if len(policies) >= POLICIES_MAX:
-            return Refusal.TOO_MANY_POLICIES
+            return Rejection.TOO_MANY_POLICIES
         policies.append(command.policy)
     wanted = replace(group, policies=tuple(sorted(policies, key=lambda policy: policy.topic)))
     if wanted != group:
@@ -89,12 +89,12 @@ def on_topic(group: Settings, topic: str) -> Settings:
     return group
 
 
-def present(draft: Draft, name: str) -> GroupState | Refusal:
+def present(draft: Draft, name: str) -> GroupState | Rejection:
     """Return an active group, or a rejection if it does not exist or is being deleted."""
     state = draft.get(keys.group_key(name), GroupState)
     if state is None or not state.number:
-        return Refusal.UNKNOWN_GROUP
-    return Refusal.GROUP_DELETING if state.leaving else state
+        return Rejection.UNKNOWN_GROUP
+    return Rejection.GROUP_DELETING if state.leaving else state
 
 
 def backoff_ms(group: GroupState, attempt: int) -> int:

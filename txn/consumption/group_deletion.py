@@ -15,16 +15,16 @@ from tallymq.txn.consumption.removal import OF_GROUP, remove
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import DeleteGroup, DropGroup
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Done, GroupDropped, Refusal
+from tallymq.txn.model.outcomes import Done, GroupDropped, Rejection
 from tallymq.txn.model.state import CursorState, GroupState
 
 
-def delete(draft: Draft, command: DeleteGroup) -> Done | Refusal:
+def delete(draft: Draft, command: DeleteGroup) -> Done | Rejection:
     """Mark a group as deleted in the metadata shard. Every shard then removes its state for that group."""
     key = keys.group_key(command.name)
     known = draft.get(key, GroupState)
     if known is None or not known.number:
-        return Refusal.UNKNOWN_GROUP
+        return Rejection.UNKNOWN_GROUP
     if not known.leaving:
         draft.put(key, replace(known, deletion=draft.index, leaving=True))
         draft.metadata_changed()

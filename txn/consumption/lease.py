@@ -28,7 +28,7 @@ from tallymq.txn.metadata import versioning
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import JoinGroup, Lease
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Done, Leased, LeasedPiece, Refusal
+from tallymq.txn.model.outcomes import Done, Leased, LeasedRun, Rejection
 from tallymq.txn.model.state import CursorState, GroupState, InFlightRange, Mark, QueueEntry, QueueState
 
 RECORDS_MAX = SPAN_MAX
@@ -75,9 +75,9 @@ class ReadBudget:
 
 def read_runs(
     draft: Draft, topic: str, queue_id: bytes, in_flight: InFlightRange, outstanding: int, budget: ReadBudget
-) -> tuple[list[LeasedPiece], int]:
+) -> tuple[list[LeasedRun], int]:
     """Return the part of a range that fits the budget, as runs within one batch each, and the bits that were taken."""
-    found: list[LeasedPiece] = []
+    found: list[LeasedRun] = []
     taken = 0
     queue = keys.queue_number_of(queue_id)
     entries = entries_at(draft, queue_id, in_flight.first_offset + bits.first(outstanding))
@@ -101,11 +101,11 @@ def read_runs(
 
 def leased_run(
     topic: str, queue: int, entry: QueueEntry, offset: int, count: int, in_flight: InFlightRange
-) -> LeasedPiece:
+) -> LeasedRun:
     """Return `count` records of a queue entry, starting at `offset`, with the range's attempt and lease."""
     source = entry.source
     selected = bits.unpack(entry.selected) if entry.selected else bits.full(source.reference.count)
-    return LeasedPiece(
+    return LeasedRun(
         topic=topic,
         queue=queue,
         first_offset=offset,
@@ -124,17 +124,17 @@ def leased_run(
     )
 
 
-def lease(draft: Draft, command: Lease) -> Leased | Refusal:
+def lease(draft: Draft, command: Lease) -> Leased | Rejection:
     """Lease as many available messages as the command's limits allow."""
     group = present(draft, command.group)
-    if isinstance(group, Refusal):
+    if isinstance(group, Rejection):
         return group
     append_visible(draft)
     queue = draft.get(keys.queue_key(command.topic, command.queue), QueueState)
     if queue is None:
-        return Refusal.UNKNOWN_QUEUE
+        return Rejection.UNKNOWN_QUEUE
     if queue.dropping:
-        return Refusal.TOPIC_DELETING
+        return Rejection.TOPIC_DELETING
     cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
     known = draft.get(keys.cursor_key(cursor_id), CursorState)
     cursor = _new_cursor(draft, command, group, queue) if known is None else known
@@ -159,19 +159,19 @@ def lease(draft: Draft, command: Lease) -> Leased | Refusal:
     return Leased(tuple(found), next_due_ms(draft, cursor_id, cursor), cursor.ordered_by_key)
 
 
-def join_group(draft: Draft, command: JoinGroup) -> Done | Refusal:
+def join_group(draft: Draft, command: JoinGroup) -> Done | Rejection:
     """Give a group a position on each queue where it has none. A rejection changes no queue."""
     group = present(draft, command.group)
-    if isinstance(group, Refusal):
+    if isinstance(group, Rejection):
         return group
     append_visible(draft)
     queues: dict[int, QueueState] = {}
     for number in command.queues:
         queue = draft.get(keys.queue_key(command.topic, number), QueueState)
         if queue is None or queue.topic_id != command.topic_id:
-            return Refusal.METADATA_BEHIND
+            return Rejection.METADATA_BEHIND
         if queue.dropping:
-            return Refusal.TOPIC_DELETING
+            return Rejection.TOPIC_DELETING
         queues[number] = queue
     for number, queue in queues.items():
         key = keys.cursor_key(keys.cursor_id_of(queue.topic_id, number, group.number))
@@ -191,8 +191,8 @@ def _new_cursor(draft: Draft, command: Lease | JoinGroup, group: GroupState, que
 
 def _lease_waiting(
     draft: Draft, cursor_id: bytes, cursor: CursorState, stamp: InFlightRange, budget: ReadBudget
-) -> tuple[CursorState, list[LeasedPiece]]:
-    found: list[LeasedPiece] = []
+) -> tuple[CursorState, list[LeasedRun]]:
+    found: list[LeasedRun] = []
     if cursor.waiting == 0:
         return cursor, found
     for last_offset in _due(draft, cursor_id):
@@ -236,9 +236,9 @@ def _lease_behind(
     behind: list[tuple[int, int]],
     leased: InFlightRange,
     budget: ReadBudget,
-) -> tuple[CursorState, list[LeasedPiece]]:
+) -> tuple[CursorState, list[LeasedRun]]:
     """Lease the messages that follow a just-leased message of the same key, in order, while they fit."""
-    found: list[LeasedPiece] = []
+    found: list[LeasedRun] = []
     for first, count in behind:
         for last_offset, in_flight in list(overlapping(draft, cursor_id, first, first + count)):
             if in_flight.suspect:
@@ -272,7 +272,7 @@ def _due(draft: Draft, cursor_id: bytes) -> Iterator[int]:
 
 def _lease_new(
     draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, stamp: InFlightRange, budget: ReadBudget
-) -> tuple[CursorState, list[LeasedPiece]]:
+) -> tuple[CursorState, list[LeasedRun]]:
     start = max(cursor.next_offset, queue.first_offset)
     wanted = min(queue.next_offset - start, budget.records)
     if wanted <= 0:
@@ -288,7 +288,7 @@ def _lease_new(
 
 def _lease_new_by_key(
     draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, stamp: InFlightRange, budget: ReadBudget
-) -> tuple[CursorState, list[LeasedPiece]]:
+) -> tuple[CursorState, list[LeasedRun]]:
     """Lease new messages whose keys are unlocked, and block the other messages between them."""
     start, free, scanned = key_lock.scan(draft, cursor_id, cursor, queue, budget.records, budget.key_records)
     leased = replace(stamp, first_offset=start)

@@ -17,17 +17,17 @@ from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import DropQueue, EnsureQueue
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Done, QueueDropped, Refusal
+from tallymq.txn.model.outcomes import Done, QueueDropped, Rejection
 from tallymq.txn.model.state import QueueState
 
 
-def ensure(draft: Draft, command: EnsureQueue) -> Done | Refusal:
+def ensure(draft: Draft, command: EnsureQueue) -> Done | Rejection:
     """Create a queue, reopen it, or update it to its topic's settings.
 
     The queue count never decreases, and never changes on a key-ordered topic.
     """
     if _is_behind(draft, command):
-        return Refusal.METADATA_BEHIND
+        return Rejection.METADATA_BEHIND
     key = keys.queue_key(command.topic, command.queue)
     known = draft.get(key, QueueState)
     if known is None:
@@ -44,9 +44,9 @@ def ensure(draft: Draft, command: EnsureQueue) -> Done | Refusal:
         _follow(draft, command)
         return Done()
     if known.removing or known.topic_id < command.topic_id:
-        return Refusal.TOPIC_DELETING
+        return Rejection.TOPIC_DELETING
     if known.topic_id > command.topic_id:
-        return Refusal.TOPIC_EXISTS
+        return Rejection.TOPIC_EXISTS
     # On a key-ordered topic, a key must never move to another queue.
     queue_count = known.queue_count if known.ordered_by_key else max(known.queue_count, command.queue_count)
     wanted = replace(
@@ -62,24 +62,24 @@ def ensure(draft: Draft, command: EnsureQueue) -> Done | Refusal:
     return Done()
 
 
-def drop(draft: Draft, command: DropQueue) -> QueueDropped | Refusal:
+def drop(draft: Draft, command: DropQueue) -> QueueDropped | Rejection:
     """Close a queue, and remove as much of it as `limit` allows."""
     if _is_behind(draft, command):
-        return Refusal.METADATA_BEHIND
+        return Rejection.METADATA_BEHIND
     key = keys.queue_key(command.topic, command.queue)
     queue = draft.get(key, QueueState)
     if queue is None or queue.topic_id != command.topic_id:
         _follow(draft, command)
         return QueueDropped(complete=True)
     if queue.in_doubt:
-        return Refusal.TOPIC_IN_DOUBT
+        return Rejection.TOPIC_IN_DOUBT
     _follow(draft, command)
     append_visible(draft)
     queue = draft.get(key, QueueState)
     assert queue is not None, "appending does not remove a queue"
     marked = replace(queue, dropping=True, removing=queue.removing or command.limit > 0)
     if command.limit > 0:
-        queue_id = keys.place_of(command.topic_id, command.queue)
+        queue_id = keys.queue_id_of(command.topic_id, command.queue)
         # Start at the first offset, to skip the tombstones of what may be millions of trimmed entries.
         first_key = keys.entry_key(queue_id, queue.first_offset)
         left_from, _ = remove(draft, queue_id, OF_QUEUE, queue.left_from, command.limit, first_key)

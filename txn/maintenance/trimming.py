@@ -18,20 +18,20 @@ from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import TrimQueue
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import QueueTrimmed, Refusal
+from tallymq.txn.model.outcomes import QueueTrimmed, Rejection
 from tallymq.txn.model.state import CursorState, QueueEntry, QueueState
 
 _CHUNK = 64
 """Cursors per read. Each may cost one more read, for its first in-flight range."""
 
 
-def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Refusal:
+def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Rejection:
     """Remove at most `limit` of a queue's oldest batches."""
     append_visible(draft)
     queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
-    if isinstance(queue, Refusal):
+    if isinstance(queue, Rejection):
         return queue
-    queue_id = keys.place_of(queue.topic_id, command.queue)
+    queue_id = keys.queue_id_of(queue.topic_id, command.queue)
     held_offset = held_from(draft, queue_id, queue)
     until = min(command.first_offset, held_offset)
     start, end = keys.entry_key(queue_id, queue.first_offset), keys.entry_key(queue_id, until)
@@ -54,7 +54,7 @@ def trim_until(draft: Draft, queue: QueueState, number: int, now_ms: int, limit:
     A batch can go if it is older than `retention_ms`, or while the queue exceeds `retention_bytes`. A setting of 0
     means no limit.
     """
-    queue_id = keys.place_of(queue.topic_id, number)
+    queue_id = keys.queue_id_of(queue.topic_id, number)
     until, excess = queue.first_offset, queue.record_bytes - queue.retention_bytes if queue.retention_bytes else 0
     for entry in islice(entries_at(draft, queue_id, queue.first_offset), limit):
         is_old = queue.retention_ms > 0 and entry.visible_ms + queue.retention_ms <= now_ms

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 WAIT_MS_MIN = 5_000
 WAIT_MS_MAX = 300_000
-TOLD_WAIT_MS_MAX = 3_600_000
+INQUIRY_WAIT_MS_MAX = 3_600_000
 """The longest wait of a participant whose coordinator is still in doubt. The coordinator pushes its decision, so the
 participant polls only in case that is lost. A million of them may wait for a producer that is down for a week."""
 UNKNOWN_WAIT_MS_MAX = 10_000

@@ -18,7 +18,7 @@ from tallymq.txn.messages.frame import DEADLINE_AHEAD_MS_MAX
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import Confirm, Inquire, PrepareCoordinator, PrepareParticipant, Question
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Answers, Done, Refusal
+from tallymq.txn.model.outcomes import Answers, Done, Rejection
 from tallymq.txn.model.state import MARK, CoordinatorState, FenceState, FrameState, HalfState, Mark
 from tallymq.txn.model.types import Participant, Role, TransactionState
 
@@ -28,18 +28,18 @@ DECIDED_BY = "coordinator"
 """The `decided_by` value recorded for participants."""
 
 
-def refusal(draft: Draft, command: PrepareCoordinator | PrepareParticipant) -> Refusal | None:
+def refusal(draft: Draft, command: PrepareCoordinator | PrepareParticipant) -> Rejection | None:
     """Return why a coordinator or participant frame cannot be stored, or None if it can."""
     if not all(batch.count for batch in command.batches):
         # An empty batch has no bit to decide.
-        return Refusal.EMPTY_BATCH
+        return Rejection.EMPTY_BATCH
     if isinstance(command, PrepareParticipant):
         # A fence lasts until this deadline, so the deadline must be bounded.
         too_far = command.coordinator.deadline_ms > draft.stamped_ms + DEADLINE_AHEAD_MS_MAX
-        return Refusal.DEADLINE_TOO_FAR if too_far else None
+        return Rejection.DEADLINE_TOO_FAR if too_far else None
     identity = command.identity
     fence = draft.get(keys.fence_key(identity.instance, identity.sequence, command.principal), FenceState)
-    return Refusal.FENCED if fence is not None else None
+    return Rejection.FENCED if fence is not None else None
 
 
 def store(draft: Draft, command: PrepareCoordinator, first: HalfState) -> None:

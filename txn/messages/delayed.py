@@ -34,7 +34,7 @@ def delay(draft: Draft, topic: str, number: int, source: Source, later: dict[int
     if not later:
         return 0
     queue = load(draft, topic, number)
-    queue_id = keys.place_of(queue.topic_id, number)
+    queue_id = keys.queue_id_of(queue.topic_id, number)
     reference = source.reference
     kept = 0
     for due_ms, selected in later.items():

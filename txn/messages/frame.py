@@ -16,7 +16,7 @@ from tallymq.txn.messages.queue import find_for_frame
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import Prepare, PrepareCoordinator, PrepareParticipant, Publish
 from tallymq.txn.model.draft import Draft, encode
-from tallymq.txn.model.outcomes import HalfBatchStored, Prepared, Refusal, Stored, StoredBatch
+from tallymq.txn.model.outcomes import HalfBatchStored, Prepared, Rejection, Stored, StoredBatch
 from tallymq.txn.model.state import FrameBatch, FrameState, QueueState, Source
 from tallymq.txn.model.types import Batch, Participant, Reference, Struct
 
@@ -27,16 +27,16 @@ DELIVERY_AHEAD_MS_MAX = 40 * 24 * 60 * 60 * 1000
 """A delayed message pins its batch in the log. 40 days matches the longest delay that other brokers offer."""
 
 
-def known(draft: Draft, frame: Publish | Prepare) -> FrameState | Refusal | None:
+def known(draft: Draft, frame: Publish | Prepare) -> FrameState | Rejection | None:
     """Return the stored frame if this is a duplicate, a rejection if it must not be stored, or None if it may be."""
     identity = frame.identity
     stored = draft.get(keys.frame_key(identity.instance, identity.sequence), FrameState)
     if stored is not None:
-        return _remember_longer(draft, stored, frame) if _is_same(stored, frame) else Refusal.FRAME_DIFFERS
+        return _remember_longer(draft, stored, frame) if _is_same(stored, frame) else Rejection.FRAME_DIFFERS
     if draft.stamped_ms > identity.deadline_ms:
-        return Refusal.DEADLINE_PASSED
+        return Rejection.DEADLINE_PASSED
     if identity.deadline_ms > draft.stamped_ms + DEADLINE_AHEAD_MS_MAX:
-        return Refusal.DEADLINE_TOO_FAR
+        return Rejection.DEADLINE_TOO_FAR
     return None
 
 
@@ -124,19 +124,19 @@ def pack_times(batch: Batch) -> bytes:
     return b"".join(max(time_ms, 0).to_bytes(8, "big") for time_ms in batch.delivery_times_ms)
 
 
-def queues_for(draft: Draft, frame: Publish | Prepare) -> list[QueueState] | Refusal:
+def queues_for(draft: Draft, frame: Publish | Prepare) -> list[QueueState] | Rejection:
     """Return the queue of each batch, or a rejection of the whole frame."""
     queues: list[QueueState] = []
     seen: set[tuple[str, int]] = set()
     for batch in frame.batches:
         queue = find_for_frame(draft, batch)
-        if isinstance(queue, Refusal):
+        if isinstance(queue, Rejection):
             return queue
         if (batch.topic, batch.queue) in seen:
-            return Refusal.QUEUE_TWICE
+            return Rejection.QUEUE_TWICE
         seen.add((batch.topic, batch.queue))
         if batch.delivery_times_ms and max(batch.delivery_times_ms) > draft.stamped_ms + DELIVERY_AHEAD_MS_MAX:
-            return Refusal.DELIVERY_TIME_TOO_FAR
+            return Rejection.DELIVERY_TIME_TOO_FAR
         queues.append(queue)
     return queues
 

@@ -61,7 +61,7 @@ def hold_back(draft: Draft, topic: str, number: int, source: Source, published: 
     state = queue.load(draft, topic, number)
     if not state.in_doubt and not state.held:
         return 0
-    queue_id, reference = keys.place_of(state.topic_id, number), source.reference
+    queue_id, reference = keys.queue_id_of(state.topic_id, number), source.reference
     has_queue: dict[int, bool] = {}
     held = 0
     for record, key_hash in published.items():
@@ -80,7 +80,7 @@ def settle(draft: Draft, topic: str, number: int, source: Source, *, due: KeyHas
 
     Messages that become visible are collected in the draft, and `append_freed` gives them their offsets.
     """
-    queue_id, reference = keys.place_of(queue.load(draft, topic, number).topic_id, number), source.reference
+    queue_id, reference = keys.queue_id_of(queue.load(draft, topic, number).topic_id, number), source.reference
     for record, key_hash in gone.items():
         draft.delete(keys.hold_key(queue_id, key_hash, reference.index, reference.batch, record))
     for record, key_hash in due.items():
@@ -115,7 +115,7 @@ def _hold(draft: Draft, topic: str, number: int, source: Source, selected: int) 
         return
     state = queue.load(draft, topic, number)
     index, batch = source.reference.index, source.reference.batch
-    key = keys.held_key(keys.place_of(state.topic_id, number), index, batch)
+    key = keys.held_key(keys.queue_id_of(state.topic_id, number), index, batch)
     before = draft.get(key, HeldState)
     multi_per_key = selected | (bits.unpack(before.selected) if before is not None else 0)
     if before is None:
@@ -127,7 +127,7 @@ def _hold(draft: Draft, topic: str, number: int, source: Source, selected: int) 
 def _advance(draft: Draft, topic: str, number: int, key_hashes: Iterable[int]) -> None:
     """Release the decided messages at the front of these keys' hold queues."""
     state = queue.load(draft, topic, number)
-    queue_id = keys.place_of(state.topic_id, number)
+    queue_id = keys.queue_id_of(state.topic_id, number)
     freed: dict[tuple[int, int], dict[int, int]] = {}
     count = 0
     fronts = ((key_hash, message) for key_hash in key_hashes for message in _front(draft, queue_id, key_hash))

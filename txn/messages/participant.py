@@ -11,7 +11,7 @@ from tallymq.txn.messages.transaction import move_all
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import Resolution, Resolve
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Refusal, Resolved
+from tallymq.txn.model.outcomes import Rejection, Resolved
 from tallymq.txn.model.state import HalfState
 from tallymq.txn.model.types import TransactionState
 
@@ -21,18 +21,18 @@ def resolve(draft: Draft, command: Resolve) -> Resolved:
     return Resolved(tuple([_resolve_one(draft, resolution) for resolution in command.resolutions]))
 
 
-def _resolve_one(draft: Draft, resolution: Resolution) -> Refusal | None:
+def _resolve_one(draft: Draft, resolution: Resolution) -> Rejection | None:
     half = draft.get(keys.half_key(resolution.index, resolution.batch), HalfState)
     if half is None:
-        return Refusal.HANDLE_EXPIRED
+        return Rejection.HANDLE_EXPIRED
     told = resolution.coordinator
     name, owner = (told.shard, told.instance, told.sequence), (resolution.producer_group, resolution.principal)
     if not coordinator.is_part_of(half, name, owner):
-        return Refusal.WRONG_HANDLE
+        return Rejection.WRONG_HANDLE
     wanted = TransactionState.COMMITTED if resolution.commit else TransactionState.ROLLED_BACK
     found = coordinator.outcome(half)
     if found is TransactionState.IN_DOUBT:
         move_all(draft, half, coordinator.DECIDED_BY, commit=resolution.commit)
     elif found is not wanted:
-        return Refusal.CONTRADICTION
+        return Rejection.CONTRADICTION
     return None

@@ -7,19 +7,19 @@ from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import bits
 from tallymq.txn.model.commands import Publish
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Refusal, Stored
+from tallymq.txn.model.outcomes import Rejection, Stored
 from tallymq.txn.model.state import FrameBatch
 
 
-def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Refusal:
+def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Rejection:
     """Store a frame; `batch_first` is the number of its first batch within the entry."""
     known = frame.known(draft, command)
-    if isinstance(known, Refusal):
+    if isinstance(known, Rejection):
         return known
     if known is not None:
         return frame.stored_reply(known, repeated=True)
     queues = frame.queues_for(draft, command)
-    if isinstance(queues, Refusal):
+    if isinstance(queues, Rejection):
         return queues
     if any(state.ordered_by_key for state in queues):
         # Messages committed earlier in this entry must get their offsets first.

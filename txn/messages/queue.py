@@ -10,34 +10,34 @@ from msgspec.structs import replace
 
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import QueueEntry, QueueState, Source
 from tallymq.txn.model.types import Batch
 
 
-def find_for_frame(draft: Draft, batch: Batch) -> QueueState | Refusal:
+def find_for_frame(draft: Draft, batch: Batch) -> QueueState | Rejection:
     """Return the queue that a batch is addressed to, or why the batch cannot be stored."""
     queue = draft.get(keys.queue_key(batch.topic, batch.queue), QueueState)
     if queue is None:
-        return Refusal.UNKNOWN_QUEUE
+        return Rejection.UNKNOWN_QUEUE
     if queue.dropping:
-        return Refusal.TOPIC_DELETING
+        return Rejection.TOPIC_DELETING
     if queue.queue_count != batch.queue_count:
-        return Refusal.QUEUE_COUNT_CHANGED
+        return Rejection.QUEUE_COUNT_CHANGED
     if queue.ordered_by_key:
         if len(batch.key_hashes) != batch.count:
-            return Refusal.TOPIC_ORDER_CHANGED
+            return Rejection.TOPIC_ORDER_CHANGED
         if any(key_hash % queue.queue_count != batch.queue for key_hash in batch.key_hashes):
-            return Refusal.WRONG_QUEUE
+            return Rejection.WRONG_QUEUE
     return queue
 
 
-def find_by_id(draft: Draft, topic: str, topic_id: int, number: int) -> QueueState | Refusal:
+def find_by_id(draft: Draft, topic: str, topic_id: int, number: int) -> QueueState | Rejection:
     """Return a queue of the topic with this id, or a rejection. A recreated topic of the same name does not match."""
     queue = draft.get(keys.queue_key(topic, number), QueueState)
     if queue is None or queue.topic_id != topic_id:
-        return Refusal.UNKNOWN_QUEUE
-    return Refusal.TOPIC_DELETING if queue.dropping else queue
+        return Rejection.UNKNOWN_QUEUE
+    return Rejection.TOPIC_DELETING if queue.dropping else queue
 
 
 def load(draft: Draft, topic: str, number: int) -> QueueState:
@@ -61,7 +61,7 @@ def append(draft: Draft, topic: str, number: int, source: Source, selected: int,
     packed = b"" if whole else bits.pack(selected)
     entry = QueueEntry(queue.next_offset, count, packed, draft.stamped_ms, source, key_hashes)
     next_offset = queue.next_offset + count
-    draft.put(keys.entry_key(keys.place_of(queue.topic_id, number), next_offset - 1), entry)
+    draft.put(keys.entry_key(keys.queue_id_of(queue.topic_id, number), next_offset - 1), entry)
     draft.need_body(reference.index)
     record_bytes = queue.record_bytes + bytes_of(entry)
     draft.put(

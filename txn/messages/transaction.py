@@ -14,7 +14,7 @@ from tallymq.txn.messages import check_schedule, coordinator, delayed, frame, ho
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import Decide, Decision, Prepare, PrepareCoordinator, PrepareParticipant
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Decided, DecisionOutcome, Prepared, Refusal
+from tallymq.txn.model.outcomes import Decided, DecisionOutcome, Prepared, Rejection
 from tallymq.txn.model.state import MARK, DecisionState, FrameBatch, HalfState, KeyHashesState, TimesState
 from tallymq.txn.model.types import Coordinator, Role, TransactionState
 
@@ -39,19 +39,19 @@ TRANSITIONS: dict[TransactionState, dict[Verdict, TransactionState]] = {
 DECIDED_KEPT_MS = 60 * 60 * 1000
 """A decision whose reply was lost is retried within seconds, or checked within minutes, so an hour is ample."""
 
-_REFUSED = {refusal: DecisionOutcome(0, 0, refusal) for refusal in Refusal}
+_REFUSED = {refusal: DecisionOutcome(0, 0, refusal) for refusal in Rejection}
 _AS_ASKED = DecisionOutcome(0, 0)
 
 
-def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Refusal:
+def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Rejection:
     """Store a frame of half batches; `batch_first` is the number of its first batch within the entry."""
     known = frame.known(draft, command)
-    if isinstance(known, Refusal):
+    if isinstance(known, Rejection):
         return known
     if known is not None:
         return frame.prepared_reply(known, repeated=True)
     queues = frame.queues_for(draft, command)
-    if isinstance(queues, Refusal):
+    if isinstance(queues, Rejection):
         return queues
     if isinstance(command, PrepareCoordinator | PrepareParticipant):
         refused = coordinator.refusal(draft, command)
@@ -84,7 +84,7 @@ def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Refu
             key_hashes = hold_queue.pack(batch.key_hashes)
             draft.put(keys.key_hashes_key(draft.index, source.reference.batch), KeyHashesState(key_hashes))
             due = hold_queue.hashes_of(_due_when_prepared(draft, half, bits.full(batch.count)), key_hashes)
-            hold_queue.enqueue(draft, keys.place_of(state.topic_id, batch.queue), source, due)
+            hold_queue.enqueue(draft, keys.queue_id_of(state.topic_id, batch.queue), source, due)
         _store_in_doubt(draft, half)
         draft.put(keys.queue_key(batch.topic, batch.queue), replace(state, in_doubt=state.in_doubt + batch.count))
         stored.append(FrameBatch(batch.topic, batch.queue, frame.times_crc32(batch), source))
@@ -135,7 +135,7 @@ def contradicted(decisions: tuple[Decision, ...]) -> dict[tuple[int, int], int]:
 def _decide_one(draft: Draft, command: Decide, decision: Decision, both: dict[tuple[int, int], int]) -> DecisionOutcome:
     half = draft.get(keys.half_key(decision.index, decision.batch), HalfState)
     if half is None:
-        return _REFUSED[Refusal.HANDLE_EXPIRED]
+        return _REFUSED[Rejection.HANDLE_EXPIRED]
     refused = refusal(half, command, decision, both)
     if refused is not None:
         return _REFUSED[refused]
@@ -172,10 +172,10 @@ def _decide_each(draft: Draft, half: HalfState, decided_by: str, decision: Decis
 def _decide_all(draft: Draft, half: HalfState, decided_by: str, decision: Decision) -> DecisionOutcome:
     """Decide a transaction of several half batches through its coordinator's first bit."""
     if half.role is not Role.COORDINATOR:
-        return _REFUSED[Refusal.NOT_COORDINATOR]
+        return _REFUSED[Rejection.NOT_COORDINATOR]
     if (decision.commit | decision.roll_back) & ~coordinator.FIRST:
         # Only the first bit decides; the coordinator's other records follow it, like those of a sibling.
-        return _REFUSED[Refusal.NOT_COORDINATOR]
+        return _REFUSED[Rejection.NOT_COORDINATOR]
     found = coordinator.outcome(half)
     if found is TransactionState.COMMITTED:
         return DecisionOutcome(decision.roll_back, 0) if decision.roll_back else _AS_ASKED
@@ -190,19 +190,19 @@ def _decide_all(draft: Draft, half: HalfState, decided_by: str, decision: Decisi
     return _AS_ASKED
 
 
-def refusal(half: HalfState, command: Decide, decision: Decision, both: dict[tuple[int, int], int]) -> Refusal | None:
+def refusal(half: HalfState, command: Decide, decision: Decision, both: dict[tuple[int, int], int]) -> Rejection | None:
     """Return why a decision cannot apply to this half batch, or None. `both` is the result of `contradicted`."""
     source = half.source
     if source.instance != decision.instance or source.sequence != decision.sequence:
-        return Refusal.WRONG_HANDLE
+        return Rejection.WRONG_HANDLE
     is_owner = command.producer_group == half.producer_group and command.principal == half.principal
     if not is_owner and not command.by_operator:
-        return Refusal.FOREIGN_HANDLE
+        return Rejection.FOREIGN_HANDLE
     wanted = decision.commit | decision.roll_back
     if wanted >> source.reference.count:
-        return Refusal.WRONG_HANDLE
+        return Rejection.WRONG_HANDLE
     if both and wanted & both.get((decision.index, decision.batch), 0):
-        return Refusal.CONTRADICTION
+        return Rejection.CONTRADICTION
     return None
 
 

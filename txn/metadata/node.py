@@ -34,7 +34,7 @@ from tallymq.txn.model.commands import (
     rules_version,
 )
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Done, Refusal
+from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import NewestOperation, NodeState
 from tallymq.txn.model.types import NodeStage
 
@@ -42,14 +42,14 @@ RECORDS_MAX = 500
 """The most node records, including removed nodes. At the limit, the record of the earliest removed node is deleted."""
 
 
-def put(draft: Draft, command: PutNode) -> Done | Refusal:
+def put(draft: Draft, command: PutNode) -> Done | Rejection:
     """Register a bootstrap member, or update a node's addresses."""
     known = draft.get(keys.node_key(command.name), NodeState)
     if known is None or known.stage is NodeStage.REMOVED:
         if draft.get(keys.NEWEST_OPERATION, NewestOperation) is not None:
-            return Refusal.NOT_A_MEMBER
+            return Rejection.NOT_A_MEMBER
         if not admit(draft, command):
-            return Refusal.TOO_MANY_NODES
+            return Rejection.TOO_MANY_NODES
         known = NodeState(NodeStage.JOINED, command.zone, "", "", 0, draft.index)
     return put_with_addresses(draft, command.name, replace(known, zone=command.zone), command)
 

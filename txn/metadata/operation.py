@@ -25,7 +25,7 @@ from tallymq.txn.metadata.node import admit, await_join, move, present, put_with
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import BeginAdd, BeginRemove, BeginReplace, CancelOperation, EndOperation, Join
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Done, OperationBegun, Refusal
+from tallymq.txn.model.outcomes import Done, OperationBegun, Rejection
 from tallymq.txn.model.state import NewestOperation, NodeState, OperationState
 from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
 
@@ -52,59 +52,59 @@ def running(draft: Draft) -> tuple[int, OperationState] | None:
     return newest if newest is not None and newest[1].stage in UNENDED else None
 
 
-def begin_add(draft: Draft, command: BeginAdd) -> OperationBegun | Refusal:
+def begin_add(draft: Draft, command: BeginAdd) -> OperationBegun | Rejection:
     """Allow a new node to join."""
     if _is_busy(draft):
-        return Refusal.OPERATION_IN_PROGRESS
+        return Rejection.OPERATION_IN_PROGRESS
     if command.node in present(draft):
-        return Refusal.NODE_EXISTS
+        return Rejection.NODE_EXISTS
     if not admit(draft, command):
-        return Refusal.TOO_MANY_NODES
+        return Rejection.TOO_MANY_NODES
     await_join(draft, command.node, command)
     return _begin(draft, OperationKind.ADD, command.node, "", command.principal)
 
 
-def begin_remove(draft: Draft, command: BeginRemove) -> OperationBegun | Refusal:
+def begin_remove(draft: Draft, command: BeginRemove) -> OperationBegun | Rejection:
     """Start removing a node's replicas."""
     if _is_busy(draft):
-        return Refusal.OPERATION_IN_PROGRESS
+        return Rejection.OPERATION_IN_PROGRESS
     there = present(draft)
     if command.node not in there:
-        return Refusal.NOT_A_MEMBER
+        return Rejection.NOT_A_MEMBER
     if len(there) == 1:
-        return Refusal.LAST_NODE
+        return Rejection.LAST_NODE
     move(draft, command.node, NodeStage.LEAVING)
     return _begin(draft, OperationKind.REMOVE, command.node, "", command.principal)
 
 
-def begin_replace(draft: Draft, command: BeginReplace) -> OperationBegun | Refusal:
+def begin_replace(draft: Draft, command: BeginReplace) -> OperationBegun | Rejection:
     """Allow a new node to join in place of another, which stays until then unless they have the same name."""
     if _is_busy(draft):
-        return Refusal.OPERATION_IN_PROGRESS
+        return Rejection.OPERATION_IN_PROGRESS
     there = present(draft)
     if command.node not in there:
-        return Refusal.NOT_A_MEMBER
+        return Rejection.NOT_A_MEMBER
     if command.by != command.node and command.by in there:
-        return Refusal.NODE_EXISTS
+        return Rejection.NODE_EXISTS
     if command.by == command.node and len(there) == 1:
-        return Refusal.LAST_NODE
+        return Rejection.LAST_NODE
     await_join(draft, command.by, command)
     return _begin(draft, OperationKind.REPLACE, command.node, command.by, command.principal)
 
 
-def join(draft: Draft, command: Join) -> Done | Refusal:
+def join(draft: Draft, command: Join) -> Done | Rejection:
     """Redeem a join token. The same key may repeat the request, in case the reply was lost."""
     known = draft.get(keys.node_key(command.node), NodeState)
     if known is None or not known.digest or known.digest != command.digest:
-        return Refusal.TOKEN_UNKNOWN
+        return Rejection.TOKEN_UNKNOWN
     if known.redeemed:
         if known.stage is not NodeStage.JOINED or known.key_digest != command.key_digest:
-            return Refusal.TOKEN_USED
+            return Rejection.TOKEN_USED
         return put_with_addresses(draft, command.node, known, command)
     if draft.stamped_ms >= known.expires_ms:
-        return Refusal.TOKEN_EXPIRED
+        return Rejection.TOKEN_EXPIRED
     if known.stage is not NodeStage.WAITING:
-        return Refusal.TOKEN_UNKNOWN
+        return Rejection.TOKEN_UNKNOWN
     asked = running(draft)
     if asked is not None and asked[1].by == command.node != asked[1].node:
         move(draft, asked[1].node, NodeStage.LEAVING)
@@ -112,15 +112,15 @@ def join(draft: Draft, command: Join) -> Done | Refusal:
     return put_with_addresses(draft, command.node, joined, command)
 
 
-def cancel(draft: Draft, command: CancelOperation) -> Done | Refusal:
+def cancel(draft: Draft, command: CancelOperation) -> Done | Rejection:
     """Undo an operation, either at once or by making it CANCELLING."""
     state = draft.get(keys.operation_key(command.operation), OperationState)
     if state is None:
-        return Refusal.UNKNOWN_OPERATION
+        return Rejection.UNKNOWN_OPERATION
     if state.stage is OperationStage.CANCELLING:
         return Done()
     if state.stage is not OperationStage.RUNNING:
-        return Refusal.OPERATION_ENDED
+        return Rejection.OPERATION_ENDED
     text = f"cancelled by {command.principal}" if command.principal else "cancelled"
     if state.kind is OperationKind.REMOVE:
         # Some shards may have removed the node already, so the cancellation ends only when they all have it again.
@@ -137,16 +137,16 @@ def cancel(draft: Draft, command: CancelOperation) -> Done | Refusal:
     return Done()
 
 
-def end(draft: Draft, command: EndOperation) -> Done | Refusal:
+def end(draft: Draft, command: EndOperation) -> Done | Rejection:
     """End an operation with the only outcome that its current phase allows. This is idempotent."""
     state = draft.get(keys.operation_key(command.operation), OperationState)
     if state is None:
-        return Refusal.UNKNOWN_OPERATION
+        return Rejection.UNKNOWN_OPERATION
     if state.stage not in UNENDED:
-        return Done() if state.stage == command.outcome else Refusal.OPERATION_ENDED
+        return Done() if state.stage == command.outcome else Rejection.OPERATION_ENDED
     outcome = _end_of(draft, state)
     if outcome is None or command.outcome != outcome:
-        return Refusal.OPERATION_CHANGED
+        return Rejection.OPERATION_CHANGED
     goal = goal_of(draft, state)
     if goal.waits_for:
         _forget_waiting(draft, state)

@@ -13,21 +13,21 @@ from msgspec.structs import replace
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import ConfirmDelete, CreateTopic, DeleteTopic, RemoveTopic, UndeleteTopic
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import Done, Refusal, TopicMade
+from tallymq.txn.model.outcomes import Done, Rejection, TopicCreated
 from tallymq.txn.model.state import TopicState
 
 
-def create(draft: Draft, command: CreateTopic) -> TopicMade | Refusal:
+def create(draft: Draft, command: CreateTopic) -> TopicCreated | Rejection:
     """Create a topic. Creating it again with the same queue count and ordering changes nothing."""
     key = keys.topic_key(command.name)
     known = draft.get(key, TopicState)
     if known is not None:
         if known.deleting:
-            return Refusal.TOPIC_DELETING
+            return Rejection.TOPIC_DELETING
         is_same = known.ordered_by_key == command.ordered_by_key
         if not is_same or len(known.queue_shards) != len(command.queue_shards):
-            return Refusal.TOPIC_EXISTS
-        return TopicMade(known.topic_id, repeated=True)
+            return Rejection.TOPIC_EXISTS
+        return TopicCreated(known.topic_id, repeated=True)
     counts = draft.counts()
     draft.put_counts(replace(counts, topic_id_next=counts.topic_id_next + 1))
     draft.put(
@@ -41,57 +41,57 @@ def create(draft: Draft, command: CreateTopic) -> TopicMade | Refusal:
         ),
     )
     draft.metadata_changed()
-    return TopicMade(counts.topic_id_next, repeated=False)
+    return TopicCreated(counts.topic_id_next, repeated=False)
 
 
-def delete(draft: Draft, command: DeleteTopic) -> Done | Refusal:
+def delete(draft: Draft, command: DeleteTopic) -> Done | Rejection:
     """Mark a topic as being deleted."""
     key = keys.topic_key(command.name)
     known = draft.get(key, TopicState)
     if known is None:
-        return Refusal.UNKNOWN_TOPIC
+        return Rejection.UNKNOWN_TOPIC
     if not known.deleting:
         draft.put(key, replace(known, deleting=True, deletion=draft.index))
         draft.metadata_changed()
     return Done()
 
 
-def undelete(draft: Draft, command: UndeleteTopic) -> Done | Refusal:
+def undelete(draft: Draft, command: UndeleteTopic) -> Done | Rejection:
     """Undo a deletion, unless it is confirmed."""
     key = keys.topic_key(command.name)
     known = draft.get(key, TopicState)
     if known is None or known.topic_id != command.topic_id:
-        return Refusal.UNKNOWN_TOPIC
+        return Rejection.UNKNOWN_TOPIC
     if known.confirmed:
-        return Refusal.TOPIC_DELETING
+        return Rejection.TOPIC_DELETING
     if known.deleting:
         draft.put(key, replace(known, deleting=False, deletion=0))
         draft.metadata_changed()
     return Done()
 
 
-def confirm(draft: Draft, command: ConfirmDelete) -> Done | Refusal:
+def confirm(draft: Draft, command: ConfirmDelete) -> Done | Rejection:
     """Make a deletion final. A deletion that was undone is rejected, even if another has begun since."""
     key = keys.topic_key(command.name)
     known = draft.get(key, TopicState)
     if known is None or known.topic_id != command.topic_id:
-        return Refusal.UNKNOWN_TOPIC
+        return Rejection.UNKNOWN_TOPIC
     if not known.deleting or known.deletion != command.deletion:
-        return Refusal.TOPIC_EXISTS
+        return Rejection.TOPIC_EXISTS
     if not known.confirmed:
         draft.put(key, replace(known, confirmed=True))
         draft.metadata_changed()
     return Done()
 
 
-def remove(draft: Draft, command: RemoveTopic) -> Done | Refusal:
+def remove(draft: Draft, command: RemoveTopic) -> Done | Rejection:
     """Free the name of a topic whose deletion is confirmed. It succeeds if that topic is already gone."""
     key = keys.topic_key(command.name)
     known = draft.get(key, TopicState)
     if known is None or known.topic_id != command.topic_id:
         return Done()
     if not known.confirmed:
-        return Refusal.TOPIC_DELETING if known.deleting else Refusal.TOPIC_EXISTS
+        return Rejection.TOPIC_DELETING if known.deleting else Rejection.TOPIC_EXISTS
     draft.delete(key)
     draft.metadata_changed()
     return Done()

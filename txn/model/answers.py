@@ -100,7 +100,7 @@ class GroupQueueInfo(Struct, frozen=True):
     behind: int
 
 
-class Seat(Struct, frozen=True):
+class GroupPosition(Struct, frozen=True):
     """Identifies a group's position on one queue."""
 
     group: str

@@ -15,7 +15,7 @@ from tallymq.txn.model.types import (
     ChecksDue,
     Delete,
     Effect,
-    JointDue,
+    CrossShardDue,
     MetadataChanged,
     Put,
     QueueGrew,
@@ -246,7 +246,7 @@ class Draft:
             effects.append(MetadataChanged())
         effects.extend(ChecksDue(due_ms, *who) for who, due_ms in self._checks_ms.items())
         if self._cross_shard_ms:
-            effects.append(JointDue(self._cross_shard_ms))
+            effects.append(CrossShardDue(self._cross_shard_ms))
         if self._timer_ms:
             effects.append(TimersDue(self._timer_ms))
         return tuple(effects)

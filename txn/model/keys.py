@@ -130,7 +130,7 @@ def queue_name(key: bytes) -> tuple[str, int]:
     return key[5:-4].decode(), int.from_bytes(key[-4:], "big")
 
 
-def place_of(topic_id: int, queue: int) -> bytes:
+def queue_id_of(topic_id: int, queue: int) -> bytes:
     """Return the key part that identifies a queue."""
     return _QUEUE_ID.pack(topic_id, queue)
 

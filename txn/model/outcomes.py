@@ -7,7 +7,7 @@ from enum import Enum
 from tallymq.txn.model.types import Reference, Struct, TransactionState
 
 
-class Refusal(Enum):
+class Rejection(Enum):
     """Why a command was rejected. Every rejection is definite: the command changed nothing."""
 
     UNKNOWN_TOPIC = "UNKNOWN_TOPIC"
@@ -102,7 +102,7 @@ class DecisionOutcome(Struct, frozen=True):
 
     already_committed: int
     already_rolled_back: int
-    refusal: Refusal | None = None
+    refusal: Rejection | None = None
 
 
 class Decided(Struct, frozen=True):
@@ -111,7 +111,7 @@ class Decided(Struct, frozen=True):
     outcomes: tuple[DecisionOutcome, ...]
 
 
-class LeasedPiece(Struct, frozen=True):
+class LeasedRun(Struct, frozen=True):
     """A run of consecutive offsets from one batch, leased together.
 
     `selected` has a bit for each record of the batch that is in the run. `first_position` is the position of the
@@ -141,7 +141,7 @@ class Leased(Struct, frozen=True):
     With `ordered_by_key`, no two unexpired leases share a key, so the lease token is also a fencing token for its keys.
     """
 
-    pieces: tuple[LeasedPiece, ...]
+    runs: tuple[LeasedRun, ...]
     next_due_ms: int
     ordered_by_key: bool = False
 
@@ -149,7 +149,7 @@ class Leased(Struct, frozen=True):
 class RangesDone(Struct, frozen=True):
     """One rejection (LEASE_LOST or UNKNOWN_QUEUE) or None for each range, in order."""
 
-    results: tuple[Refusal | None, ...]
+    results: tuple[Rejection | None, ...]
 
 
 class Expired(Struct, frozen=True):
@@ -159,7 +159,7 @@ class Expired(Struct, frozen=True):
     next_due_ms: int
 
 
-class TopicMade(Struct, frozen=True):
+class TopicCreated(Struct, frozen=True):
     """The topic's id. `repeated` means that it already existed with the same queue count and ordering."""
 
     topic_id: int
@@ -213,7 +213,7 @@ class Resolved(Struct, frozen=True):
     coordinator. CONTRADICTION: it was decided the other way.
     """
 
-    results: tuple[Refusal | None, ...]
+    results: tuple[Rejection | None, ...]
 
 
 class OperationBegun(Struct, frozen=True):
@@ -230,7 +230,7 @@ Result = (
     | Leased
     | RangesDone
     | Expired
-    | TopicMade
+    | TopicCreated
     | QueueDropped
     | GroupDropped
     | DeadLettersDropped
@@ -238,5 +238,5 @@ Result = (
     | OperationBegun
     | Answers
     | Resolved
-    | Refusal
+    | Rejection
 )

@@ -10,7 +10,7 @@ from typing import Protocol
 
 import msgspec
 
-RULES_VERSION = 11
+STATE_MACHINE_VERSION = 11
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
 is stamped with the lowest version that can apply it (`commands.rules_version`). The versions added: 2, TrimQueue; 3,
 nodes and operations; 4, check recipients and answers (CheckSent); 5, key-ordered topics; 6, cross-shard transactions;
@@ -20,7 +20,7 @@ JoinGroup and per-topic retry policies."""
 REFUNDS_VERSION = 11
 """The leader commits RaiseRules with this version before a shard's first command that needs it, which also raises the
 state format."""
-RULES_VERSION_KEPT = 8
+STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be
 downgraded. Version 10 need not be recorded: its commands leave ordinary state behind."""
@@ -210,7 +210,7 @@ class ChecksDue(Struct, frozen=True):
     principal: str
 
 
-class JointDue(Struct, frozen=True):
+class CrossShardDue(Struct, frozen=True):
     """Effect: at `due_ms` a decision must be sent to participants, or a coordinator must be asked for one."""
 
     due_ms: int
@@ -222,4 +222,4 @@ class TimersDue(Struct, frozen=True):
     due_ms: int
 
 
-Effect = Put | Delete | QueueGrew | MetadataChanged | ChecksDue | JointDue | TimersDue
+Effect = Put | Delete | QueueGrew | MetadataChanged | ChecksDue | CrossShardDue | TimersDue

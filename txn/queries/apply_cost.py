@@ -39,7 +39,7 @@ from tallymq.txn.model.commands import (
     records_of,
 )
 from tallymq.txn.model.draft import Draft, reading
-from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import (
     CoordinatorState,
     CursorState,
@@ -53,14 +53,14 @@ from tallymq.txn.model.state import (
 )
 from tallymq.txn.model.types import Participant, Role, TransactionState, View
 
-EFFORT_MAX = 4_096
+APPLY_COST_MAX = 4_096
 """The cost limit for an entry of several commands: about 80 ms if every record is handled individually."""
-TRANSACTION_EFFORT_MAX = 16_384
+TRANSACTION_COST_MAX = 16_384
 """The cost limit for one transaction on its coordinator's shard, which equals the record limit of one frame."""
 HALF_COST = 2
 """The cost of deciding a half batch whose records need no individual handling."""
 
-AboutLeases = Acknowledge | NegativeAcknowledge | Extend | Release
+LeaseCommand = Acknowledge | NegativeAcknowledge | Extend | Release
 
 _STATED_COSTS: dict[type[Any], Callable[[Any], int]] = {
     DropDeadLetters: lambda command: command.limit,
@@ -77,7 +77,7 @@ _STATED_COSTS: dict[type[Any], Callable[[Any], int]] = {
 Part = TypeVar("Part", Decision, Resolution, LeasedRange)
 
 
-def effort(view: View, command: Command, applied_index: int) -> int:
+def estimate_cost(view: View, command: Command, applied_index: int) -> int:
     """Estimate how many messages a command handles individually. `view` is the state at `applied_index`.
 
     Expire counts as 0, because `expiry_limit` already keeps it within `APPLY_COST_MAX`.
@@ -86,7 +86,7 @@ def effort(view: View, command: Command, applied_index: int) -> int:
         return sum(map(_weigh_decisions(view, command, applied_index), command.decisions))
     if isinstance(command, Resolve):
         return sum(map(_weigh_resolutions(view), command.resolutions))
-    if isinstance(command, AboutLeases):
+    if isinstance(command, LeaseCommand):
         return sum(map(_weigh_ranges(view, command), command.ranges))
     if isinstance(command, Lease):
         return _of_lease(reading(view), command)
@@ -94,17 +94,17 @@ def effort(view: View, command: Command, applied_index: int) -> int:
     return records_of(command) if stated is None else stated(command)
 
 
-def decisions_in_portions(view: View, command: Decide, applied_index: int) -> Iterator[tuple[Decision, ...]]:
+def decisions_in_chunks(view: View, command: Decide, applied_index: int) -> Iterator[tuple[Decision, ...]]:
     """Split a command's decisions, in order, into chunks that each fit one entry or hold a single decision."""
     return _chunks(command.decisions, _weigh_decisions(view, command, applied_index))
 
 
-def resolutions_in_portions(view: View, resolutions: Iterable[Resolution]) -> Iterator[tuple[Resolution, ...]]:
+def resolutions_in_chunks(view: View, resolutions: Iterable[Resolution]) -> Iterator[tuple[Resolution, ...]]:
     """Split resolutions, in order, into chunks that each fit one entry or hold a single resolution."""
     return _chunks(resolutions, _weigh_resolutions(view))
 
 
-def ranges_in_portions(view: View, command: AboutLeases) -> Iterator[tuple[LeasedRange, ...]]:
+def ranges_in_chunks(view: View, command: LeaseCommand) -> Iterator[tuple[LeasedRange, ...]]:
     """Split a command's leased ranges, in order, into chunks that each fit one entry or hold a single range."""
     return _chunks(command.ranges, _weigh_ranges(view, command))
 
@@ -115,7 +115,7 @@ def _chunks(parts: Iterable[Part], weigh: Callable[[Part], int]) -> Iterator[tup
     total = 0
     for part in parts:
         needed = weigh(part)
-        if chunk and total + needed > EFFORT_MAX:
+        if chunk and total + needed > APPLY_COST_MAX:
             yield tuple(chunk)
             chunk, total = [], 0
         chunk.append(part)
@@ -123,7 +123,7 @@ def _chunks(parts: Iterable[Part], weigh: Callable[[Part], int]) -> Iterator[tup
     yield tuple(chunk)
 
 
-def effort_of_participants(view: View, participants: Iterable[Participant]) -> int:
+def cost_of_participants(view: View, participants: Iterable[Participant]) -> int:
     """Return the cost of deciding these half batches. One that is not stored in `view` counts as 0."""
     draft = reading(view)
     halves = (draft.get(keys.half_key(one.index, one.batch), HalfState) for one in participants)
@@ -139,7 +139,7 @@ def expiry_limit(view: View, now_ms: int, limit: int) -> int:
     counted = total = 0
     for key, _ in draft.range(keys.TIMERS, keys.due_before(keys.TIMERS, now_ms), limit, Mark):
         counts, needed = _of_timer(draft, key, limit)
-        if counted and (counted >= limit or total + needed > EFFORT_MAX):
+        if counted and (counted >= limit or total + needed > APPLY_COST_MAX):
             break
         counted += counts
         total += needed
@@ -195,7 +195,7 @@ def _weigh_decisions(view: View, command: Decide, applied_index: int) -> Callabl
         half = draft.get(keys.half_key(*name), HalfState)
         if half is None:
             # A batch that is not applied yet could be the largest possible transaction.
-            return 1 if decision.index <= applied_index else TRANSACTION_EFFORT_MAX
+            return 1 if decision.index <= applied_index else TRANSACTION_COST_MAX
         if transaction.refusal(half, command, decision, {}) is not None:
             return 1
         if half.role is Role.ALONE:
@@ -230,7 +230,7 @@ def _weigh_resolutions(view: View) -> Callable[[Resolution], int]:
     return weigh
 
 
-def _weigh_ranges(view: View, command: AboutLeases) -> Callable[[LeasedRange], int]:
+def _weigh_ranges(view: View, command: LeaseCommand) -> Callable[[LeasedRange], int]:
     """Return a cost function for leased ranges. In the worst case, each message is stored and handled separately.
 
     A failure also revokes the later leased messages of its key. Those are not looked up: each of the group's leased
@@ -255,7 +255,7 @@ def _weigh_ranges(view: View, command: AboutLeases) -> Callable[[LeasedRange], i
 def _cursor(draft: Draft, name: str, topic: str, number: int) -> CursorState | None:
     queue = draft.get(keys.queue_key(topic, number), QueueState)
     group = present(draft, name)
-    if queue is None or isinstance(group, Refusal):
+    if queue is None or isinstance(group, Rejection):
         return None
     return draft.get(keys.cursor_key(keys.cursor_id_of(queue.topic_id, number, group.number)), CursorState)
 
@@ -267,7 +267,7 @@ def _of_lease(draft: Draft, command: Lease) -> int:
     """
     queue = draft.get(keys.queue_key(command.topic, command.queue), QueueState)
     group = present(draft, command.group)
-    if queue is None or isinstance(group, Refusal):
+    if queue is None or isinstance(group, Rejection):
         return 0
     wanted = min(max(command.records_max, 1), RECORDS_MAX)
     cursor = draft.get(keys.cursor_key(keys.cursor_id_of(queue.topic_id, command.queue, group.number)), CursorState)

@@ -15,17 +15,17 @@ from tallymq.txn.model.types import Coordinator, Participant, Role, TransactionS
 from tallymq.txn.queries.transactions import half_info
 
 
-def rules_known(view: View) -> int:
+def recorded_version(view: View) -> int:
     """Return the state machine version that every member is known to support, or 0 if none is recorded."""
     return versioning.known(reading(view))
 
 
-def shards_to_tell(view: View) -> list[int]:
+def shards_with_undelivered(view: View) -> list[int]:
     """Return the shards whose participants have undelivered decisions from this shard. Each costs one seek."""
     return [keys.shard_in(key) for key in _first_undelivered(reading(view))]
 
 
-def untold_since_ms(view: View) -> int:
+def undelivered_since_ms(view: View) -> int:
     """Return the time of the oldest undelivered decision, or 0 if there is none.
 
     It reads only the next decision for each remote shard, because reading the rest would need a scan.
@@ -48,7 +48,7 @@ def _first_undelivered(draft: Draft) -> Iterator[bytes]:
         start = keys.end_of(keys.undelivered_to(keys.shard_in(key)))
 
 
-def tellings(view: View, own_shard: int, shard: int, limit: int) -> list[UndeliveredDecision]:
+def undelivered_decisions(view: View, own_shard: int, shard: int, limit: int) -> list[UndeliveredDecision]:
     """Return at most `limit` undelivered decisions for participants on `shard`, each with its confirmation."""
     draft = reading(view)
     start = keys.undelivered_to(shard)
@@ -74,7 +74,7 @@ def _undelivered(
     )
 
 
-def inquiry_lines(view: View) -> list[InquiryQueue]:
+def inquiry_queues(view: View) -> list[InquiryQueue]:
     """Return each shard that has coordinators of local participants, with the due time of its next inquiry."""
     draft = reading(view)
     found: list[InquiryQueue] = []

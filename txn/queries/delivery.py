@@ -25,7 +25,7 @@ def standing(view: View, half: HalfInfo, bit: int) -> MessageStanding | None:
     queue = draft.get(keys.queue_key(half.topic, half.queue), QueueState)
     if decided is None or queue is None or not half.committed >> bit & 1:
         return None
-    queue_id = keys.place_of(queue.topic_id, half.queue)
+    queue_id = keys.queue_id_of(queue.topic_id, half.queue)
     times = draft.get(keys.times_key(half.index, half.batch), TimesState)
     due_ms = 0 if times is None else int.from_bytes(times.packed[8 * bit : 8 * bit + 8], "big")
     entry = _find(draft, queue_id, queue, max(decided.time_ms, due_ms), half, bit)

@@ -12,7 +12,7 @@ from tallymq.txn.model.types import View
 from tallymq.txn.queries.transactions import half_info
 
 
-def check_lines(view: View, after: tuple[str, str] | None, limit: int) -> list[CheckQueue]:
+def check_queues(view: View, after: tuple[str, str] | None, limit: int) -> list[CheckQueue]:
     """Return at most `limit` check queues after the (group, principal) `after`, or from the first if it is None.
 
     Each queue costs one seek, however many half batches it holds.
@@ -33,19 +33,19 @@ def check_lines(view: View, after: tuple[str, str] | None, limit: int) -> list[C
 
 def _check_queues(view: View) -> Iterator[CheckQueue]:
     after: tuple[str, str] | None = None
-    while page := check_lines(view, after, 100):
+    while page := check_queues(view, after, 100):
         yield from page
         after = (page[-1].producer_group, page[-1].principal)
 
 
-def line_next_ms(view: View, group: str, principal: str) -> int:
+def check_queue_next_ms(view: View, group: str, principal: str) -> int:
     """Return when the next check in a check queue is due, or 0 if the queue is empty."""
     start = keys.checks_of(group, principal)
     first = reading(view).range(start, keys.end_of(start), 1, Mark)
     return keys.check_due_ms(first[0][0]) if first else 0
 
 
-def line_due(
+def check_queue_due(
     view: View, group: str, principal: str, until_ms: int, limit: int, after: tuple[int, int, int] = (0, 0, 0)
 ) -> list[HalfInfo]:
     """Return at most `limit` half batches of a check queue that are due by `until_ms`, most overdue first.
@@ -68,7 +68,7 @@ def checks_due(view: View, now_ms: int, limit: int) -> list[HalfInfo]:
     found: list[HalfInfo] = []
     for queue in _check_queues(view):
         if queue.next_check_ms <= now_ms and len(found) < limit:
-            found.extend(line_due(view, queue.producer_group, queue.principal, now_ms, limit - len(found)))
+            found.extend(check_queue_due(view, queue.producer_group, queue.principal, now_ms, limit - len(found)))
     return found
 
 

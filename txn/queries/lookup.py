@@ -18,17 +18,17 @@ from tallymq.txn.maintenance.trimming import is_held as _is_held
 from tallymq.txn.maintenance.trimming import trim_until as _trim_until
 from tallymq.txn.messages.body import is_body_needed, needed_bodies
 from tallymq.txn.model import bits, keys
-from tallymq.txn.model.answers import DeadLetterInfo, GroupCopy, GroupInfo, GroupQueueInfo, QueueInfo, Seat, TopicInfo
+from tallymq.txn.model.answers import DeadLetterInfo, GroupCopy, GroupInfo, GroupQueueInfo, QueueInfo, GroupPosition, TopicInfo
 from tallymq.txn.model.draft import Draft, reading
-from tallymq.txn.model.outcomes import LeasedPiece
+from tallymq.txn.model.outcomes import LeasedRun
 from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlightRange, QueueState, TopicState
 from tallymq.txn.model.types import View
 from tallymq.txn.queries.delivery import standing
 from tallymq.txn.queries.due_checks import (
-    check_lines,
+    check_queues,
     checks_due,
-    line_due,
-    line_next_ms,
+    check_queue_due,
+    check_queue_next_ms,
     next_check_ms,
     unanswered_total,
 )
@@ -37,7 +37,7 @@ from tallymq.txn.queries.transactions import half, halves, in_doubt_total, messa
 
 __all__ = [
     "browse",
-    "check_lines",
+    "check_queues",
     "checks_due",
     "dead_letter_counts",
     "dead_letters",
@@ -54,8 +54,8 @@ __all__ = [
     "is_body_needed",
     "is_held",
     "is_settled",
-    "line_due",
-    "line_next_ms",
+    "check_queue_due",
+    "check_queue_next_ms",
     "message",
     "metadata_index",
     "needed_bodies",
@@ -210,7 +210,7 @@ def group_floors(view: View, topic: str, queue: int) -> dict[str, int]:
     """Return the ack watermark of each group with a position on a queue."""
     draft = reading(view)
     state = draft.get(keys.queue_key(topic, queue), QueueState)
-    return {} if state is None else dict(floors(draft, keys.place_of(state.topic_id, queue)))
+    return {} if state is None else dict(floors(draft, keys.queue_id_of(state.topic_id, queue)))
 
 
 def dead_letter_counts(view: View, after: bytes, limit: int) -> tuple[Counter[str], bytes | None]:
@@ -227,7 +227,7 @@ def dead_letter_counts(view: View, after: bytes, limit: int) -> tuple[Counter[st
     return found, cursors[-1][0] if len(cursors) == limit else None
 
 
-def dead_letters_past(view: View, until_ms: int, after: bytes, limit: int) -> tuple[list[Seat], bytes | None]:
+def dead_letters_past(view: View, until_ms: int, after: bytes, limit: int) -> tuple[list[GroupPosition], bytes | None]:
     """Return the positions, among at most `limit` cursors, whose first dead letter dates from `until_ms` or earlier.
 
     Paging works as in `dead_letter_counts`.
@@ -235,11 +235,11 @@ def dead_letters_past(view: View, until_ms: int, after: bytes, limit: int) -> tu
     draft = reading(view)
     start = after + b"\0" if after else keys.CURSORS
     cursors = draft.range(start, keys.end_of(keys.CURSORS), limit, CursorState)
-    found: list[Seat] = []
+    found: list[GroupPosition] = []
     for key, cursor in cursors:
         died_ms = first_dead_letter_ms(draft, key[1:]) if cursor.dead_letters else None
         if died_ms is not None and died_ms <= until_ms:
-            found.append(Seat(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:])))
+            found.append(GroupPosition(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:])))
     return found, cursors[-1][0] if len(cursors) == limit else None
 
 
@@ -301,7 +301,7 @@ def _letters(topic: str, queue: int, dead: DeadState) -> Iterator[DeadLetterInfo
             )
 
 
-def browse(view: View, topic: str, queue: int, offset: int, records_max: int) -> list[LeasedPiece]:
+def browse(view: View, topic: str, queue: int, offset: int, records_max: int) -> list[LeasedRun]:
     """Return at most `records_max` visible messages starting at `offset`, as leased runs with attempt and lease 0."""
     draft = reading(view)
     state = draft.get(keys.queue_key(topic, queue), QueueState)
@@ -313,7 +313,7 @@ def browse(view: View, topic: str, queue: int, offset: int, records_max: int) ->
         return []
     scanned = InFlightRange(first_offset=start, outstanding=b"", attempt=0, lease=0, due_ms=0, consumer=0)
     budget = ReadBudget(wanted, keys.NUMBER_MAX)
-    runs, _ = read_runs(draft, topic, keys.place_of(state.topic_id, queue), scanned, bits.full(wanted), budget)
+    runs, _ = read_runs(draft, topic, keys.queue_id_of(state.topic_id, queue), scanned, bits.full(wanted), budget)
     return runs
 
 
@@ -336,7 +336,7 @@ def is_held(view: View, topic: str, queue: int) -> bool:
     """Return whether some group has not finished the queue's oldest batch, so that nothing can be trimmed."""
     draft = reading(view)
     state = draft.get(keys.queue_key(topic, queue), QueueState)
-    return state is not None and _is_held(draft, keys.place_of(state.topic_id, queue), state)
+    return state is not None and _is_held(draft, keys.queue_id_of(state.topic_id, queue), state)
 
 
 def key_hashes(view: View, topic: str, number: int, first_offset: int, count: int) -> set[int]:
@@ -345,5 +345,5 @@ def key_hashes(view: View, topic: str, number: int, first_offset: int, count: in
     state = draft.get(keys.queue_key(topic, number), QueueState)
     if state is None:
         return set()
-    queue_id = keys.place_of(state.topic_id, number)
+    queue_id = keys.queue_id_of(state.topic_id, number)
     return {key_hash for _, key_hash in key_lock.key_hashes_at(draft, queue_id, first_offset, bits.full(count))}

@@ -11,7 +11,7 @@ from tallymq.service.controllers.dead_letters import DROPPED_AT_ONCE
 from tallymq.service.controllers.watching import wait_until
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
-from tallymq.service.core.consume.groups import deletion_of, ensure_in_metadata, is_news
+from tallymq.service.core.consume.groups import deletion_of, ensure_in_metadata, is_unknown_to_metadata
 from tallymq.service.core.consume.groups import put_group as to_command
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -254,7 +254,7 @@ class GroupAdmin:
             return info
         answers, errors = await self._cluster.query_each(group_copy, [*self._cluster.shards.values()], name)
         for entry in answers.values():
-            if entry is not None and entry.info is not None and is_news(metadata, entry):
+            if entry is not None and entry.info is not None and is_unknown_to_metadata(metadata, entry):
                 # Another node created it. Adopt it before reporting it, so that every later leader knows it too.
                 await self._cluster.require(metadata, to_command(entry.info, entry.deletion, new_only=True))
                 return lookup.group(metadata.view, name) or entry.info
@@ -269,7 +269,7 @@ class GroupAdmin:
         async def queues_of(shard: Shard) -> list[tuple[QueueInfo, GroupQueueInfo | None]]:
             found: list[tuple[QueueInfo, GroupQueueInfo | None]] = []
             after_topic, after_queue = "", 0
-            while page := await self._cluster.query_in_turn(group_queues, shard, name, after_topic, after_queue):
+            while page := await self._cluster.query_time_sliced(group_queues, shard, name, after_topic, after_queue):
                 found += page
                 after_topic, after_queue = page[-1][0].topic, page[-1][0].queue
             return found

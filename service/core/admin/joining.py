@@ -98,7 +98,7 @@ class JoinAdmin:
         check_text(version, 1, VERSION_BYTES_MAX, "version")
         check_range(format_version, 1, FORMAT_VERSION_MAX, "format_version")
         check_range(format_version_max, 0, FORMAT_VERSION_MAX, "format_version_max")
-        needed = FORMAT_VERSION if self._cluster.is_everywhere else SPREAD_FORMAT_VERSION
+        needed = FORMAT_VERSION if self._cluster.is_fully_replicated else SPREAD_FORMAT_VERSION
         if not format_version <= needed <= max(format_version, format_version_max):
             raise Refused("OUT_OF_RANGE", f"this cluster has format {needed}, which TallyMQ {version} does not support")
         metadata = self._cluster.metadata
@@ -170,7 +170,7 @@ class JoinAdmin:
             if shard.health != HEALTHY:
                 detail = f"this node's replica of shard {shard.number} is unhealthy: {shard.health}"
                 raise Refused("COPIES_LEAVING", detail)
-            is_behind = not (shard.is_leader or shard.is_following) or shard.applied_index < shard.majority_index
+            is_behind = not (shard.is_leader or shard.is_following) or shard.applied_index < shard.commit_index
             if is_behind or not shard.is_configuration_applied or shard.configuration.member_on(node):
                 raise Refused("COPIES_LEAVING", f"shard {shard.number}")
         remote = [shard for shard in self._cluster.shards.values() if not self._cluster.holds(shard)]

@@ -215,7 +215,7 @@ class NodeAdmin:
             shard.leader,
             shard.term,
             health=clipped(shard.health, TEXT_BYTES_MAX),
-            commit_index=shard.majority_index,
+            commit_index=shard.commit_index,
             applied_index=shard.applied_index,
             last_index=shard.last_index,
             in_doubt=lookup.in_doubt_total(shard.view),

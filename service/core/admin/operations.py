@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from tallymq.raftlog.membership import Refusal
-from tallymq.raftlog.node.placement import Wished, wished_members
+from tallymq.raftlog.node.placement import DesiredMembers, desired_members
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
 from tallymq.service.auth.access import CLUSTER, Action, Authorizer, Principal
 from tallymq.service.auth.join_identity import JoinIdentity
@@ -274,15 +274,15 @@ class OperationAdmin:
         return Operation(info, text, 0 if awaited is None else awaited.expires_ms, shards)
 
     def _wanted_shards(self, running: OperationInfo) -> list[int]:
-        if self._cluster.is_everywhere or not running.wants:
+        if self._cluster.is_fully_replicated or not running.wants:
             return []
         desired = self._desired(adding=running.wants, removing=running.unwanted)
         return [number for number, each in sorted(desired.items()) if running.wants in each.nodes]
 
-    def _desired(self, *, adding: str, removing: str, zone: str = "") -> dict[int, Wished]:
+    def _desired(self, *, adding: str, removing: str, zone: str = "") -> dict[int, DesiredMembers]:
         """Return each shard's desired members after adding one node, in `zone` if given, and removing another."""
         places = places_of(lookup.nodes(self._cluster.metadata.view), adding=adding, removing=removing, zone=zone)
-        return {number: wished_members(places, number, self._cluster.copies) for number in self._cluster.shards}
+        return {number: desired_members(places, number, self._cluster.copies) for number in self._cluster.shards}
 
     def _unhealthy_text(self) -> str:
         """Name the unhealthy local replicas, which keep this node from seeing that an operation is complete."""
@@ -294,7 +294,7 @@ class OperationAdmin:
         return f"blocked: {self._cluster.node}'s replica of shard {first.number} is unhealthy ({first.health}){others}"
 
     def _disk_full_text(self) -> str:
-        full = self._cluster.short_of_room()
+        full = self._cluster.nodes_low_on_space()
         return f"new replicas are waiting for disk space on {', '.join(sorted(full))}" if full else ""
 
     def _plan_undo(self, number: int, replicas: Sequence[Replicas]) -> list[Step]:
@@ -302,7 +302,7 @@ class OperationAdmin:
         assert found is not None, "the state machine has just accepted the cancellation"
         unwanted, wanted = _nodes_to_undo(found)
         steps = self._plan(replicas, adding=wanted, removing=unwanted, joins=False)
-        full = self._cluster.short_of_room() - {wanted} if unwanted else set()
+        full = self._cluster.nodes_low_on_space() - {wanted} if unwanted else set()
         for step in steps:
             if step.node in full and step.kind is StepKind.ADD_LEARNER:
                 step.text += (
@@ -365,7 +365,7 @@ class OperationAdmin:
 def check_applies(shard: Shard, command: Command) -> None:
     """Raise Refused if the state machine would reject the command now. Changes nothing."""
     (result,), _ = machine.apply(shard.view, Entry(shard.last_index + 1, shard.clock_ms, (command,)))
-    if isinstance(result, outcomes.Refusal):
+    if isinstance(result, outcomes.Rejection):
         raise from_outcome(result)
 
 

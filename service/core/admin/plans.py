@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from tallymq.raftlog.membership import VOTERS_MAX
-from tallymq.raftlog.node.placement import Wished
+from tallymq.raftlog.node.placement import DesiredMembers
 from tallymq.service.core.errors import SHARDS_NAMED_MAX, Refused
 
 
@@ -51,7 +51,7 @@ class Replicas(NamedTuple):
 
 
 def to_reach(
-    shards: Sequence[Replicas], desired: Mapping[int, Wished], *, joining: str = "", emptied: str = ""
+    shards: Sequence[Replicas], desired: Mapping[int, DesiredMembers], *, joining: str = "", emptied: str = ""
 ) -> list[Step]:
     """Return the steps that bring each shard to its desired members.
 

@@ -28,7 +28,7 @@ from tallymq.service.core.validation import (
 from tallymq.service.peers.replica_queries import deletion_progress, has_all_queues, shards_of, topic_queues
 from tallymq.txn.model.answers import QueueInfo, TopicInfo
 from tallymq.txn.model.commands import CreateTopic, DeleteTopic
-from tallymq.txn.model.outcomes import LeasedPiece, TopicMade
+from tallymq.txn.model.outcomes import LeasedRun, TopicCreated
 from tallymq.txn.model.types import Reference
 from tallymq.txn.queries import lookup
 
@@ -90,7 +90,7 @@ class TopicAdmin:
         result = await self._cluster.require(self._cluster.metadata, command)
         created = self._topic(name)
         # The command was committed, so no error from here on may be a definite one.
-        if created is None or not isinstance(result, TopicMade) or created.topic_id != result.topic_id:
+        if created is None or not isinstance(result, TopicCreated) or created.topic_id != result.topic_id:
             raise Refused("OUTCOME_UNKNOWN", "the topic was created and then deleted by another call")
         await wait_until(lambda: self._is_ready_or_deleted(created))
         return created
@@ -188,7 +188,7 @@ class TopicAdmin:
 
         Shards without a leader are skipped unless no shard has one, because their queues could not accept messages.
         """
-        candidates = self._cluster.bearing()
+        candidates = self._cluster.data_shards()
         shards = sorted(shard.number for shard in [shard for shard in candidates if shard.leader] or candidates)
         first = self._cluster.metadata.applied_index
         return tuple(shards[(first + queue) % len(shards)] for queue in range(queue_count))
@@ -226,9 +226,9 @@ class TopicAdmin:
                 await tasks.until_first(self._draining, grown, timeout_s=deadline - loop.time())
 
 
-async def _read_ranges(shard: Shard, topic: str, queue: int, offset: int, records_max: int) -> list[LeasedPiece]:
+async def _read_ranges(shard: Shard, topic: str, queue: int, offset: int, records_max: int) -> list[LeasedRun]:
     """Return the ranges of a queue from `offset` on, up to `records_max` records and about `BROWSE_BYTES_MAX`."""
-    found: list[LeasedPiece] = []
+    found: list[LeasedRun] = []
     # Count each batch once: all its ranges together are no larger than the batch.
     batches, size = set[Reference](), 0
     while records_max and (page := lookup.browse(shard.view, topic, queue, offset, min(records_max, BROWSED_AT_ONCE))):

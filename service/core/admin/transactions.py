@@ -136,7 +136,7 @@ class TransactionAdmin:
         check_optional_name(wanted.producer_group, "producer_group")
 
         async def count(shard: Shard) -> tuple[int, int]:
-            if self._cluster.can_say(shard):
+            if self._cluster.can_answer_locally(shard):
                 await self._catch_up(shard)
             return await self._cluster.query(totals, shard)
 
@@ -226,7 +226,7 @@ class TransactionAdmin:
         error: Refused | None = None
         # A caller that has found the message does not care about errors of the remaining shards.
         with Tasks(on_error=lambda _: None) as tasks:
-            local = {number: shard for number, shard in self._cluster.shards.items() if self._cluster.can_say(shard)}
+            local = {number: shard for number, shard in self._cluster.shards.items() if self._cluster.can_answer_locally(shard)}
             # Catching up costs each leader a heartbeat round, so skip the others if one replica has the message.
             likely = [shard for shard in local.values() if has_message(shard, message_id)] or local.values()
             # All catch up concurrently: a node that lags on every shard delays the caller only once.

@@ -22,13 +22,13 @@ from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.host import Shard
-from tallymq.service.core.time_slices import Turns
+from tallymq.service.core.time_slices import TimeSlices
 from tallymq.service.core.upgrade import enable_refunds
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.bits import first
 from tallymq.txn.model.commands import Extend, Lease, LeasedRange, rules_version
-from tallymq.txn.model.outcomes import Leased, LeasedPiece, Refusal
+from tallymq.txn.model.outcomes import Leased, LeasedRun, Rejection
 from tallymq.txn.queries import lookup
 
 RETRY_S, RETRY_S_MAX = 0.2, 5.0
@@ -168,23 +168,23 @@ class Dispatcher:
             self._can_refund = await enable_refunds(self._cluster, self.shard)
         command = self._command(member, reserved)
         result = await self._cluster.ask(self.shard, command)
-        if result is Refusal.UNKNOWN_GROUP:
+        if result is Rejection.UNKNOWN_GROUP:
             await ensure_on_shard(self._cluster, self.shard, self.group)
             result = await self._cluster.ask(self.shard, command)
-        if isinstance(result, Refusal):
+        if isinstance(result, Rejection):
             raise from_outcome(result)
         if not isinstance(result, Leased):
             return []
         self._pause_s = RETRY_S
-        deliveries = await deliveries_of(self.shard, result.pieces, result.ordered_by_key)
-        if not deliveries and result.pieces and result.pieces[0].suspect:
-            await self._count_attempt(result.pieces[0], member.lease_ms)
-        self._wanted = self._wanted or len(deliveries) < len(result.pieces)
+        deliveries = await deliveries_of(self.shard, result.runs, result.ordered_by_key)
+        if not deliveries and result.runs and result.runs[0].suspect:
+            await self._count_attempt(result.runs[0], member.lease_ms)
+        self._wanted = self._wanted or len(deliveries) < len(result.runs)
         self._metrics.records_delivered.inc(sum(delivery.count for delivery in deliveries))
         self._metrics.record_bytes_delivered.inc(sum(len(delivery.records) for delivery in deliveries))
         return deliveries
 
-    async def _count_attempt(self, unreadable: LeasedPiece, lease_ms: int) -> None:
+    async def _count_attempt(self, unreadable: LeasedRun, lease_ms: int) -> None:
         """Charge an attempt for an unreadable suspect message. Otherwise its lease would be refunded forever."""
         leased = LeasedRange(self.topic, self.queue, unreadable.lease, unreadable.first_offset, unreadable.count)
         await self._cluster.ask(self.shard, Extend(self.group, (leased,), lease_ms, begin_attempt=True))
@@ -311,7 +311,7 @@ class Delivery:
                 del self._dispatchers[dispatcher.topic, dispatcher.queue]
 
 
-async def deliveries_of(shard: Shard, runs: Sequence[LeasedPiece], ordered_by_key: bool = False) -> list[Delivered]:
+async def deliveries_of(shard: Shard, runs: Sequence[LeasedRun], ordered_by_key: bool = False) -> list[Delivered]:
     """Read the records of leased ranges. A range with damaged bytes is logged and omitted.
 
     With `ordered_by_key`, later ranges that share its keys are omitted too, and redelivered when their leases expire.
@@ -319,7 +319,7 @@ async def deliveries_of(shard: Shard, runs: Sequence[LeasedPiece], ordered_by_ke
     left_out = set[int]()
     deliveries: list[Delivered] = []
     reference, batch = None, Sliced(b"")
-    turns = Turns(READ_S_MAX)
+    turns = TimeSlices(READ_S_MAX)
     for run in runs:
         await turns.pause()
         if left_out and not left_out.isdisjoint(those := _key_hashes(shard, run)):
@@ -338,11 +338,11 @@ async def deliveries_of(shard: Shard, runs: Sequence[LeasedPiece], ordered_by_ke
     return deliveries
 
 
-def _key_hashes(shard: Shard, run: LeasedPiece) -> set[int]:
+def _key_hashes(shard: Shard, run: LeasedRun) -> set[int]:
     return lookup.key_hashes(shard.view, run.topic, run.queue, run.first_offset, run.count)
 
 
-def delivery_of(run: LeasedPiece, batch: Sliced, ordered_by_key: bool = False) -> Delivered:
+def delivery_of(run: LeasedRun, batch: Sliced, ordered_by_key: bool = False) -> Delivered:
     """Return the delivery of one range, with only its own records of the batch."""
     records, crc32c = batch.visible(run.reference.crc32c, run.reference.count, run.selected)
     return Delivered(

@@ -25,7 +25,7 @@ def put_group(info: GroupInfo | PutGroup, deletion: int, *, new_only: bool = Fal
     return PutGroup(info.name, *settings, new_only, deletion, bool(info.policies), info.policies)
 
 
-def is_news(metadata: Shard, copy: GroupCopy) -> bool:
+def is_unknown_to_metadata(metadata: Shard, copy: GroupCopy) -> bool:
     """Return whether a shard's group is one that the metadata shard neither has nor has deleted."""
     known = lookup.group_copy(metadata.view, copy.name)
     return known is None or (known.info is None and not known.leaving and copy.deletion >= known.deletion)

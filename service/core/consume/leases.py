@@ -21,7 +21,7 @@ from tallymq.service.core.validation import (
 from tallymq.txn.model.commands import Acknowledge, Extend, LeasedRange, NegativeAcknowledge, Release
 from tallymq.txn.model.outcomes import RangesDone
 from tallymq.txn.queries import lookup
-from tallymq.txn.queries.apply_cost import AboutLeases, ranges_in_portions
+from tallymq.txn.queries.apply_cost import LeaseCommand, ranges_in_chunks
 
 Ranges = tuple[LeasedRange, ...]
 
@@ -79,9 +79,9 @@ class Leases:
             raise Refused("SEVERAL_SHARDS", f"shards {sorted(shards)}")
         return cluster.shards[shards.pop()]
 
-    async def _propose(self, shard: Shard, command: AboutLeases) -> list[bool]:
+    async def _propose(self, shard: Shard, command: LeaseCommand) -> list[bool]:
         held: list[bool] = []
-        for chunk in ranges_in_portions(shard.view, command) if shard.is_leader else (command.ranges,):
+        for chunk in ranges_in_chunks(shard.view, command) if shard.is_leader else (command.ranges,):
             try:
                 result = await self._cluster.require(shard, replace(command, ranges=chunk))
             except Refused as refused:

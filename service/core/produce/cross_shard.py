@@ -11,7 +11,7 @@ from tallymq.service.core.produce.model import HalfFrame
 from tallymq.service.core.validation import TIME_MS_MAX, check_items, check_present, check_range
 from tallymq.txn.model.commands import Prepare, PrepareCoordinator, PrepareParticipant, rules_version
 from tallymq.txn.model.types import Participant
-from tallymq.txn.queries.apply_cost import TRANSACTION_EFFORT_MAX, effort_of_participants
+from tallymq.txn.queries.apply_cost import TRANSACTION_COST_MAX, cost_of_participants
 
 PARTICIPANTS_MAX = 1_024
 
@@ -26,8 +26,8 @@ def _check_apply_cost(shard: Shard, participants: Sequence[Participant]) -> None
         if one.index > shard.applied_index:
             # A producer learns an index from a reply, so this leader or an earlier one has applied any valid index.
             raise Refused("WRONG_HANDLE", f"index {one.index} is not stored yet")
-    cost = effort_of_participants(shard.view, own)
-    check_items(cost, 0, TRANSACTION_EFFORT_MAX, "participants.halves on the coordinator's shard (counted in records)")
+    cost = cost_of_participants(shard.view, own)
+    check_items(cost, 0, TRANSACTION_COST_MAX, "participants.halves on the coordinator's shard (counted in records)")
 
 
 def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain: Prepare) -> Prepare:

@@ -13,10 +13,10 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.txn.messages.transaction import contradicted
 from tallymq.txn.model.commands import Decide, Decision
-from tallymq.txn.model.outcomes import Decided, DecisionOutcome, Refusal, Result
-from tallymq.txn.queries.apply_cost import decisions_in_portions
+from tallymq.txn.model.outcomes import Decided, DecisionOutcome, Rejection, Result
+from tallymq.txn.queries.apply_cost import decisions_in_chunks
 
-_EXPIRED = DecisionOutcome(0, 0, Refusal.HANDLE_EXPIRED)
+_EXPIRED = DecisionOutcome(0, 0, Rejection.HANDLE_EXPIRED)
 
 
 def propose_decisions(cluster: Cluster, shard: Shard, command: Decide) -> asyncio.Future[Result]:
@@ -44,7 +44,7 @@ async def _propose_known(cluster: Cluster, shard: Shard, command: Decide) -> Dec
 
 
 def _propose_stored(cluster: Cluster, shard: Shard, command: Decide) -> asyncio.Future[Result]:
-    chunks = decisions_in_portions(shard.view, command, shard.applied_index)
+    chunks = decisions_in_chunks(shard.view, command, shard.applied_index)
     first = next(chunks)
     if len(first) == len(command.decisions):
         return cluster.propose(shard, command)

@@ -38,7 +38,7 @@ from tallymq.txn.model.outcomes import (
     DecisionOutcome,
     HalfBatchStored,
     Prepared,
-    Refusal,
+    Rejection,
     Result,
     Stored,
     StoredBatch,
@@ -201,12 +201,12 @@ class Frames:
 
     def _frame_error(self, batches: Sequence[Batch], shard: Shard, result: Result) -> Refused:
         """Return the error for a rejected frame. A topic whose queue is not created yet is not ready, not unknown."""
-        if not isinstance(result, Refusal):
+        if not isinstance(result, Rejection):
             return Refused("INTERNAL_ERROR", type(result).__name__)
-        is_missing = result in (Refusal.UNKNOWN_TOPIC, Refusal.UNKNOWN_QUEUE)
+        is_missing = result in (Rejection.UNKNOWN_TOPIC, Rejection.UNKNOWN_QUEUE)
         if is_missing and all(self._cluster.find_topic(batch.topic) is not None for batch in batches):
             return Refused("TOPIC_NOT_READY")
-        if result in (Refusal.DEADLINE_PASSED, Refusal.DEADLINE_TOO_FAR):
+        if result in (Rejection.DEADLINE_PASSED, Rejection.DEADLINE_TOO_FAR):
             return Refused(result.value, time_ms=shard.clock_ms)
         return from_outcome(result)
 
@@ -218,7 +218,7 @@ def _same_shard(shard: Shard | None, chosen: Shard) -> Shard:
 
 
 def _outcomes(result: Result) -> tuple[DecisionOutcome, ...]:
-    if isinstance(result, Refusal):
+    if isinstance(result, Rejection):
         raise from_outcome(result)
     if not isinstance(result, Decided):
         raise Refused("INTERNAL_ERROR", type(result).__name__)

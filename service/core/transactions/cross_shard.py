@@ -21,10 +21,10 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions import resolution_codec
 from tallymq.service.core.transactions.resolution_rpc import PARTS_MAX, ResolutionRpc
-from tallymq.txn.messages.check_backoff import TOLD_WAIT_MS_MAX, back_off_ms
+from tallymq.txn.messages.check_backoff import INQUIRY_WAIT_MS_MAX, back_off_ms
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.commands import CheckSent, Confirm, Inquire, RaiseRules, RecordChecks, Resolve
-from tallymq.txn.model.types import RULES_VERSION_KEPT
+from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED
 from tallymq.txn.queries import cross_shard
 
 PAUSE_MS_MIN, PAUSE_MS_MAX = 100, 30_000
@@ -81,8 +81,8 @@ class Resolver:
             await self._record_version()
         # Followers scan too, so that a new leader does not have to skip everything that was delivered until then.
         to_resolve, to_inquire = (
-            cross_shard.shards_to_tell(self._shard.view),
-            cross_shard.inquiry_lines(self._shard.view),
+            cross_shard.shards_with_undelivered(self._shard.view),
+            cross_shard.inquiry_queues(self._shard.view),
         )
         if not self._shard.is_leader:
             self._retries = {name: state for name, state in self._retries.items() if state.in_flight}
@@ -102,10 +102,10 @@ class Resolver:
 
     async def _record_version(self) -> None:
         """Record that all members support cross-shard transactions, so that a node that is down cannot block them."""
-        if cross_shard.rules_known(self._shard.view) >= RULES_VERSION_KEPT:
+        if cross_shard.recorded_version(self._shard.view) >= STATE_MACHINE_VERSION_RECORDED:
             return
-        if self._cluster.members_know(self._shard, RULES_VERSION_KEPT):
-            await self._cluster.require(self._shard, RaiseRules(RULES_VERSION_KEPT))
+        if self._cluster.members_know(self._shard, STATE_MACHINE_VERSION_RECORDED):
+            await self._cluster.require(self._shard, RaiseRules(STATE_MACHINE_VERSION_RECORDED))
         else:
             self.alarm.set_due(self._shard.clock_ms + VERSION_POLL_MS)
 
@@ -136,7 +136,7 @@ class Resolver:
 
     async def _resolve(self, number: int) -> bool:
         """Deliver decisions to the participants on a shard, and record the delivery. Return whether it succeeded."""
-        page = cross_shard.tellings(self._shard.view, self._shard.number, number, PARTS_MAX)
+        page = cross_shard.undelivered_decisions(self._shard.view, self._shard.number, number, PARTS_MAX)
         if not page:
             return True
         outcomes = await self._rpc.run(number, Resolve(tuple(each.resolution for each in page)))
@@ -165,7 +165,7 @@ class Resolver:
     def _again(self, half: HalfInfo) -> CheckSent:
         """Schedule the next inquiry. It is only a fallback: the coordinator delivers its decision once it has one."""
         now_ms = self._shard.clock_ms
-        wait_ms = back_off_ms(half.prepared_ms, now_ms, self._random.random(), TOLD_WAIT_MS_MAX)
+        wait_ms = back_off_ms(half.prepared_ms, now_ms, self._random.random(), INQUIRY_WAIT_MS_MAX)
         return CheckSent(half.index, half.batch, now_ms + wait_ms, counted=False, answered=True)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from tallymq.proto import messaging_pb2, relay_pb2
 from tallymq.service.core.validation import PRINCIPAL_BYTES_MAX
 from tallymq.txn.model.commands import Inquire, Question, Resolution, Resolve
-from tallymq.txn.model.outcomes import Answers, Refusal, Resolved
+from tallymq.txn.model.outcomes import Answers, Rejection, Resolved
 from tallymq.txn.model.types import Coordinator, Participant, TransactionState
 
 ResolutionRequest = Resolve | Inquire
@@ -67,9 +67,9 @@ def outcomes_of(result: Resolved | Answers) -> list[int]:
     return [REFUSED if is_refused(refusal) else DECIDED for refusal in result.results]
 
 
-def is_refused(refusal: Refusal | None) -> bool:
+def is_refused(refusal: Rejection | None) -> bool:
     """Return whether a participant rejected its decision. An expired one was already decided that way."""
-    return refusal not in (None, Refusal.HANDLE_EXPIRED)
+    return refusal not in (None, Rejection.HANDLE_EXPIRED)
 
 
 def request_message(number: int, shard: int, request: ResolutionRequest) -> relay_pb2.Errand:

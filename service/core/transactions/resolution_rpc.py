@@ -26,10 +26,10 @@ from tallymq.service.core.transactions.resolution_codec import (
     request_of,
 )
 from tallymq.service.observability.metrics import Metrics
-from tallymq.service.peers.rpc import Asking
+from tallymq.service.peers.rpc import PeerRpc
 from tallymq.txn.model.commands import Resolution, Resolve, rules_version
-from tallymq.txn.model.outcomes import Answers, Refusal, Resolved
-from tallymq.txn.queries.apply_cost import resolutions_in_portions
+from tallymq.txn.model.outcomes import Answers, Rejection, Resolved
+from tallymq.txn.queries.apply_cost import resolutions_in_chunks
 
 PARTS_MAX = 256
 """Per RPC: about 20 kB, and one entry that takes the other shard a few milliseconds to apply."""
@@ -45,7 +45,7 @@ class ResolutionRpc:
     def __init__(self, cluster: Cluster, random: Random, metrics: Metrics) -> None:
         self._cluster = cluster
         self._metrics = metrics
-        self._calls = Asking[relay_pb2.Report](
+        self._calls = PeerRpc[relay_pb2.Report](
             random, lambda error: log.error("resolution RPC failed", exc_info=error), ASKED_MAX
         )
 
@@ -97,8 +97,8 @@ class ResolutionRpc:
 
     async def resolve(self, shard: Shard, resolutions: Sequence[Resolution]) -> Resolved:
         """Apply coordinators' decisions to participants on a shard that is led here. Raises Refused."""
-        results: list[Refusal | None] = []
-        for chunk in resolutions_in_portions(shard.view, resolutions):
+        results: list[Rejection | None] = []
+        for chunk in resolutions_in_chunks(shard.view, resolutions):
             resolved = await self._cluster.require(shard, Resolve(chunk))
             assert isinstance(resolved, Resolved), "the result type of Resolve"
             results += resolved.results
@@ -117,7 +117,7 @@ class ResolutionRpc:
         shard = self._cluster.shards.get(message.shard)
         if shard is None or not 0 < parts_in(message) <= PARTS_MAX:
             return
-        self._calls.hear(lambda: self._report(node, message.errand, shard, request_of(message)))
+        self._calls.handle_request(lambda: self._report(node, message.errand, shard, request_of(message)))
 
     async def _report(self, node: str, number: int, shard: Shard, request: ResolutionRequest) -> None:
         report = relay_pb2.Report(errand=number, shard=shard.number)

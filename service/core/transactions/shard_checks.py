@@ -169,7 +169,7 @@ class ShardChecks:
             self._full.clear()
             self._notes.clear()
             # Followers scan too, so that a new leader does not have to skip everything that was decided until then.
-            page = lookup.check_lines(self._shard.view, self._sweep_after, QUEUES_AT_ONCE)
+            page = lookup.check_queues(self._shard.view, self._sweep_after, QUEUES_AT_ONCE)
             self._sweep_after = (page[-1].producer_group, page[-1].principal) if page else None
             return
         await self._record_notes()
@@ -233,7 +233,7 @@ class ShardChecks:
         await self._record(records)
         if check_queue in self._full or not self._producers.has(check_queue):
             return
-        next_ms = lookup.line_next_ms(self._shard.view, *check_queue)
+        next_ms = lookup.check_queue_next_ms(self._shard.view, *check_queue)
         if check_queue in self._rescans:
             next_ms = now_ms
         if next_ms:
@@ -276,7 +276,7 @@ class ShardChecks:
     ) -> Iterator[HalfInfo]:
         """Yield up to `AT_ONCE` half batches of a queue that are due by `until_ms`, in order."""
         for _ in range(AT_ONCE // PAGE):
-            page = lookup.line_due(self._shard.view, *check_queue, until_ms, PAGE, after)
+            page = lookup.check_queue_due(self._shard.view, *check_queue, until_ms, PAGE, after)
             yield from page
             if len(page) < PAGE:
                 return
@@ -360,13 +360,13 @@ class ShardChecks:
         if self._sweep_after is None:
             self._sweep_next_ms = now_ms + SWEEP_MS_MAX
         records: list[CheckSent] = []
-        check_queues = lookup.check_lines(self._shard.view, self._sweep_after, QUEUES_AT_ONCE)
+        check_queues = lookup.check_queues(self._shard.view, self._sweep_after, QUEUES_AT_ONCE)
         for found in check_queues:
             check_queue = (found.producer_group, found.principal)
             if not self._producers.has(check_queue):
                 if found.next_check_ms <= now_ms:
                     budget = SWEEP_AT_ONCE - len(records)
-                    due = lookup.line_due(self._shard.view, *check_queue, now_ms, budget)
+                    due = lookup.check_queue_due(self._shard.view, *check_queue, now_ms, budget)
                     records += [self._counted(half, check_queue, now_ms, "") for half in due]
                     # The queue may have more that is due now or later.
                     self._sweep_next_ms = min(self._sweep_next_ms, now_ms + SWEEP_PAUSE_MS)

@@ -2,7 +2,7 @@
 
 from tallymq.raftlog.apply.proposals import COMMANDS_MAX, Proposals, command_bytes
 from tallymq.txn.model.commands import Acknowledge, Barrier, Decide, Decision, LeasedRange, NegativeAcknowledge
-from tallymq.txn.queries.apply_cost import EFFORT_MAX
+from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
 
 SMALL = command_bytes(Barrier())
 
@@ -37,7 +37,7 @@ def test_an_entry_holds_so_many_commands_at_most() -> None:
 
 def test_an_entry_of_several_commands_decides_so_many_records_at_most() -> None:
     proposals: Proposals[int] = Proposals(1 << 30, 1 << 30)
-    half = (1 << EFFORT_MAX // 2) - 1
+    half = (1 << APPLY_COST_MAX // 2) - 1
     for caller, records in enumerate((half, half, 1, half << 20 | half)):
         proposals.add(Decide("g", "p", "call", (Decision(1, 0, 1, 1, records, 0),)), (), caller)
     assert [len(proposals.take()) for _ in range(2)] == [2, 2]
@@ -46,15 +46,15 @@ def test_an_entry_of_several_commands_decides_so_many_records_at_most() -> None:
 def test_what_a_command_moves_besides_counts_for_its_entry() -> None:
     proposals: Proposals[int] = Proposals(1 << 30, 1 << 30)
     for caller in range(4):
-        proposals.add(Decide("g", "p", "call", (Decision(caller, 0, 1, 1, 1, 0),)), (), caller, effort=EFFORT_MAX // 2)
+        proposals.add(Decide("g", "p", "call", (Decision(caller, 0, 1, 1, 1, 0),)), (), caller, effort=APPLY_COST_MAX // 2)
     assert [len(proposals.take()) for _ in range(2)] == [2, 2]
 
 
 def test_a_command_that_is_more_than_an_entry_may_handle_goes_through_alone() -> None:
     proposals: Proposals[int] = Proposals(1 << 30, 1 << 30)
-    largest = Acknowledge("g", (LeasedRange("t", 0, 1, 0, 4 * EFFORT_MAX),))
+    largest = Acknowledge("g", (LeasedRange("t", 0, 1, 0, 4 * APPLY_COST_MAX),))
     for caller, command in enumerate((Barrier(), largest, Barrier())):
-        proposals.add(command, (), caller, effort=4 * EFFORT_MAX if command is largest else 1)
+        proposals.add(command, (), caller, effort=4 * APPLY_COST_MAX if command is largest else 1)
     assert [[one.waiter for one in proposals.take()] for _ in range(3)] == [[0], [1], [2]]
 
 

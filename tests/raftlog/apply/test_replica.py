@@ -8,7 +8,7 @@ from tallymq.raftlog.apply.replica import Overlay, Replica
 from tallymq.raftlog.storage.keys import applied_key, decode_applied
 from tallymq.raftlog.transport.codec import UnknownEntry, encode_entry
 from tallymq.txn.model.commands import CreateTopic
-from tallymq.txn.model.outcomes import Refusal, TopicMade
+from tallymq.txn.model.outcomes import Rejection, TopicCreated
 from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries import lookup
 from tests.raftlog.raft.memory_log import MemoryLog
@@ -42,7 +42,7 @@ def made(store=None, shard: int = 0, **options) -> tuple[StallingStore, MemoryLo
 def test_an_entry_is_one_batch_with_its_effects_its_place_and_the_applied_index() -> None:
     store, log, heard, replica = made()
     (result,) = replica.apply(1, 1, create("orders"))
-    assert isinstance(result, TopicMade)
+    assert isinstance(result, TopicCreated)
     assert len(store.batches) == 1
     assert decode_applied(store.batches[0][applied_key(0)]) == 1
     assert log.location_pair(0, 1)[0] in store.batches[0]
@@ -63,7 +63,7 @@ def test_a_restart_goes_on_behind_what_the_store_has() -> None:
     replica.apply(1, 1, create("orders"))
     again = made(store)[3]
     assert again.applied_index == 1
-    assert again.apply(2, 1, create("orders")) == (TopicMade(lookup.topic(again.view, "orders").topic_id, True),)
+    assert again.apply(2, 1, create("orders")) == (TopicCreated(lookup.topic(again.view, "orders").topic_id, True),)
     for index in (1, 2, 4):
         with pytest.raises(ValueError, match="after 2"):
             again.apply(index, 1, b"")
@@ -72,8 +72,8 @@ def test_a_restart_goes_on_behind_what_the_store_has() -> None:
 def test_shards_share_a_store_and_see_nothing_of_each_other() -> None:
     store, _, _, first = made()
     second = made(store, shard=1)[3]
-    assert isinstance(first.apply(1, 1, create("orders"))[0], TopicMade)
-    assert second.apply(1, 1, create("orders")) == (Refusal.NOT_METADATA_SHARD,)
+    assert isinstance(first.apply(1, 1, create("orders"))[0], TopicCreated)
+    assert second.apply(1, 1, create("orders")) == (Rejection.NOT_METADATA_SHARD,)
     assert lookup.topic(second.view, "orders") is None
 
 

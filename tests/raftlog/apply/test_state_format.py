@@ -94,7 +94,7 @@ def test_the_version_before_stops_at_an_entry_that_lets_a_sixth_node_come(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It would pass over how many there may be, and refuse what the other copies do."""
-    monkeypatch.setattr(codec, "RULES_VERSION", 8)
+    monkeypatch.setattr(codec, "STATE_MACHINE_VERSION", 8)
     store, replica = of_five()
     before = store.pairs()
     with pytest.raises(UnknownEntry, match="version 9, this node supports 1 and 8; install the version that the other"):
@@ -135,7 +135,7 @@ def test_the_version_before_stops_at_an_entry_that_lets_dead_letters_go_and_can_
         replica.apply(index, 1, b"".join(encode_entry(NOW_MS, [(command, bodies)])))
     drop = entry(DropDeadLetters("g", "pay", 1, 0, NOW_MS, 10))
     with monkeypatch.context() as before:
-        before.setattr(codec, "RULES_VERSION", 9)
+        before.setattr(codec, "STATE_MACHINE_VERSION", 9)
         with pytest.raises(UnknownEntry, match="version 10, this node supports 1 and 9; install the version that"):
             replica.apply(6, 1, drop)
     assert replica.apply(6, 1, drop) == (DeadLettersDropped(1, 0, complete=True),)

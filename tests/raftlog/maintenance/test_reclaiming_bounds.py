@@ -93,7 +93,7 @@ def test_the_last_entries_of_the_segments_are_scanned_once_for_all_shards(
         finish_round(log)
     for shard in shards:
         apply_all(log, store, shard, rounds)
-    assert store.write(log.flush_mark(dict.fromkeys(shards, rounds)))
+    assert store.write(log.checkpoint_pairs(dict.fromkeys(shards, rounds)))
     store.flush()
     log.flushes.completed()
     found: list[Counted] = []
@@ -127,7 +127,7 @@ def test_a_pass_releases_more_of_a_longer_log_and_the_next_continues_despite_pin
     apply_all(log, store, 0, count)
 
     def flush() -> list[str]:
-        assert store.write(log.flush_mark({0: count}))
+        assert store.write(log.checkpoint_pairs({0: count}))
         store.flush()
         log.flushes.completed()
         return log.flushes.detach()
@@ -256,7 +256,7 @@ def test_a_damaged_body_is_read_once_and_reported_in_each_pass_until_repaired(
     monkeypatch.setattr(shard.log, "open_body", noting)
     assert shard.reclaim(passes=4) == [], "the first lets Raft forget it"
     assert (asked, read) == ([1, 1, 1], [1])
-    shard.reclaiming.doubt_damage()
+    shard.reclaiming.retry_damaged()
     assert shard.reclaim(passes=2) == []
     assert (asked, read) == ([1] * 5, [1, 1]), "the disk may have had a bad moment"
     copy = shard.log.append_body_copy(0, 1, 3, 0, shard.body(1))

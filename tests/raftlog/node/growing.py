@@ -11,7 +11,7 @@ from tallymq.raftlog.errors import OutcomeUnknown
 from tallymq.raftlog.membership import Change, Configuration, Remove, node_of
 from tallymq.raftlog.node.host import Host, ShardHandle
 from tallymq.raftlog.node.opening import close
-from tallymq.raftlog.node.placement import Wished, is_as_wished, next_change
+from tallymq.raftlog.node.placement import DesiredMembers, is_as_desired, next_change
 from tallymq.raftlog.settings import Member
 from tests.raftlog.node.test_three_nodes import NAMES, Cluster
 from tests.raftlog.node.traffic import Ear, body_of, digest, ensure_queue, settings_for, stored
@@ -114,7 +114,7 @@ class Growing(Cluster):
         change = next_change(
             handle.configuration,
             {node: self.places[node] for node in desired},
-            Wished(frozenset(desired)),
+            DesiredMembers(frozenset(desired)),
             name,
             handle.has_caught_up,
             self.hosts[name].connected_peers(),
@@ -139,7 +139,7 @@ class Growing(Cluster):
         handle = self.leader(shard)
         if handle is None or not handle.is_configuration_applied:
             return False
-        return is_as_wished(handle.configuration, Wished(frozenset(desired)))
+        return is_as_desired(handle.configuration, DesiredMembers(frozenset(desired)))
 
     def is_reached(self, desired: Collection[str]) -> bool:
         return all(self.is_there(shard, desired) for shard in SHARDS)

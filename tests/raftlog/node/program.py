@@ -12,7 +12,7 @@ from typing import Any
 from tallymq.raftlog.errors import NotLeader, OutcomeUnknown, RaftLogError
 from tallymq.raftlog.node.host import Host, ShardHandle
 from tallymq.raftlog.settings import Member, TlsFiles
-from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.outcomes import Rejection
 from tests.raftlog.node.traffic import Ear, digest, ensure_queue, publish, settings_for, stored
 
 LINE_BYTES_MAX = 64 << 20
@@ -79,7 +79,7 @@ class Control:
 
     async def _publish(self, shard: ShardHandle, request: dict[str, Any]) -> int:
         result = await publish(shard, request["number"], request.get("size", 0))
-        if isinstance(result, Refusal):
+        if isinstance(result, Rejection):
             raise AssertionError(result)
         offset: int = result.batches[0].first_offset
         return offset

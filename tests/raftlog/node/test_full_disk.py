@@ -9,15 +9,15 @@ from unittest.mock import patch
 
 import pytest
 
-from tallymq.raftlog.errors import DiskFull, LogFull, Taken
+from tallymq.raftlog.errors import DiskFull, LogFull, Accepts
 from tallymq.raftlog.maintenance.disk_space import (
     BALLAST,
     SCARCE_SHARE,
     SETTLE_ELECTIONS,
     Ballast,
-    Room,
-    Settling,
-    make_way,
+    SpacePolicy,
+    SpaceStatus,
+    free_space_for_startup,
 )
 from tallymq.raftlog.node.group_commit import FULL_RETRY_S, GroupCommitter
 from tallymq.raftlog.node.host import Host
@@ -46,17 +46,17 @@ MIB = 1 << 20
     ("free_bytes", "has_reserve", "taken"),
     [
         (100 * MIB, True, None),
-        (99 * MIB, True, Taken.KNOWN),
-        (50 * MIB, True, Taken.KNOWN),
-        (49 * MIB, True, Taken.FREEING),
-        (1 << 40, False, Taken.FREEING),
-        (0, True, Taken.NOTHING),
+        (99 * MIB, True, Accepts.KNOWN),
+        (50 * MIB, True, Accepts.KNOWN),
+        (49 * MIB, True, Accepts.FREEING),
+        (1 << 40, False, Accepts.FREEING),
+        (0, True, Accepts.NOTHING),
     ],
 )
 def test_the_less_room_there_is_the_less_is_taken(
-    tmp_path: Path, free_bytes: int, has_reserve: bool, taken: Taken | None
+    tmp_path: Path, free_bytes: int, has_reserve: bool, taken: Accepts | None
 ) -> None:
-    room = Room(settings_for(tmp_path, free_bytes_min=100 * MIB))
+    room = SpacePolicy(settings_for(tmp_path, free_bytes_min=100 * MIB))
     refusal = room.refusal(free_bytes, has_reserve=has_reserve)
     assert (refusal.taken if refusal is not None else None) == taken
 
@@ -68,7 +68,7 @@ def test_what_is_left_where_only_what_frees_room_is_taken_lets_the_store_merge_i
 
 
 def test_a_node_that_has_room_again_is_handed_nothing_until_that_lasted() -> None:
-    settling, settle_s = Settling(2_000, 200), SETTLE_ELECTIONS * 2
+    settling, settle_s = SpaceStatus(2_000, 200), SETTLE_ELECTIONS * 2
     times = [
         (0.0, False),
         (1.0, True),
@@ -87,7 +87,7 @@ def test_a_disk_that_hangs_has_no_room_and_the_others_hear_so_before_anything_is
 ) -> None:
     """Where all disks hang at once, a leader has then heard that nobody else is better off."""
     heartbeat_ms = ConsensusSettings().heartbeat_ms
-    settling = Settling(election_ms_max, heartbeat_ms)
+    settling = SpaceStatus(election_ms_max, heartbeat_ms)
     heard_ms = election_ms_max + 2 * heartbeat_ms
     times_ms = (election_ms_max - 1, election_ms_max, heard_ms, 2 * heard_ms, 0)
     seen = [settling.space(sync_ms / 1000, is_refused=False, sync_ms=sync_ms) for sync_ms in times_ms]
@@ -100,13 +100,13 @@ def test_what_frees_room_is_taken_longest_and_new_messages_go_first() -> None:
     drop = commands.DropDeadLetters("g", "t", 1, 0, 5, 100)
     lease = commands.Lease("g", "t", 0, 1, 1, 1, 1, False)
     decide = commands.Decide("g", "", "call", ())
-    by_room = {taken: [is_admitted(one, taken) for one in (publish, lease, decide, trim, drop)] for taken in Taken}
+    by_room = {taken: [is_admitted(one, taken) for one in (publish, lease, decide, trim, drop)] for taken in Accepts}
     assert by_room == {
-        Taken.KNOWN: [False, True, True, True, True],
-        Taken.FREEING: [False, False, False, True, True],
-        Taken.NOTHING: [False, False, False, False, False],
+        Accepts.KNOWN: [False, True, True, True, True],
+        Accepts.FREEING: [False, False, False, True, True],
+        Accepts.NOTHING: [False, False, False, False, False],
     }
-    assert DiskFull("full").taken is Taken.NOTHING
+    assert DiskFull("full").taken is Accepts.NOTHING
 
 
 def test_nodes_come_and_go_where_all_disks_are_full() -> None:
@@ -121,7 +121,7 @@ def test_nodes_come_and_go_where_all_disks_are_full() -> None:
         commands_nodes.CancelOperation(5, "operator"),
         commands_nodes.EndOperation(5, 1, ""),
     ]
-    assert [command for command in asked if not is_admitted(command, Taken.FREEING)] == []
+    assert [command for command in asked if not is_admitted(command, Accepts.FREEING)] == []
 
 
 def test_the_reserve_is_made_with_room_to_spare_given_up_once_and_made_again() -> None:
@@ -132,25 +132,25 @@ def test_the_reserve_is_made_with_room_to_spare_given_up_once_and_made_again() -
     hog = disk.create("hog")
     hog.allocate(9 * MIB)
     assert ballast.look(is_needed=False) == 0
-    assert not ballast.is_given_up
+    assert not ballast.is_released
     assert ballast.look(is_needed=True) == MIB
-    assert ballast.is_given_up
+    assert ballast.is_released
     assert ballast.look(is_needed=True) == MIB
     hog.truncate(7 * MIB)
     assert ballast.look(is_needed=False) == 3 * MIB, "not while that would leave too little"
-    assert ballast.is_given_up
+    assert ballast.is_released
     hog.truncate(6 * MIB)
     assert ballast.look(is_needed=False) == 3 * MIB
-    assert not ballast.is_given_up
+    assert not ballast.is_released
 
 
 def test_a_disk_that_never_had_room_for_the_reserve_serves_without_it() -> None:
     disk = MemoryDisk(capacity=3 * MIB)
     ballast = Ballast(disk, MIB, 2 * MIB)
     assert ballast.look(is_needed=False) == 3 * MIB
-    assert not ballast.is_given_up
+    assert not ballast.is_released
     assert ballast.look(is_needed=True) == 3 * MIB
-    assert not ballast.is_given_up
+    assert not ballast.is_released
 
 
 def test_a_reserve_that_does_not_fit_after_all_is_not_left_half_made() -> None:
@@ -169,14 +169,14 @@ def test_a_reserve_that_does_not_fit_after_all_is_not_left_half_made() -> None:
 def test_a_reserve_that_was_given_up_is_known_to_be_after_a_restart() -> None:
     disk = MemoryDisk(capacity=10 * MIB)
     Ballast(disk, MIB, 2 * MIB).look(is_needed=False)
-    assert not Ballast(disk, MIB, 2 * MIB).is_given_up
+    assert not Ballast(disk, MIB, 2 * MIB).is_released
     Ballast(disk, MIB, 2 * MIB).look(is_needed=True)
     assert disk.free_bytes() == 10 * MIB
     again = Ballast(disk, MIB, 2 * MIB)
-    assert again.is_given_up
+    assert again.is_released
     assert again.look(is_needed=False) == 9 * MIB
-    assert not again.is_given_up
-    assert not Ballast(disk, 0, 2 * MIB).is_given_up
+    assert not again.is_released
+    assert not Ballast(disk, 0, 2 * MIB).is_released
 
 
 def started_full(free_bytes: int, *, ballast_bytes: int) -> tuple[MemoryDisk, PowerCutStore]:
@@ -197,9 +197,9 @@ def test_a_node_with_data_finds_room_to_start_on_a_full_disk(ballast_bytes: int,
     disk, store = started_full(0, ballast_bytes=ballast_bytes)
     (segment,) = [name for name in disk.names() if name != BALLAST]
     ballast = Ballast(disk, ballast_bytes, 0)
-    make_way(disk, ballast, MIB // 2)
+    free_space_for_startup(disk, ballast, MIB // 2)
     assert disk.free_bytes() > MIB // 2
-    assert ballast.is_given_up == bool(ballast_bytes)
+    assert ballast.is_released == bool(ballast_bytes)
     assert (len(disk.files[segment].data) < MIB) == is_cut
     log = open_log(disk, store, seed=3, segment_bytes=MIB)
     assert [log.read_entry(0, index)[:1] for index in (1, 2, 3)] == [b"\0", b"\1", b"\2"]
@@ -208,7 +208,7 @@ def test_a_node_with_data_finds_room_to_start_on_a_full_disk(ballast_bytes: int,
 def test_where_there_is_room_nothing_is_given_up_at_a_start() -> None:
     disk, _ = started_full(MIB, ballast_bytes=2 * MIB)
     before = {name: len(content.data) for name, content in disk.files.items()}
-    make_way(disk, Ballast(disk, 2 * MIB, 0), MIB)
+    free_space_for_startup(disk, Ballast(disk, 2 * MIB, 0), MIB)
     assert {name: len(content.data) for name, content in disk.files.items()} == before
 
 
@@ -264,14 +264,14 @@ def test_a_full_disk_still_takes_a_small_file_of_the_log() -> None:
 async def test_while_the_disk_is_full_one_timer_tries_again_however_often_the_node_is_woken() -> None:
     attempts = []
 
-    def write_round(_is_followed: object) -> None:
+    def write_group_commit(_is_followed: object) -> None:
         attempts.append(1)
         raise LogFull("full")
 
     loop = asyncio.get_running_loop()
     member = SimpleNamespace(next_deadline_ms=1 << 60, tick=lambda: None)
     rounds = GroupCommitter(
-        cast("NodeLog", SimpleNamespace(write_round=write_round, open_bytes=0)),
+        cast("NodeLog", SimpleNamespace(write_group_commit=write_group_commit, open_bytes=0)),
         cast("Worker", None),
         cast("dict[int, Consensus]", {0: member}),
         {},

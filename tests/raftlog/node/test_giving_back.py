@@ -82,7 +82,7 @@ async def test_what_was_stored_with_dead_letters_goes_with_them(tmp_path: Path) 
             await publish(shard, number, BODY_BYTES)
         leased = await shard.propose(Lease("bank", TOPIC, 1, 1, count, 1 << 40, 60_000, start_at_latest=False))
         assert isinstance(leased, Leased)
-        given_up = tuple(LeasedRange(TOPIC, 1, piece.lease, piece.first_offset, 1) for piece in leased.pieces)
+        given_up = tuple(LeasedRange(TOPIC, 1, piece.lease, piece.first_offset, 1) for piece in leased.runs)
         await shard.propose(NegativeAcknowledge("bank", given_up, 0, "poison", dead_letter=True))
         assert await trim(shard, count) == count
         # Nobody can be given these 9 MB any more, and all of them are needed still.

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import DiskFull
-from tallymq.raftlog.maintenance.disk_space import Room
+from tallymq.raftlog.maintenance.disk_space import SpacePolicy
 from tallymq.raftlog.membership import Remove
 from tallymq.raftlog.settings import METADATA_SHARD, Member, SettingsRefused
 from tallymq.raftlog.transport.handshake import Identity
@@ -88,7 +88,7 @@ async def test_a_node_without_room_gets_the_metadata_at_once_and_the_rest_when_t
         for each in cluster.hosts.values():
             await forget(each)
         host = await cluster.start_one("n4", tmp_path, joins=True)
-        monkeypatch.setattr(host, "_space_policy", Room(settings_for(tmp_path, free_bytes_min=1 << 50)))
+        monkeypatch.setattr(host, "_space_policy", SpacePolicy(settings_for(tmp_path, free_bytes_min=1 << 50)))
         await until(lambda: isinstance(host.refusal, DiskFull), "n4 to see that it has no room")
         cluster.tell()
         reaching = asyncio.create_task(cluster.reach((*NAMES, "n4")))
@@ -97,7 +97,7 @@ async def test_a_node_without_room_gets_the_metadata_at_once_and_the_rest_when_t
         await until(lambda: all(shard.leader for shard in others), "n4 to be spoken to")
         await asyncio.gather(*[cluster.publish(shard, shard) for shard in SHARDS for _ in range(20)])
         assert [shard.last_index for shard in others] == [0, 0, 0]
-        monkeypatch.setattr(host, "_space_policy", Room(settings_for(tmp_path)))
+        monkeypatch.setattr(host, "_space_policy", SpacePolicy(settings_for(tmp_path)))
         await reaching
         await cluster.agree()
         assert host.snapshots.installed == 4

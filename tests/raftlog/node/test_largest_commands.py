@@ -6,7 +6,7 @@ import pytest
 
 from tallymq.raftlog.transport.codec import HEADER_BYTES_MAX, encode_entry
 from tallymq.txn.model.commands import Command, Decide, Decision
-from tallymq.txn.model.outcomes import Decided, Refusal
+from tallymq.txn.model.outcomes import Decided, Rejection
 from tests.raftlog.node.traffic import running, settings_for
 
 RECORDS = 16_384
@@ -19,7 +19,7 @@ async def test_a_decision_of_the_last_records_of_a_thousand_batches_is_answered(
     async with running(settings_for(tmp_path)) as host:
         decided = await host.shards[0].propose(decide)
         assert isinstance(decided, Decided)
-        assert {outcome.refusal for outcome in decided.outcomes} == {Refusal.HANDLE_EXPIRED}
+        assert {outcome.refusal for outcome in decided.outcomes} == {Rejection.HANDLE_EXPIRED}
     async with running(settings_for(tmp_path)) as host:
         assert host.shards[0].health == "ok"
         assert isinstance(await host.shards[0].propose(decide), Decided)

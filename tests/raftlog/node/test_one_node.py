@@ -239,7 +239,7 @@ async def test_what_finds_no_room_is_not_weighed(tmp_path: Path, monkeypatch: py
     async with running(settings_for(tmp_path, entry_bytes_max=4096, queue_bytes_max=4096)) as host:
         await ensure_queue(host.shards[0])
         accepted = publish(host.shards[0], 1, 5_000)
-        monkeypatch.setattr(host_shard, "effort", lambda *_: pytest.fail("it was weighed"))
+        monkeypatch.setattr(host_shard, "estimate_cost", lambda *_: pytest.fail("it was weighed"))
         with pytest.raises(Overloaded):
             publish(host.shards[0], 2, 5_000)
         monkeypatch.undo()

@@ -19,13 +19,13 @@ from tallymq.raftlog.membership import (
 )
 from tallymq.raftlog.node.placement import (
     NodePlace,
-    Wished,
+    DesiredMembers,
     desired_voters,
     interim_voters,
-    is_as_wished,
+    is_as_desired,
     next_change,
     successors,
-    wished_members,
+    desired_members,
 )
 from tallymq.raftlog.settings import Member
 
@@ -117,7 +117,7 @@ def test_the_next_change_is(line: str) -> None:
     found = next_change(
         configuration,
         places_of(desired.lower()),
-        Wished(frozenset(desired.lower())),
+        DesiredMembers(frozenset(desired.lower())),
         "a",
         lambda node: node not in lagging,
         PLACES.keys() - set(unreachable),
@@ -133,7 +133,7 @@ def test_whose_disk_is_full_gives_its_copy_up_first() -> None:
 
     def first(voters: str, learners: str = "", full: str = "") -> str:
         rebuilt = tuple(msgspec.structs.replace(place, returning=True) for place in members(learners))
-        desired, heard = Wished(frozenset("aef")), PLACES.keys() - {"f"}
+        desired, heard = DesiredMembers(frozenset("aef")), PLACES.keys() - {"f"}
         change = next_change(
             Configuration(members(voters), rebuilt),
             PLACES,
@@ -154,7 +154,7 @@ def test_whose_disk_is_full_gives_its_copy_up_first() -> None:
 
 def test_a_node_whose_place_is_not_known_is_waited_for() -> None:
     configuration = Configuration(members("a b c"))
-    assert next_change(configuration, {}, Wished(frozenset("abcd")), "a", lambda node: True, set("abcd")) is None
+    assert next_change(configuration, {}, DesiredMembers(frozenset("abcd")), "a", lambda node: True, set("abcd")) is None
 
 
 def subsets(names: str, low: int, high: int) -> list[frozenset[str]]:
@@ -175,7 +175,7 @@ def test_every_wish_is_reached_by_allowed_steps_and_never_through_a_lost_majorit
             change = next_change(
                 configuration,
                 places_of(desired),
-                Wished(desired),
+                DesiredMembers(desired),
                 leader,
                 lambda node: True,
                 alive,
@@ -198,7 +198,7 @@ def test_every_wish_is_reached_by_allowed_steps_and_never_through_a_lost_majorit
         elif 2 * len(desired & before & alive) > len(desired & before):
             assert {place.node for place in configuration.voters} <= desired, "who is not wished goes"
         if desired <= alive:
-            assert is_as_wished(configuration, Wished(desired)), (before, desired, lost, configuration)
+            assert is_as_desired(configuration, DesiredMembers(desired)), (before, desired, lost, configuration)
 
 
 def test_copies_go_one_for_one_however_many_are_still_to_come() -> None:
@@ -210,7 +210,7 @@ def test_copies_go_one_for_one_however_many_are_still_to_come() -> None:
                 change = next_change(
                     configuration,
                     PLACES,
-                    Wished(desired),
+                    DesiredMembers(desired),
                     leader,
                     lambda node, slow=slow: node not in slow,
                     PLACES.keys(),
@@ -230,7 +230,7 @@ def test_a_copy_is_kept_while_one_that_lost_its_disk_has_still_to_join() -> None
     """It was to be given up for that one: until it is there again two would be left, of which none may be lost."""
 
     def change(voters: str, awaited: str, heard: str = "abc") -> str:
-        desired, staying = Wished(frozenset("ab")), places_of("abc")
+        desired, staying = DesiredMembers(frozenset("ab")), places_of("abc")
         return said(next_change(Configuration(members(voters)), staying, desired, "a", lambda _: True, heard, awaited))
 
     assert change("a b c", awaited="d") == "-"
@@ -244,7 +244,7 @@ def test_who_lost_its_disk_goes_also_while_another_one_is_still_to_come() -> Non
     (coming,) = members("e+9")
 
     def change(learner: Place, heard: str) -> str:
-        now, desired = Configuration(members("a c d"), (learner,)), Wished(frozenset("ae"))
+        now, desired = Configuration(members("a c d"), (learner,)), DesiredMembers(frozenset("ae"))
         return said(next_change(now, places_of("ace"), desired, "a", lambda node: node != "e", heard, "ade"))
 
     assert change(coming, "ace") == "remove d"
@@ -256,11 +256,11 @@ def test_who_lost_its_disk_goes_also_while_another_one_is_still_to_come() -> Non
 def test_who_leaves_the_cluster_goes_before_others_also_where_it_leads() -> None:
     now, staying = Configuration(members("a b e f"), members("c+9")), {name: PLACES[name] for name in "abcde"}
     heard = set("abcef")
-    assert said(next_change(now, staying, Wished(frozenset("abc")), "f", lambda node: node != "c", heard)) == "remove f"
+    assert said(next_change(now, staying, DesiredMembers(frozenset("abc")), "f", lambda node: node != "c", heard)) == "remove f"
 
 
 def test_of_two_copies_that_may_go_the_one_goes_without_which_as_many_zones_have_one() -> None:
-    now, desired = Configuration(members("a b c e")), Wished(frozenset("ade"))
+    now, desired = Configuration(members("a b c e")), DesiredMembers(frozenset("ade"))
     zones = dict(zip("abcde", "xyzyz", strict=True))
     found = next_change(now, PLACES, desired, "a", lambda node: node != "d", PLACES.keys() - {"d"}, zones=zones)
     assert said(found) == "remove c"
@@ -302,10 +302,10 @@ def test_of_more_nodes_five_are_chosen_across_the_zones_and_all_get_their_share(
 
 
 def test_a_shard_is_as_wished_only_when_all_that_is_asked_for_is_there() -> None:
-    desired = Wished(frozenset("ab"))
-    assert is_as_wished(Configuration(members("a b+4")), desired)
-    assert not is_as_wished(Configuration(members("a b+4"), members("c+5")), desired)
-    assert not is_as_wished(Configuration(members("a b c")), desired)
+    desired = DesiredMembers(frozenset("ab"))
+    assert is_as_desired(Configuration(members("a b+4")), desired)
+    assert not is_as_desired(Configuration(members("a b+4"), members("c+5")), desired)
+    assert not is_as_desired(Configuration(members("a b c")), desired)
     assert said(Promote("a")) == "promote a"
     assert said(Remove("a")) == "remove a"
 
@@ -367,16 +367,16 @@ def test_where_more_nodes_have_a_copy_than_may_vote_the_next_change_is(line: str
         for place in members(learners.replace("!", ""))
     )
     configuration, heard = Configuration(members(voters), listening), PLACES.keys() - set(unreachable)
-    everywhere = Wished(frozenset(desired), frozenset(PLACES) - set(desired))
+    everywhere = DesiredMembers(frozenset(desired), frozenset(PLACES) - set(desired))
     found = next_change(configuration, PLACES, everywhere, "a", lambda node: node not in lagging, heard)
-    is_done = found is None and is_as_wished(configuration, everywhere)
+    is_done = found is None and is_as_desired(configuration, everywhere)
     assert ("done" if is_done else said(found)) == expected
     assert found is None or not isinstance(changed(configuration, found, 50), Refusal)
 
 
 @pytest.mark.parametrize("desired", subsets("abcdefg", 5, 5), ids=lambda names: "".join(sorted(names)))
 def test_votes_go_from_node_to_node_and_nobody_loses_its_copy(desired: frozenset[str]) -> None:
-    everywhere = Wished(desired, frozenset(PLACES) - desired)
+    everywhere = DesiredMembers(desired, frozenset(PLACES) - desired)
     configuration, leader = Configuration(members("a b c d e"), members("f g")), "a"
     for index in range(10, 30):
         change = next_change(configuration, PLACES, everywhere, leader, lambda node: True, PLACES.keys())
@@ -387,10 +387,10 @@ def test_votes_go_from_node_to_node_and_nobody_loses_its_copy(desired: frozenset
         assert (len(after.voters) >= 4, len(after.places)) == (True, 7)
         configuration = after
         leader = leader if leader in after.voter_names else after.voters[0].node
-    assert is_as_wished(configuration, everywhere)
+    assert is_as_desired(configuration, everywhere)
 
 
 def test_all_nodes_hold_the_metadata_shard_and_five_vote_there() -> None:
     nodes = [NodePlace(name, zone) for name, zone in zip("abcdefg", "xxxxyyz", strict=True)]
-    assert wished_members(nodes, 0, copies=3) == (set("abefg"), set("cd"))
-    assert wished_members(nodes, 1, copies=3) == (desired_voters(nodes, 1, copies=3), set())
+    assert desired_members(nodes, 0, copies=3) == (set("abefg"), set("cd"))
+    assert desired_members(nodes, 1, copies=3) == (desired_voters(nodes, 1, copies=3), set())

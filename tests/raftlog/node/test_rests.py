@@ -106,7 +106,7 @@ async def test_shards_are_woken_ever_more_seldom_while_a_base_waits_for_a_disk_t
 
     monkeypatch.setattr(asyncio, "sleep", noting)
     monkeypatch.setattr(reclaiming._reclaiming, "step", lambda: None)
-    reclaiming._base_round = reclaiming._log.round_synced + 1
+    reclaiming._base_round = reclaiming._log.synced_group_commit + 1
     await reclaiming._pass()
     assert waits_s[0] == ROUND_S
     assert waits_s[-1] == STALLED_S_MAX

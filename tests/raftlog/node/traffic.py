@@ -51,7 +51,7 @@ class Ear:
         if peer in self.peers:
             self.peers.remove(peer)
 
-    def peer_told(self, peer: str, payload: bytes | memoryview) -> None:
+    def peer_message(self, peer: str, payload: bytes | memoryview) -> None:
         self.told.append((peer, bytes(payload)))
 
     def stopped(self, reason: str) -> None:

@@ -63,8 +63,8 @@ class MemoryLog:
     """`durable` is what certainly survives a power failure. `cut` returns the log that is found after one."""
 
     def __init__(self, records: list[tuple[int, tuple]] | None = None) -> None:
-        self.round_open = 1
-        self.round_synced = 0
+        self.open_group_commit = 1
+        self.synced_group_commit = 0
         self._records: list[tuple[int, int, tuple]] = []
         self._recovered = list(records or [])
         self._shards: dict[int, ShardLogInMemory] = {}
@@ -84,18 +84,18 @@ class MemoryLog:
         shards.setdefault(shard, ShardLogInMemory()).replay(record)
 
     def _append(self, shard: int, record: tuple) -> None:
-        self._records.append((self.round_open, shard, record))
+        self._records.append((self.open_group_commit, shard, record))
         self._replay(self._shards, shard, record)
         rounds = self._rounds.setdefault(shard, [])
         if record[0] == "entry":
-            rounds.append(self.round_open)
+            rounds.append(self.open_group_commit)
         elif record[0] == "truncate":
             del rounds[record[1] - 1 :]
         elif record[0] == "loss":
             del rounds[record[1] :]
         elif record[0] == "base":
             last = self._shards[shard].last_index
-            rounds[:] = [*rounds, *[self.round_open] * last][:last]
+            rounds[:] = [*rounds, *[self.open_group_commit] * last][:last]
 
     # Called by Raft
 
@@ -170,21 +170,21 @@ class MemoryLog:
 
     # Called by the host and the disk
 
-    def write_round(self) -> int | None:
-        if not self._records or self._records[-1][0] != self.round_open:
+    def write_group_commit(self) -> int | None:
+        if not self._records or self._records[-1][0] != self.open_group_commit:
             return None
-        self.round_open += 1
-        return self.round_open - 1
+        self.open_group_commit += 1
+        return self.open_group_commit - 1
 
     def note_synced(self, round_number: int) -> None:
-        self.round_synced = max(self.round_synced, round_number)
-        while self._replayed < len(self._records) and self._records[self._replayed][0] <= self.round_synced:
+        self.synced_group_commit = max(self.synced_group_commit, round_number)
+        while self._replayed < len(self._records) and self._records[self._replayed][0] <= self.synced_group_commit:
             _, shard, record = self._records[self._replayed]
             self._replay(self._durable, shard, record)
             self._replayed += 1
 
     def sync_all(self) -> None:
-        written = self.write_round()
+        written = self.write_group_commit()
         if written is not None:
             self.note_synced(written)
 

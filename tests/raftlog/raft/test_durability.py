@@ -156,7 +156,7 @@ def test_the_sync_of_an_earlier_group_commit_releases_no_message_of_a_later_term
     world = World("abc", manual=True)
     node = world.nodes["a"]
     node.consensus.received("b", AppendEntries(1, 1, 0, 0, 0))
-    earlier = node.log.write_round()
+    earlier = node.log.write_group_commit()
     node.consensus.received("c", RequestVote(2, 0, 0))
     node.log.note_synced(earlier)
     node.consensus.synced()

@@ -6,7 +6,7 @@ import pytest
 
 from tallymq.raftlog.errors import BodyDamaged
 from tallymq.raftlog.membership import AddLearner, Demote, Promote, Remove, node_of
-from tallymq.raftlog.node.placement import Wished, is_as_wished, next_change
+from tallymq.raftlog.node.placement import DesiredMembers, is_as_desired, next_change
 from tallymq.raftlog.raft.messages import AppendEntries, RemovalNotice, RequestVote
 from tallymq.raftlog.settings import Member
 from tallymq.raftlog.wal.payloads import DISCARDED
@@ -30,7 +30,7 @@ def step_toward(world: World, desired: set[str]) -> None:
     change = next_change(
         configuration,
         {name: Member(name, "host", 1) for name in desired},
-        Wished(frozenset(desired)),
+        DesiredMembers(frozenset(desired)),
         leader.name,
         lambda node: consensus.has_caught_up(configuration.member_on(node)),
         reachable,
@@ -46,7 +46,7 @@ def step_toward(world: World, desired: set[str]) -> None:
 def is_there(world: World, desired: set[str]) -> bool:
     """Return whether these are the members, all of them know it, and no other node has a replica."""
     leader = world.leader()
-    if leader is None or not is_as_wished(leader.consensus.configuration, Wished(frozenset(desired))):
+    if leader is None or not is_as_desired(leader.consensus.configuration, DesiredMembers(frozenset(desired))):
         return False
     return all(
         node.consensus.member in leader.consensus.configuration.voter_names
@@ -189,7 +189,7 @@ def test_a_removed_node_is_notified_even_if_all_members_it_knew_have_left() -> N
         world.run(50)
     leader = world.leader()
     assert leader is not None
-    assert is_as_wished(leader.consensus.configuration, Wished(frozenset("de")))
+    assert is_as_desired(leader.consensus.configuration, DesiredMembers(frozenset("de")))
     node.start()
     assert node.consensus.member == "a"
     assert world.run(10_000, lambda: node.consensus.is_removed and not node.consensus.is_left_over and not node.leaving)

@@ -17,16 +17,16 @@ def filled(*terms: int) -> tuple[MemoryLog, Journal]:
 def test_every_log_starts_after_the_same_implicit_entry() -> None:
     log, journal = filled()
     assert (len(journal), journal[0], journal[-1]) == (1, (b"", 0, 0), (b"", 0, 0))
-    assert log.write_round() is None
+    assert log.write_group_commit() is None
     assert journal.append(1, (b"a", b"b")) == 1
     assert journal.read(1) == b"ab"
 
 
 def test_an_entry_is_durable_once_its_group_commit_is() -> None:
     log, journal = filled(1, 1)
-    first = log.write_round()
+    first = log.write_group_commit()
     journal.append(1, (b"y",))
-    second = log.write_round()
+    second = log.write_group_commit()
     assert journal.synced_index() == 0
     log.note_synced(first)
     assert journal.synced_index() == 2
@@ -67,7 +67,7 @@ def test_term_and_vote_are_durable_once_their_group_commit_is() -> None:
     assert journal.hard_state_synced()
     journal.setCurrentTerm(4, "b")
     assert not journal.hard_state_synced()
-    written = log.write_round()
+    written = log.write_group_commit()
     assert not journal.hard_state_synced()
     log.note_synced(written)
     assert journal.hard_state_synced()

@@ -194,11 +194,11 @@ def test_dropping_a_prefix_loses_no_later_entry() -> None:
             append(log, SHARD, b"x" * 100 + b"%d" % index)
         finish_round(log)
         apply_all(log, store, SHARD, 150)
-        store.write(log.flush_mark({SHARD: 150}))
+        store.write(log.checkpoint_pairs({SHARD: 150}))
         store.flush()
         log.flushes.completed()
         log.drop_prefix(SHARD, 100, 1, b"")
-        log.write_round()
+        log.write_group_commit()
         found = open_log(disk.power_cut(Random(seed)), store, seed=2)
         state = found.shard_state(SHARD)
         assert state.base_index in (0, 100)
@@ -234,7 +234,7 @@ def test_a_torn_tail_is_truncated_and_never_read_as_entries() -> None:
         finish_round(log)
         for index in range(6, 11):
             append(log, SHARD, bytes([64 + index]) * 8000)
-        log.write_round()
+        log.write_group_commit()
         found = open_log(disk.power_cut(Random(seed)), store, seed=2)
         last = found.shard_state(SHARD).last_index
         assert 5 <= last <= 10

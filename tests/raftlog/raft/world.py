@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import cast
 
-from tallymq.raftlog.membership import MARK, member_and_memory, node_of
+from tallymq.raftlog.membership import MARK, split_address, node_of
 from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings, ProposalKind, ProposalOutcome
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message
@@ -163,7 +163,7 @@ class Node:
         return index
 
     def send(self, peer: str, message: Message) -> None:
-        self.world.check_sent(self, member_and_memory(peer)[0], message)
+        self.world.check_sent(self, split_address(peer)[0], message)
         # A real link knows the sender's name even if the frame has no member ID.
         self.world.carry(self.consensus.member or self.name, peer, message)
 
@@ -174,7 +174,7 @@ class Node:
         is_switching = self.log.shard_state(SHARD).generation != self.generation
         if self.world.copies_go and self.removal.is_due and not is_switching:
             self.give_up()
-        written = self.log.write_round()
+        written = self.log.write_group_commit()
         if written is not None:
             self.syncing = True
             self.world.after(self.world.sync_ms(), self._synced, self.life, written)

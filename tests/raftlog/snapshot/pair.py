@@ -10,10 +10,10 @@ from random import Random
 import google_crc32c
 
 from tallymq.raftlog.apply.replica import Replica
-from tallymq.raftlog.errors import Taken
+from tallymq.raftlog.errors import Accepts
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.progress import PeerCopy
-from tallymq.raftlog.snapshot.admission import Intake
+from tallymq.raftlog.snapshot.admission import ReplicaAdmission
 from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
 from tallymq.raftlog.snapshot.messages import BodyFound, Envelope, SnapshotMessage
 from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapshots, SnapshotSettings
@@ -22,7 +22,7 @@ from tallymq.raftlog.transport.codec import encode_entry
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
 from tallymq.raftlog.wal.payloads import DISCARDED
 from tallymq.txn.model.commands import Command, Decide, Decision, EnsureQueue, Prepare, Publish
-from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.types import Batch, Identity
 from tallymq.txn.queries import lookup
 from tests.support.memory_disk import MemoryDisk
@@ -126,9 +126,9 @@ class Node:
         self.place = Place(Journal(self.log, SHARD), is_leader=is_leader)
         self.installed = 0
         # What its disk still takes, None for everything.
-        self.taken: Taken | None = None
+        self.taken: Accepts | None = None
         self.free_bytes = 1 << 40
-        self.intake = Intake(lambda: self.taken, lambda: self.free_bytes, 0, lambda: pair.now_ms)
+        self.intake = ReplicaAdmission(lambda: self.taken, lambda: self.free_bytes, 0, lambda: pair.now_ms)
         parts = Parts(
             shard=SHARD,
             member=lambda: name,
@@ -160,11 +160,11 @@ class Node:
         self.log.append_entry(SHARD, index, 1 + index // 10, [payload])
         self.sync()
         result = self.replica.apply(index, 1, payload)[0]
-        assert not isinstance(result, Refusal), result
+        assert not isinstance(result, Rejection), result
         return result
 
     def sync(self) -> None:
-        written = self.log.write_round()
+        written = self.log.write_group_commit()
         if written is not None:
             self.log.sync()
             self.log.note_synced(written)
@@ -172,7 +172,7 @@ class Node:
 
     def flush(self) -> None:
         assert self.replica.flush_writes()
-        assert self.store.write(self.log.flush_mark({SHARD: self.replica.applied_index}))
+        assert self.store.write(self.log.checkpoint_pairs({SHARD: self.replica.applied_index}))
         self.store.flush()
         self.log.flushes.completed()
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tallymq.raftlog.errors import Taken
-from tallymq.raftlog.snapshot.admission import FULL_MS_MAX, MARGIN_REPLICAS, MARGIN_SHARE, Intake
+from tallymq.raftlog.errors import Accepts
+from tallymq.raftlog.snapshot.admission import FULL_MS_MAX, MARGIN_REPLICAS, MARGIN_SHARE, ReplicaAdmission
 from tallymq.raftlog.snapshot.messages import Ack, Offer, Pieces, Refused
 from tests.raftlog.snapshot.pair import Pair2, check_equal, fill, is_done, started
 
@@ -59,13 +59,13 @@ def test_the_offer_includes_a_size_estimate(entries: int) -> None:
 def test_a_started_transfer_continues_while_new_messages_are_rejected() -> None:
     """Several that waited would together hold the room that each of them needs."""
     pair = half_there()
-    pair.b.taken, pair.b.free_bytes = Taken.KNOWN, 0
+    pair.b.taken, pair.b.free_bytes = Accepts.KNOWN, 0
     pair.run(lambda: is_done(pair))
     check_equal(pair)
 
 
-@pytest.mark.parametrize("taken", [Taken.FREEING, Taken.NOTHING])
-def test_a_partial_replica_is_discarded_when_the_disk_stays_full(taken: Taken) -> None:
+@pytest.mark.parametrize("taken", [Accepts.FREEING, Accepts.NOTHING])
+def test_a_partial_replica_is_discarded_when_the_disk_stays_full(taken: Accepts) -> None:
     """It keeps files of the log, and nothing else would give room back."""
     pair = half_there()
     pair.b.taken, pair.b.free_bytes = taken, 0
@@ -88,7 +88,7 @@ def test_a_brief_dip_below_the_limit_keeps_the_transfer() -> None:
     pair = half_there()
     stage = pair.b.snapshots.receiver.stage
     assert stage is not None
-    pair.b.taken, pair.b.free_bytes = Taken.FREEING, 0
+    pair.b.taken, pair.b.free_bytes = Accepts.FREEING, 0
     wait(pair, 500)
     pair.b.taken, marked = None, len(pair.sent)
     wait(pair, 500)
@@ -105,14 +105,14 @@ def test_a_voter_or_replica_with_state_gets_its_snapshot_on_a_full_disk(has_stat
         fill(pair.b, 5)
     pair.b.place.membership = "learner" if has_state else "voter"
     fill(pair.a, 60)
-    pair.b.taken, pair.b.free_bytes = Taken.NOTHING, 0
+    pair.b.taken, pair.b.free_bytes = Accepts.NOTHING, 0
     pair.a.snapshots.behind("b")
     pair.run(lambda: is_done(pair))
     check_equal(pair)
 
 
 def test_outstanding_bytes_of_other_transfers_are_reserved() -> None:
-    intake = Intake(lambda: None, lambda: 100 * GIB, 400 * GIB, lambda: 0)
+    intake = ReplicaAdmission(lambda: None, lambda: 100 * GIB, 400 * GIB, lambda: 0)
     margin = 400 // MARGIN_SHARE
     assert intake.admit(1, 50 * GIB, has_begun=False)
     assert not intake.admit(2, (51 - margin) * GIB, has_begun=False)
@@ -128,7 +128,7 @@ def test_outstanding_bytes_of_other_transfers_are_reserved() -> None:
 
 
 def test_a_small_replica_fits_on_a_nearly_full_disk() -> None:
-    intake = Intake(lambda: None, lambda: GIB, 1000 * GIB, lambda: 0)
+    intake = ReplicaAdmission(lambda: None, lambda: GIB, 1000 * GIB, lambda: 0)
     assert intake.admit(1, 1 << 20, has_begun=False)
     assert not intake.admit(2, GIB // 2, has_begun=False)
     assert intake.admit(3, 0, has_begun=False), "an earlier version does not say how much comes"

@@ -135,7 +135,7 @@ def test_a_kill_before_the_copy_is_synced_leaves_no_location_pointing_to_it(powe
     _, answer = pair.sent[-1]
     pair.b.snapshots.received("a", Envelope(SHARD, "a", "b", TERM, answer))
     before = pair.b.store.get(location_key(SHARD, reference.index))
-    pair.b.log.write_round()
+    pair.b.log.write_group_commit()
     pair.b.snapshots.tick()
     assert pair.b.store.get(location_key(SHARD, reference.index)) == before
     pair.crash("b", power=power)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tallymq.raftlog.errors import DiskFull, Taken
+from tallymq.raftlog.errors import DiskFull, Accepts
 from tallymq.raftlog.membership import Configuration, Place
 from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.node.snapshots import HostSnapshots
@@ -96,7 +96,7 @@ async def test_an_offer_to_the_present_member_is_taken_and_answered_in_its_name(
 
 async def test_a_new_replica_is_admitted_if_messages_leave_space_for_it(follower: Any) -> None:
     snapshots, links, owner, _ = follower
-    owner.refusal = DiskFull("nearly full", Taken.KNOWN)
+    owner.refusal = DiskFull("nearly full", Accepts.KNOWN)
     snapshots.received("a", offered(FOLLOWER))
     owner.refusal, owner.free_bytes = (
         None,

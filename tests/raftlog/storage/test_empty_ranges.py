@@ -44,7 +44,7 @@ class Marking(MemoryStore):
         self._marks = sorted({*self._marks, *marks})
 
 
-def put(store: MemoryStore, known: empty_ranges.Gaps, *written: bytes, shard: int = SHARD) -> None:
+def put(store: MemoryStore, known: empty_ranges.EmptyRanges, *written: bytes, shard: int = SHARD) -> None:
     """Write keys of a shard as the replica does."""
     for key in written:
         if key[0] in keys.SEARCHED:
@@ -84,7 +84,7 @@ def test_scans_are_correct_after_any_writes_and_deletes(seed: int, monkeypatch: 
     monkeypatch.setattr(empty_ranges, "RANGES_MAX", chooser.choice((1, 5, 100)))
     monkeypatch.setattr(replica, "SEEKS_MAX", chooser.choice((1, 2, 100)))
     monkeypatch.setattr(replica, "FIRST_SEEKS_MAX", chooser.choice((1, 2, 100)))
-    store, known = MemoryStore(), empty_ranges.Gaps()
+    store, known = MemoryStore(), empty_ranges.EmptyRanges()
     shards = {shard: (ShardView(Overlay(store), shard, GENERATION, known), MemoryStore()) for shard in (0, SHARD)}
     for _ in range(4_000):
         shard, key = chooser.choice((0, SHARD)), made(chooser)
@@ -103,7 +103,7 @@ def test_scans_are_correct_after_any_writes_and_deletes(seed: int, monkeypatch: 
 
 def test_a_deleted_prefix_is_scanned_once() -> None:
     store = Marking()
-    known = empty_ranges.Gaps()
+    known = empty_ranges.EmptyRanges()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     timers = [keys.timer_key(due_ms, keys.Timer.HALF, b"") for due_ms in range(1_000)]
     put(store, known, *timers)
@@ -120,7 +120,7 @@ def test_a_deleted_prefix_is_scanned_once() -> None:
 @pytest.mark.parametrize("step", [1, -1], ids=["from below", "from above"])
 def test_tombstones_after_a_live_key_are_scanned_once_from_any_start(step: int) -> None:
     store = Marking()
-    known = empty_ranges.Gaps()
+    known = empty_ranges.EmptyRanges()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     pieces = [keys.in_flight_key(SEAT, offset) for offset in range(1_000)]
     put(store, known, *pieces)
@@ -133,7 +133,7 @@ def test_tombstones_after_a_live_key_are_scanned_once_from_any_start(step: int) 
 
 def test_finding_the_head_of_each_section_scans_its_tombstones_once() -> None:
     store = Marking()
-    known = empty_ranges.Gaps()
+    known = empty_ranges.EmptyRanges()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     put(store, known, *[keys.undelivered_key(shard, index, 0, 1, 0) for shard in range(5) for index in range(100)])
     store.delete(*[keys.undelivered_key(shard, index, 0, 1, 0) for shard in range(5) for index in range(99)])
@@ -148,7 +148,7 @@ def test_finding_the_head_of_each_section_scans_its_tombstones_once() -> None:
 
 def test_a_scan_over_thousands_of_empty_ranges_makes_few_store_reads() -> None:
     store = Marking()
-    known = empty_ranges.Gaps()
+    known = empty_ranges.EmptyRanges()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     turns = [keys.lock_key(SEAT, key_hash, 0) for key_hash in range(5_000)]
     put(store, known, *turns[::5])
@@ -168,7 +168,7 @@ def test_a_scan_over_thousands_of_empty_ranges_makes_few_store_reads() -> None:
 def test_the_cache_keeps_recently_used_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(empty_ranges, "RANGES_MAX", 10)
     store = Marking()
-    known = empty_ranges.Gaps()
+    known = empty_ranges.EmptyRanges()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     timers = [keys.timer_key(due_ms, keys.Timer.HALF, b"") for due_ms in range(100)]
     put(store, known, *timers)
@@ -204,7 +204,7 @@ def test_a_write_to_one_section_keeps_the_other_sections_cached(
     made: Callable[[int, int], bytes],
 ) -> None:
     store = Marking()
-    known = empty_ranges.Gaps()
+    known = empty_ranges.EmptyRanges()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
 
     def first() -> list[bytes]:
@@ -225,7 +225,7 @@ def test_a_write_to_one_section_keeps_the_other_sections_cached(
 
 def test_writes_to_many_sections_do_not_cause_their_tombstones_to_be_rescanned() -> None:
     """A thousand producer groups whose checks are all decided."""
-    store, known = Marking(), empty_ranges.Gaps()
+    store, known = Marking(), empty_ranges.EmptyRanges()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     lines = range(3 * SEEKS_MAX)
     gone = [keys.inquiry_key(line, number, 1, 0) for line in lines for number in range(20)]
@@ -246,7 +246,7 @@ def test_a_seek_past_thousands_of_empty_ranges_makes_bounded_store_reads(
 ) -> None:
     """Each message behind one that is stuck may leave a gap."""
     monkeypatch.setattr(replica, "FIRST_SEEKS_MAX", 10)
-    store, known = Marking(), empty_ranges.Gaps()
+    store, known = Marking(), empty_ranges.EmptyRanges()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)
     turns = [keys.lock_key(SEAT, key_hash, 0) for key_hash in range(100)]
     put(store, known, *turns)

@@ -13,7 +13,7 @@ from tallymq.raftlog.storage.keys import (
     applied_key,
     location_key,
     location_range,
-    log_mark_key,
+    checkpoint_key,
     stage_key,
     state_key,
     state_range,
@@ -148,7 +148,7 @@ def test_keys_of_one_kind_lie_together_and_sort_as_their_numbers() -> None:
             assert end == location_key(shard, 10)
     assert state_range(3, 1, 4) == (state_key(3, 1, b""), state_key(3, 5, b""))
     groups = [
-        [log_mark_key()],
+        [checkpoint_key()],
         [applied_key(9, 9)],
         [location_key(0, 0), location_key(65535, 1 << 63)],
         [stage_key(0), stage_key(65535)],

@@ -29,7 +29,7 @@ from tallymq.txn.model.commands import needs_more_nodes
 from tallymq.txn.model.draft import decode, encode
 from tallymq.txn.model.state import Counts, FrameState, HalfState, Source
 from tallymq.txn.model.types import (
-    RULES_VERSION,
+    STATE_MACHINE_VERSION,
     Batch,
     Coordinator,
     Identity,
@@ -255,9 +255,9 @@ def test_bodies_that_are_not_the_commands_own_are_refused() -> None:
 @pytest.mark.parametrize(
     "header",
     [
-        replicated_pb2.Entry(format_version=2, rules_version=RULES_VERSION),
-        replicated_pb2.Entry(format_version=1, rules_version=RULES_VERSION + 1),
-        replicated_pb2.Entry(format_version=1, rules_version=RULES_VERSION, commands=[replicated_pb2.Command()]),
+        replicated_pb2.Entry(format_version=2, rules_version=STATE_MACHINE_VERSION),
+        replicated_pb2.Entry(format_version=1, rules_version=STATE_MACHINE_VERSION + 1),
+        replicated_pb2.Entry(format_version=1, rules_version=STATE_MACHINE_VERSION, commands=[replicated_pb2.Command()]),
     ],
 )
 def test_an_entry_of_a_newer_version_is_not_guessed_at(header) -> None:
@@ -322,7 +322,7 @@ def test_an_entry_is_stamped_with_the_least_version_of_the_rules_that_can_apply_
     assert [c.rules_version([command]) for command in COMMANDS if type(command) is c.Lease] == [1, 7, 11]
     assert [type(command) for command in COMMANDS if c.rules_version([command]) == 10] == [c.DropDeadLetters]
     assert [command for command in COMMANDS if c.rules_version([command]) == 11] == REFUNDS
-    assert RULES_VERSION == 11
+    assert STATE_MACHINE_VERSION == 11
     assert c.rules_version([c.RaiseRules(8)]) == 8
 
 

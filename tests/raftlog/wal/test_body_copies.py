@@ -20,7 +20,7 @@ def copied(log: NodeLog, store: PowerCutStore, index: int, start: int, body: byt
     copy = log.append_body_copy(SHARD, index, 1, start, body)
     finish_round(log)
     assert copy.location is not None
-    assert copy.group_commit == log.round_synced
+    assert copy.group_commit == log.synced_group_commit
     store.write([copy.pair()])
     return copy
 

@@ -10,8 +10,8 @@ from typing import cast
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, DirectoryFormatUnknown, LogDamaged
-from tallymq.raftlog.storage.keys import applied_key, location_key, log_mark_key
-from tallymq.raftlog.wal.checkpoint import decode_mark, encode_mark
+from tallymq.raftlog.storage.keys import applied_key, location_key, checkpoint_key
+from tallymq.raftlog.wal.checkpoint import decode_checkpoint, encode_checkpoint
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, encode_header, peek_header
 from tallymq.raftlog.wal.segments import parse_segment_name, segment_name
 from tests.raftlog.maintenance.test_scrubbing import location_of
@@ -34,7 +34,7 @@ def sealed_log(store: MemoryStore, *, flushed: bool) -> tuple[MemoryDisk, Model]
         if flushed and number == 2:
             apply_all(log, store, 0, 2)
             apply_all(log, store, 7, 3)
-            store.write(log.flush_mark({0: 2, 7: 3}))
+            store.write(log.checkpoint_pairs({0: 2, 7: 3}))
     log.append_truncate(7, 6)
     finish_round(log)
     expected = observed(log)
@@ -168,7 +168,7 @@ def test_the_newest_file_is_no_end_either_where_the_store_knows_of_its_first_blo
 ) -> None:
     disk, store = MemoryDisk(), MemoryStore()
     log = open_log(disk, store)
-    store.write(log.flush_mark({}))
+    store.write(log.checkpoint_pairs({}))
     append(log, 0, b"acknowledged")
     finish_round(log)
     log.close()
@@ -252,8 +252,8 @@ def test_a_store_that_holds_what_no_version_writes_is_damage(key: bytes) -> None
 def test_a_mark_of_a_round_that_cannot_be_is_damage(start_group_commit: int) -> None:
     store = MemoryStore()
     disk, _ = sealed_log(store, flushed=True)
-    mark = decode_mark(store.get(log_mark_key()) or b"")
-    store.write([(log_mark_key(), encode_mark(replace(mark, start_group_commit=start_group_commit)))])
+    mark = decode_checkpoint(store.get(checkpoint_key()) or b"")
+    store.write([(checkpoint_key(), encode_checkpoint(replace(mark, start_group_commit=start_group_commit)))])
     with pytest.raises(LogDamaged, match="contains invalid data"):
         open_log(disk, store)
 
@@ -304,9 +304,9 @@ def test_group_commits_past_a_recorded_end_are_neither_read_nor_damage() -> None
     append(log, 0, b"kept")
     finish_round(log)
     append(log, 0, b"torn")
-    log.write_round()
+    log.write_group_commit()
     append(log, 0, b"whole but after a torn one")
-    log.write_round()
+    log.write_group_commit()
     content = disk.files[disk.names()[0]].data
     content[content.index(b"torn")] ^= 1
     again = open_log(disk, MemoryStore(), seed=2)
@@ -322,7 +322,7 @@ def test_the_surviving_tail_is_rewritten_and_synced() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), seed=1)
     append(log, 0, b"in memory only")
-    log.write_round()
+    log.write_group_commit()
     assert entries(open_log(disk, MemoryStore(), seed=2), 0) == [b"in memory only"]
     for seed in range(20):
         lost = disk.power_cut(Random(seed))

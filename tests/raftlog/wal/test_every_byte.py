@@ -115,7 +115,7 @@ def restarted(step: int) -> tuple[int, int, int]:
         append_some(log, written, random)
     for shard in SHARDS:
         apply_all(log, store, shard, log.shard_state(shard).last_index)
-    store.write(log.flush_mark({}))
+    store.write(log.checkpoint_pairs({}))
     log.flushes.completed()
     while log.flushes.bytes_since < LOG_BYTES // 2:
         append_some(log, written, random)

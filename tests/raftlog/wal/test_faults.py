@@ -32,11 +32,11 @@ def test_a_full_disk_rejects_the_group_commit_and_a_retry_succeeds_once_there_is
     finish_round(log)
     disk.capacity = 16 * 1024 + 3000
     append(log, 0, bytes(14 * 1024))
-    opened, names = log.round_open, disk.names()
+    opened, names = log.open_group_commit, disk.names()
     for _ in range(3):
         with pytest.raises(LogFull):
-            log.write_round()
-        assert (log.round_open, disk.names()) == (opened, names)
+            log.write_group_commit()
+        assert (log.open_group_commit, disk.names()) == (opened, names)
     disk.capacity = 1 << 30
     assert entries(open_log(disk.killed(), MemoryStore(), seed=2), 0) == [b"before"]
     assert finish_round(log) == opened
@@ -49,7 +49,7 @@ def test_an_oversized_group_commit_that_fills_the_disk_leaves_no_trace() -> None
     disk.capacity = 24 * 1024
     append(log, 0, bytes(64 * 1024))
     with pytest.raises(LogFull):
-        log.write_round()
+        log.write_group_commit()
     disk.capacity = 1 << 30
     assert entries(open_log(disk.killed(), MemoryStore(), seed=2), 0) == []
     finish_round(log)
@@ -90,7 +90,7 @@ def test_a_failed_sync_is_final() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore())
     append(log, 0, b"entry")
-    log.write_round()
+    log.write_group_commit()
     fail(disk, "synchronize", errno.EIO)
     with pytest.raises(SyncFailed):
         log.sync()
@@ -102,8 +102,8 @@ def test_a_failed_sync_is_final() -> None:
     with pytest.raises(SyncFailed):
         log.append_hard_state(0, 2, "")
     with pytest.raises(SyncFailed):
-        log.write_round()
-    assert log.round_synced == 0
+        log.write_group_commit()
+    assert log.synced_group_commit == 0
     log.close()
 
 
@@ -113,7 +113,7 @@ def test_a_failed_sync_of_a_new_files_name_is_final_too() -> None:
     append(log, 0, bytes(3000))
     finish_round(log)
     append(log, 0, bytes(3000))
-    log.write_round()
+    log.write_group_commit()
     assert len(disk.names()) == 2
     fail(disk, "synchronize_names", errno.EIO)
     with pytest.raises(SyncFailed):
@@ -126,10 +126,10 @@ def test_a_failed_write_stops_the_log() -> None:
     append(log, 0, b"entry")
     fail(disk, "write", errno.EIO)
     with pytest.raises(LogWriteFailed):
-        log.write_round()
+        log.write_group_commit()
     heal(disk)
     with pytest.raises(SyncFailed):
-        log.write_round()
+        log.write_group_commit()
 
 
 def test_every_file_written_by_a_group_commit_is_synced() -> None:
@@ -137,7 +137,7 @@ def test_every_file_written_by_a_group_commit_is_synced() -> None:
     log = open_log(disk, MemoryStore(), segment_bytes=8192)
     for number in range(5):
         append(log, 0, b"%d" % number * 3000)
-        written = log.write_round()
+        written = log.write_group_commit()
     assert written is not None
     assert len(disk.names()) == 5
     synced: list[str] = []

@@ -56,15 +56,15 @@ def looked_at(
     return asked
 
 
-@pytest.mark.parametrize("is_given_up", [False, True])
+@pytest.mark.parametrize("is_released", [False, True])
 @pytest.mark.parametrize("run", [reclaim, scrub])
 def test_a_page_asks_the_store_for_few_indexes_wherever_they_lie(
-    run: Callable[[OneShard], None], is_given_up: bool, monkeypatch: pytest.MonkeyPatch
+    run: Callable[[OneShard], None], is_released: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also while the record that gives the copy up is not durable, for a full disk has no room for it."""
     shard = OneShard(1, 95)
     shard.reclaim()
-    if is_given_up:
+    if is_released:
         shard.log.append_loss(0, Base(generation=2), DISCARDED | 5)
     asked = looked_at(shard, monkeypatch, run)
     assert len(asked) > COUNT // SPAN

@@ -4,8 +4,8 @@ import pytest
 
 from tallymq.raftlog.errors import LogDamaged
 from tallymq.raftlog.maintenance.reclaiming import FREE_SHARE, Reclaiming
-from tallymq.raftlog.storage.keys import applied_key, encode_applied, log_mark_key, state_key
-from tallymq.raftlog.wal.checkpoint import decode_mark, encode_mark
+from tallymq.raftlog.storage.keys import applied_key, encode_applied, checkpoint_key, state_key
+from tallymq.raftlog.wal.checkpoint import decode_checkpoint, encode_checkpoint
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.payloads import DISCARDED, Base
 from tallymq.raftlog.wal.segments import segment_name
@@ -61,7 +61,7 @@ class OneShard:
     def flush(self) -> list[str]:
         if self.log._drafts:
             finish_round(self.log)
-        self.store.write(self.log.flush_mark({0: COUNT}))
+        self.store.write(self.log.checkpoint_pairs({0: COUNT}))
         self.store.flush()
         self.log.flushes.completed()
         names = self.log.flushes.detach()
@@ -216,10 +216,10 @@ def test_no_segment_is_deleted_before_a_flush_has_completed() -> None:
     append(log, 0, bytes(SEGMENT_BYTES), term=3)
     finish_round(log)
     first = flushes.first_segment
-    shard.store.write(log.flush_mark({0: COUNT}))
+    shard.store.write(log.checkpoint_pairs({0: COUNT}))
     flushes.release(flushes.start_segment - 1)
     assert flushes.detach() == []
-    shard.store.write(log.flush_mark({0: COUNT}))
+    shard.store.write(log.checkpoint_pairs({0: COUNT}))
     assert flushes.first_segment == first
     assert flushes.detach() == []
     with pytest.raises(ValueError, match="not before"):
@@ -237,7 +237,7 @@ def test_a_prefix_is_dropped_only_as_far_as_a_completed_flush_has_it() -> None:
     log.applied(0, 3)
     with pytest.raises(ValueError, match="cannot move the base"):
         log.drop_prefix(0, 2, 2, b"")
-    store.write(log.flush_mark({0: 2}))
+    store.write(log.checkpoint_pairs({0: 2}))
     log.flushes.completed()
     with pytest.raises(ValueError, match="cannot move the base"):
         log.drop_prefix(0, 3, 2, b"")
@@ -282,12 +282,12 @@ def test_a_leftover_released_segment_is_deleted_at_startup() -> None:
 
 def test_a_version_1_checkpoint_is_read() -> None:
     shard = OneShard()
-    value = shard.store.get(log_mark_key())
+    value = shard.store.get(checkpoint_key())
     assert value is not None
-    mark = decode_mark(value)
+    mark = decode_checkpoint(value)
     older = (1).to_bytes(4, "little") + value[4:-8]
-    assert decode_mark(older) == mark
-    assert decode_mark(encode_mark(mark)) == mark
+    assert decode_checkpoint(older) == mark
+    assert decode_checkpoint(encode_checkpoint(mark)) == mark
     assert mark.first_segment == 1
 
 

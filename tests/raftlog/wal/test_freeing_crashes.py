@@ -58,7 +58,7 @@ class Freeing:
             finish_round(self.log)
 
     def _flush(self) -> int:
-        assert self.store.write(self.log.flush_mark({0: COUNT}))
+        assert self.store.write(self.log.checkpoint_pairs({0: COUNT}))
         self.store.flush()
         self.log.flushes.completed()
         names = self.log.flushes.detach()
@@ -108,7 +108,7 @@ def filled() -> tuple[MemoryDisk, CountingStore]:
             pairs.append((state_key(0, 0, keys.body_key(index)), encode(BodyState(1))))
         store.write(pairs)
     log.applied(0, COUNT)
-    store.write(log.flush_mark({0: COUNT}))
+    store.write(log.checkpoint_pairs({0: COUNT}))
     store.flush()
     log.flushes.completed()
     return disk.killed(), CountingStore(store.pairs())

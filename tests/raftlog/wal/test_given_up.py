@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq.raftlog.maintenance import entry_locations
-from tallymq.raftlog.wal.checkpoint import Checkpoint, ShardCheckpoint, decode_mark, encode_mark
+from tallymq.raftlog.wal.checkpoint import Checkpoint, ShardCheckpoint, decode_checkpoint, encode_checkpoint
 from tallymq.raftlog.wal.payloads import DISCARDED, Base, Position
 from tests.support.logs import append, entries, finish_round, open_log
 from tests.support.memory_disk import MemoryDisk
@@ -40,7 +40,7 @@ def test_recovery_ignores_the_records_of_a_discarded_replica() -> None:
     finish_round(log)
     append(log, 1, b"new", term=3)
     finish_round(log)
-    store.write(log.flush_mark({}))
+    store.write(log.checkpoint_pairs({}))
     store.flush()
     log.flushes.completed()
     log = open_log(disk.killed(), store, seed=2)
@@ -55,6 +55,6 @@ def test_an_earlier_build_refuses_the_directory_by_its_checkpoint_version(memory
     """It would go by what was before the copy was given up, of which the store has nothing any more."""
     known = {0: ShardCheckpoint(7, 2, "b", Base()), 1: ShardCheckpoint(0, 3, "", Base(generation=2), memory)}
     mark = Checkpoint(Position(2, 4096), 9, 77, Position(2, 0), known)
-    value = encode_mark(mark)
+    value = encode_checkpoint(mark)
     assert int.from_bytes(value[:4], "little") == version
-    assert decode_mark(value) == mark
+    assert decode_checkpoint(value) == mark

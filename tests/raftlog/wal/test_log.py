@@ -28,8 +28,8 @@ def test_a_group_commit_is_one_write_and_one_sync_for_all_shards() -> None:
 
 def test_an_empty_group_commit_is_not_written() -> None:
     log = open_log(MemoryDisk(), MemoryStore())
-    assert log.write_round() is None
-    assert (log.round_open, log.round_synced) == (1, 0)
+    assert log.write_group_commit() is None
+    assert (log.open_group_commit, log.synced_group_commit) == (1, 0)
 
 
 def test_payloads_leave_memory_once_applied_and_are_then_read_from_the_disk() -> None:
@@ -71,7 +71,7 @@ def test_durability_is_tracked_by_group_commit_even_for_a_reused_index() -> None
     assert log.group_commit_of(0, 1) == first
     log.append_truncate(0, 1)
     append(log, 0, b"of term 2", term=2)
-    assert log.group_commit_of(0, 1) > log.round_synced
+    assert log.group_commit_of(0, 1) > log.synced_group_commit
     assert (log.read_entry(0, 1), log.term_at(0, 1)) == (b"of term 2", 2)
 
 
@@ -82,7 +82,7 @@ def test_recovery_starts_at_the_checkpoint() -> None:
         append(log, 0, bytes(3000))
         finish_round(log)
     apply_all(log, store, 0, 98)
-    store.write(log.flush_mark({0: 98}))
+    store.write(log.checkpoint_pairs({0: 98}))
     again = open_log(disk.killed(), store, seed=2)
     assert 6_000 < again.flushes.bytes_since < 7_000
     assert again.flushes.entries_since == 2
@@ -103,7 +103,7 @@ def test_recovery_does_not_iterate_over_all_entries_applied_since_the_base(monke
         append(log, 0, b"small")
     finish_round(log)
     apply_all(log, store, 0, 50)
-    store.write(log.flush_mark({0: 50}))
+    store.write(log.checkpoint_pairs({0: 50}))
     touched: list[int] = []
     monkeypatch.setattr(ShardLog, "_drop_payload", lambda shard, index: touched.append(index))
     assert open_log(disk.killed(), store, seed=2).shard_state(0).last_index == 50
@@ -128,7 +128,7 @@ def test_a_crash_between_checkpoint_and_flush_is_harmless_at_every_store_write()
                 applied[shard] = number + 1
                 log.applied(shard, number + 1)
         if number % 7 == 6:
-            store.write(log.flush_mark(applied))
+            store.write(log.checkpoint_pairs(applied))
             batches += 1
     for count in range(batches + 1):
         found = open_log(disk.killed(), store.at_batch(count), seed=count)
@@ -148,8 +148,8 @@ def test_losing_a_truncation_restores_the_truncated_entries() -> None:
     apply_all(log, store, 0, 1)
     log.append_truncate(0, 2)
     append(log, 0, b"B", term=2)
-    log.write_round()
-    store.write(log.flush_mark({0: 1}))
+    log.write_group_commit()
+    store.write(log.checkpoint_pairs({0: 1}))
     assert entries(open_log(before, store, seed=2), 0) == [b"a", b"b", b"c"]
 
 
@@ -157,15 +157,15 @@ def test_a_seal_records_that_the_last_group_commit_was_synced() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore())
     append(log, 0, b"body")
-    log.write_round()
+    log.write_group_commit()
     log.seal()
-    assert log.write_round() is None, "a seal before the sync would state nothing"
+    assert log.write_group_commit() is None, "a seal before the sync would state nothing"
     log.sync()
     log.note_synced(1)
     log.seal()
     assert finish_round(log) == 2
     log.seal()
-    assert log.write_round() is None, "one seal is enough"
+    assert log.write_group_commit() is None, "one seal is enough"
 
 
 def test_term_vote_and_base_survive_a_flush_that_skips_their_records() -> None:
@@ -175,7 +175,7 @@ def test_term_vote_and_base_survive_a_flush_that_skips_their_records() -> None:
     log.append_base(2, Base(index=50, term=8, generation=3, configuration=b"members"))
     finish_round(log)
     store.write([(applied_key(2, 3), encode_applied(50))])
-    store.write(log.flush_mark({2: 50}))
+    store.write(log.checkpoint_pairs({2: 50}))
     again = open_log(disk, store, seed=2)
     assert again.flushes.bytes_since == 0
     assert again.shard_state(2) == log.shard_state(2)

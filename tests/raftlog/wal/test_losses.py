@@ -6,9 +6,9 @@ import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, LogDamaged
 from tallymq.raftlog.storage.disk import Disk
-from tallymq.raftlog.storage.keys import applied_key, encode_applied, log_mark_key
+from tallymq.raftlog.storage.keys import applied_key, encode_applied, checkpoint_key
 from tallymq.raftlog.storage.store import Store
-from tallymq.raftlog.wal.checkpoint import decode_mark
+from tallymq.raftlog.wal.checkpoint import decode_checkpoint
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
 from tallymq.raftlog.wal.payloads import COUNTED_MAX
 from tallymq.raftlog.wal.reader import LogReader
@@ -48,7 +48,7 @@ def busy_log(store: MemoryStore) -> MemoryDisk:
         if number == 4:
             for shard in SHARDS:
                 apply_all(log, store, shard, 1)
-            store.write(log.flush_mark({}))
+            store.write(log.checkpoint_pairs({}))
             log.flushes.completed()
     log.close()
     return disk
@@ -62,11 +62,11 @@ def observed(log: NodeLog, shard: int) -> tuple[object, ...]:
 
 def places(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:
     """Every record that a start reads, and its file."""
-    value = store.get(log_mark_key())
+    value = store.get(checkpoint_key())
     assert value is not None
     names = {int(name.split("-")[1], 16): name for name in disk.names()}
     return [
-        (names[found.segment], found.record) for found in LogReader(Segments(disk, 4), decode_mark(value)).records()
+        (names[found.segment], found.record) for found in LogReader(Segments(disk, 4), decode_checkpoint(value)).records()
     ]
 
 
@@ -156,11 +156,11 @@ def test_a_loss_is_durable_and_earlier_records_never_return() -> None:
         append(log, shard, b"new %d" % seed, term=50)
         finish_round(log)
         if seed == 8:
-            store.write(log.flush_mark({}))
+            store.write(log.checkpoint_pairs({}))
             log.flushes.completed()
-            value = store.get(log_mark_key())
+            value = store.get(checkpoint_key())
             assert value is not None
-            assert decode_mark(value).shards[shard].storage_id == memory
+            assert decode_checkpoint(value).shards[shard].storage_id == memory
     log.append_hard_state(shard, 60, "c")
     finish_round(log)
     log.close()

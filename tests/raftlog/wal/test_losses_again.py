@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from tallymq.raftlog.errors import LogDamaged
-from tallymq.raftlog.maintenance.disk_space import Ballast, make_way
+from tallymq.raftlog.maintenance.disk_space import Ballast, free_space_for_startup
 from tallymq.raftlog.wal.checkpoint import BEGINNING
 from tallymq.raftlog.wal.damage import DamagedLogReader
 from tallymq.raftlog.wal.payloads import Position
@@ -138,7 +138,7 @@ def test_segments_from_before_a_loss_stay_until_unpinned() -> None:
         for shard in SHARDS:
             apply_all(log, store, shard, log.shard_state(shard).last_index)
         for _ in range(2):
-            store.write(log.flush_mark({}))
+            store.write(log.checkpoint_pairs({}))
             log.flushes.completed()
             log.flushes.release(log.flushes.start_segment - 1)
         log.flushes.remove(log.flushes.detach())
@@ -148,7 +148,7 @@ def test_segments_from_before_a_loss_stay_until_unpinned() -> None:
     log = opened(disk, store, 6)
     log.unpin_pre_reset(3)
     for _ in range(2):
-        store.write(log.flush_mark({}))
+        store.write(log.checkpoint_pairs({}))
         log.flushes.completed()
         log.flushes.release(log.flushes.start_segment - 1)
     log.flushes.remove(log.flushes.detach())
@@ -200,7 +200,7 @@ def test_a_start_on_a_full_disk_keeps_the_block_that_reveals_a_lost_group_commit
     begin = max(record.offset for _, record in places_from_start(disk) if record.kind == Kind.GROUP_COMMIT)
     bad = BadBlocks(disk, name, begin // BLOCK_BYTES)
     bad.capacity = bad.used_bytes()
-    make_way(bad, Ballast(bad, 0, 0), 1 << 16)
+    free_space_for_startup(bad, Ballast(bad, 0, 0), 1 << 16)
     assert bad.files[name].data == disk.files[name].data, (
         "what is left of the round is there for whoever mends the disk"
     )

@@ -43,7 +43,7 @@ def test_entries_removed_by_a_snapshot_base_never_return_however_early_recovery_
     log.append_base(0, Base(10, 2, 1, b""))
     finish_round(log)
     if flushed_after:
-        store.write(log.flush_mark({0: 10, 1: 0}))
+        store.write(log.checkpoint_pairs({0: 10, 1: 0}))
         store.flush()
         log.flushes.completed()
     if followed:

@@ -108,7 +108,7 @@ def test_long_ranges_of_followed_shards_are_evicted(tmp_path: Path, dropped: lis
         (FOLLOWED, b"c" * 3 * long),
     ]
     indexes = [append(log, shard, payload) for shard, payload in entries]
-    log.write_round(lambda shard: shard == FOLLOWED)
+    log.write_group_commit(lambda shard: shard == FOLLOWED)
     log.close()
     together, alone = dropped
     assert together.count(b"a") > long - 2 * PAGESIZE

@@ -37,7 +37,7 @@ class TwoShards:
     def flush(self, bytes_max: int = 1 << 20) -> int:
         """Flush as a node does; return in which file the next start begins."""
         self.log.repeat_waiting(SEGMENT_BYTES, bytes_max)
-        self.store.write(self.log.flush_mark({}))
+        self.store.write(self.log.checkpoint_pairs({}))
         self.store.flush()
         self.log.flushes.completed()
         if self.log._drafts:
@@ -75,9 +75,9 @@ def test_rewritten_entries_count_only_once_synced(seed: int) -> None:
     node = TwoShards(WAITING)
     node.go_on()
     node.log.repeat_waiting(SEGMENT_BYTES, 1 << 20)
-    node.log.write_round()
-    node.log.note_synced(node.log.round_open - 2)
-    node.store.write(node.log.flush_mark({}))
+    node.log.write_group_commit()
+    node.log.note_synced(node.log.open_group_commit - 2)
+    node.store.write(node.log.checkpoint_pairs({}))
     node.store.flush()
     node.log.flushes.completed()
     disk = node.disk.power_cut(Random(seed))
@@ -91,9 +91,9 @@ def test_a_torn_group_commit_of_rewritten_entries_loses_nothing(applied: int, wh
     node = TwoShards(WAITING)
     node.go_on()
     node.log.repeat_waiting(SEGMENT_BYTES, 1 << 20)
-    node.log.write_round()
+    node.log.write_group_commit()
     apply_all(node.log, node.store, 1, applied)
-    node.store.write(node.log.flush_mark({}))
+    node.store.write(node.log.checkpoint_pairs({}))
     node.store.flush()
     node.log.flushes.completed()
     disk = node.disk.killed()

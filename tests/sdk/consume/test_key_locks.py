@@ -202,8 +202,8 @@ def test_many_keys_together_wait_for_no_other_key() -> None:
                 cursor.execute(sql)
         stack = adapter_of(one)
 
-        def take(connection: Any, token: int, *keys: int) -> list[turns.Turn]:
-            return drive(stack, connection, turns.take("mysql", "g", "t", [turns.Turn(0, key, token) for key in keys]))
+        def take(connection: Any, token: int, *keys: int) -> list[turns.FencingToken]:
+            return drive(stack, connection, turns.take("mysql", "g", "t", [turns.FencingToken(0, key, token) for key in keys]))
 
         for key in range(60):
             take(one, 1, key)
@@ -214,4 +214,4 @@ def test_many_keys_together_wait_for_no_other_key() -> None:
         other.begin()
         assert take(other, 2, *range(30)) == []
         # What was noted of each is still looked at.
-        assert take(other, 1, *range(30)) == [turns.Turn(0, key, 1) for key in range(30)]
+        assert take(other, 1, *range(30)) == [turns.FencingToken(0, key, 1) for key in range(30)]

@@ -150,7 +150,7 @@ def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox):
         stack = adapter_of(other)
         # InnoDB aborts the transaction that has changed fewer rows.
         other.cursor().executemany("INSERT INTO account VALUES (%s, 0)", [(f"z{each}",) for each in range(20)])
-        drive(stack, other, turns.take("mysql", "bank-b", "transfers", [turns.Turn(1, message.key_hash, 4)]))
+        drive(stack, other, turns.take("mysql", "bank-b", "transfers", [turns.FencingToken(1, message.key_hash, 4)]))
         handled = thread.submit(inbox(bank.url()).handle, [message], lambda db: adapters.on_cursor(db, ADD + "1"))
         wait_for("the worker's lock wait", lambda: bank.ask(waiting)[0][1] != "0")
         assert drive(stack, other, steps.claim("mysql", [("bank-b", message.id, "transfers", 1, 1)], 0)) == 1

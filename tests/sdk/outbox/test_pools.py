@@ -26,7 +26,7 @@ from tallymq import AsyncTally, Way
 from tallymq.databases import sources, steps
 from tallymq.databases.checker import Checker
 from tallymq.databases.sources import Source, source_of
-from tallymq.databases.stack import Stack, adapter_of
+from tallymq.databases.stack import Adapter, adapter_of
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.conftest import Bank
@@ -245,7 +245,7 @@ def cancelled_run(checker: Checker) -> asyncio.Task[None]:
 async def test_who_is_cancelled_hears_of_that_and_not_of_the_connection(bank: Bank) -> None:
     path = bank("lilei")
 
-    async def refuse(_stack: Stack, connection: aiosqlite.Connection) -> None:
+    async def refuse(_stack: Adapter, connection: aiosqlite.Connection) -> None:
         await connection.close()
         raise ConnectionError("It cannot be put in order.")
 
@@ -260,7 +260,7 @@ async def test_who_is_cancelled_does_not_wait_until_a_silent_database_takes_its_
     path = bank("lilei")
     answers, given_back = asyncio.Event(), asyncio.Event()
 
-    async def give_back(_stack: Stack, connection: aiosqlite.Connection) -> None:
+    async def give_back(_stack: Adapter, connection: aiosqlite.Connection) -> None:
         await answers.wait()
         await connection.close()
         given_back.set()

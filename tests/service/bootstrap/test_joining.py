@@ -21,7 +21,7 @@ from tallymq.service.auth.tokens import Token
 from tallymq.service.bootstrap import calls
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
-from tallymq.service.bootstrap.joining import join, read_wish
+from tallymq.service.bootstrap.joining import join, parse_join_arguments
 from tallymq.service.config.loading import SettingsError, load
 from tests.cli.canned import Bare, Garbled, Refuse
 from tests.service.join_server import MEMBERS, content, door, run, token_of
@@ -293,7 +293,7 @@ def test_two_processes_do_not_join_in_one_directory(
 def test_cluster_settings_cannot_be_set_by_variables(tmp_path: Path, variable: str, value: str) -> None:
     told = {variable: value, "TALLYMQ_DATA": str(tmp_path / "data")}
     with pytest.raises(SettingsError, match=f"{variable}: the cluster sets it"):
-        join(read_wish("127.0.0.1:1", token_of(None).text, ClientFiles(), told, {}))
+        join(parse_join_arguments("127.0.0.1:1", token_of(None).text, ClientFiles(), told, {}))
 
 
 @pytest.mark.parametrize(
@@ -302,7 +302,7 @@ def test_cluster_settings_cannot_be_set_by_variables(tmp_path: Path, variable: s
 )
 def test_an_invalid_command_line_is_rejected(where: str, token: str, why: str) -> None:
     with pytest.raises(SettingsError, match=why):
-        read_wish(where, token or token_of(None).text, ClientFiles(), {}, {})
+        parse_join_arguments(where, token or token_of(None).text, ClientFiles(), {}, {})
 
 
 def test_a_foreign_key_is_not_used(tmp_path: Path) -> None:

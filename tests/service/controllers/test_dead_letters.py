@@ -13,7 +13,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.controllers import dead_letters
 from tallymq.service.core.admin import groups as admin_groups
 from tallymq.service.core.errors import Refused
-from tallymq.txn.model.answers import Seat
+from tallymq.txn.model.answers import GroupPosition
 from tallymq.txn.model.commands import DropDeadLetters
 from tests.service.founded import MEMBERS
 from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
@@ -128,7 +128,7 @@ async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest
         (shard,) = (each for each in node.node.parts.dead_letters._shards if each._shard.number == 1)
         drop, tried = shard._drop, list[int]()
 
-        async def refused_once(seat: Seat, until_ms: int) -> None:
+        async def refused_once(seat: GroupPosition, until_ms: int) -> None:
             tried.append(seat.queue)
             if tried == [first, second]:
                 raise Refused("OVERLOADED")
@@ -155,7 +155,7 @@ async def test_one_shard_is_scanned_per_loop_iteration(instant: Running, monkeyp
             now[0] = next(turns)
             await asyncio.sleep(0)
 
-    def look(*_: object) -> tuple[list[Seat], None]:
+    def look(*_: object) -> tuple[list[GroupPosition], None]:
         looked.append(now[0])
         return [], None
 

@@ -14,7 +14,7 @@ from tallymq.service.controllers.retention import ShardRetention
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.commands import Acknowledge, Lease, LeasedRange, PutGroup, TrimQueue
 from tallymq.txn.queries import lookup
-from tallymq.txn.queries.apply_cost import EFFORT_MAX
+from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
 from tests.service.running import Running, batch, bodies, running
 from tests.support.waiting import until
 
@@ -73,7 +73,7 @@ async def test_what_a_slow_group_has_not_done_with_stays_and_is_counted(tmp_path
         retention = node.node.parts.retention
         await until(lambda: retention.held.get(shard.number) == 5)
         assert first_offset(node) == 0
-        (piece,) = (await shard.propose(leased)).pieces
+        (piece,) = (await shard.propose(leased)).runs
         await shard.propose(Acknowledge("bank", (LeasedRange(TOPIC, 0, piece.lease, 0, 1),)))
         await until(lambda: first_offset(node) == 1)
         await until(lambda: retention.held.get(shard.number) == 4)
@@ -90,7 +90,7 @@ async def test_nothing_is_proposed_while_a_group_is_inside_the_oldest_batch(inst
     await shard.propose(leased)
     request = messaging_pb2.PublishRequest(batches=[batch(TOPIC, bodies("a", "b"), 0, 1)])
     await instant.messaging.Publish(request, timeout=SECONDS)
-    (piece,) = (await shard.propose(leased)).pieces
+    (piece,) = (await shard.propose(leased)).runs
     await shard.propose(Acknowledge("bank", (LeasedRange(TOPIC, 0, piece.lease, 0, 1),)))
     proposed = len(shard.commands)
     retention = ShardRetention(instant.node.parts.cluster, shard, 1_000, 100)
@@ -106,7 +106,7 @@ async def test_a_trim_never_exceeds_the_entry_limit(instant: Running) -> None:
     (shard,) = (shard for shard in instant.host.shards.values() if lookup.queue(shard.view, TOPIC, 0) is not None)
     most = load(None, {}, {"trim_batches_max": "100000"}).trim_batches_max
     await ShardRetention(instant.node.parts.cluster, shard, 1_000, most)._scan()
-    assert [command.limit for command in shard.commands if isinstance(command, TrimQueue)] == [EFFORT_MAX]
+    assert [command.limit for command in shard.commands if isinstance(command, TrimQueue)] == [APPLY_COST_MAX]
 
 
 async def test_a_failing_queue_blocks_no_other(tmp_path: Path) -> None:

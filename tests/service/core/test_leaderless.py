@@ -31,7 +31,7 @@ async def lacking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         await node.create_topic(TOPIC, 3)
         node.host.shards[AWAY].voters = NAMES[1:]
         node.host.lead(AWAY, "")
-        monkeypatch.setattr(leaderless, "CHOSEN_MS", 0)
+        monkeypatch.setattr(leaderless, "ELECTION_WAIT_MS", 0)
         yield node
 
 

@@ -107,7 +107,7 @@ async def founded(folder: Path, count: int, copies: int = 3) -> AsyncIterator[Ru
     async with running(folder, instant=True, members=members, copies=str(copies), shards="1") as node:
         node.host.connected |= set(NAMES[1:count])
         node.node.parts.resolvers.began_to_lead(0)
-        await until(lambda: cross_shard.rules_known(view(node)) >= 8)
+        await until(lambda: cross_shard.recorded_version(view(node)) >= 8)
         await until(lambda: len(lookup.nodes(view(node))) == count)
         yield node
 

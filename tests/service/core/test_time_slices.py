@@ -39,7 +39,7 @@ Looked = Callable[[ModuleType, str], list[int]]
 @pytest.fixture
 def looked(monkeypatch: pytest.MonkeyPatch) -> Looked:
     """Count the calls of a function of a module; a turn has time for one thing of many."""
-    monkeypatch.setattr(time_slices, "TURN_S", 0)
+    monkeypatch.setattr(time_slices, "SLICE_S", 0)
 
     def count(module: ModuleType, name: str) -> list[int]:
         asked, question = list[int](), getattr(module, name)
@@ -96,7 +96,7 @@ async def test_groups_are_compared_on_one_shard_at_a_time(instant: Running, look
 async def test_topics_are_compared_one_at_a_time_and_what_is_as_it_ought_to_be_seldom(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
-    monkeypatch.setattr(reconcile, "TURN_S", 0)
+    monkeypatch.setattr(reconcile, "SLICE_S", 0)
     comparing, compared = instant.node.parts.reconcile, looked(reconcile, "_is_in_sync")
     for number in range(9):
         await instant.create_topic(f"topic-{number}", queue_count=2)
@@ -165,7 +165,7 @@ async def test_what_other_nodes_ask_at_once_is_answered_as_a_turn_has_time_for_i
             other.says(relay_pb2.Relay(query=query))
         return asyncio.ensure_future(refusals())
 
-    monkeypatch.setattr(time_slices, "TURN_S", turn_s)
+    monkeypatch.setattr(time_slices, "SLICE_S", turn_s)
     answered = ask()
     assert await most_in_one_turn(pages, answered) == answered_at_once
     assert await answered == [""] * GROUPS

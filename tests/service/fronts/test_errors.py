@@ -12,13 +12,13 @@ from tallymq.raftlog import errors as raftlog_errors
 from tallymq.service.core.errors import Refused, errors_page, from_exception, from_outcome
 from tallymq.service.fronts.grpc.status import to_status
 from tallymq.service.fronts.native.encoding import to_message
-from tallymq.txn.model.outcomes import Refusal
+from tallymq.txn.model.outcomes import Rejection
 
 ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_every_refusal_of_the_rules_has_a_row_and_is_definite() -> None:
-    for refusal in Refusal:
+    for refusal in Rejection:
         assert from_outcome(refusal).row.definite
         assert BY_NAME[refusal.value].code.startswith("TMQ-TXN-")
 

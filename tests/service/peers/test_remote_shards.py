@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2, relay_pb2
-from tallymq.raftlog.node.shard import ToldLeader
+from tallymq.raftlog.node.shard import LeaderHint
 from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
 from tallymq.service.controllers.watching import wait_until
 from tallymq.service.core.errors import Refused
@@ -76,7 +76,7 @@ def answers(other: OtherNode, query: relay_pb2.Query, answer: object) -> None:
 
 
 def test_the_later_term_wins_and_a_disconnected_node_leads_nothing() -> None:
-    told = ToldLeader()
+    told = LeaderHint()
     told.leads("node-2", 5)
     told.leads("node-3", 4)
     assert (told.leader, told.term) == ("node-2", 5)
@@ -242,7 +242,7 @@ async def test_a_remote_shard_does_not_affect_local_health(spread: Running) -> N
 
 def test_every_query_and_its_result_are_serializable() -> None:
     """A kind that cannot is found when a node starts, not when it is first asked."""
-    assert all(remote_shards.QueryCodec(question).function is question for _, question in wiring.QUESTIONS)
+    assert all(remote_shards.QueryCodec(question).function is question for _, question in wiring.QUERIES)
 
 
 async def test_open_queries_fail_when_the_peer_disconnects(spread: Running) -> None:

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from tallymq.service.peers import rpc
-from tallymq.service.peers.rpc import Asking
+from tallymq.service.peers.rpc import PeerRpc
 
 
 async def turns() -> None:
@@ -16,25 +16,25 @@ async def turns() -> None:
 
 
 async def test_incoming_requests_are_limited_to_what_sixteen_nodes_may_send() -> None:
-    heard, begun, done = Asking[int](Random(), lambda _error: None, 16), [], asyncio.Event()
+    heard, begun, done = PeerRpc[int](Random(), lambda _error: None, 16), [], asyncio.Event()
 
     async def work() -> None:
         begun.append(1)
         await done.wait()
 
     for _ in range(300):
-        heard.hear(work)
+        heard.handle_request(work)
     await turns()
     assert len(begun) == 16 * 16
     done.set()
     await turns()
-    heard.hear(work)
+    heard.handle_request(work)
     await turns()
     assert len(begun) == 16 * 16 + 1
 
 
 async def test_queueing_does_not_count_towards_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked, numbers = Asking[str](Random(), lambda _error: None, 1), list[int]()
+    asked, numbers = PeerRpc[str](Random(), lambda _error: None, 1), list[int]()
 
     def answered_at_once(number: int) -> bool:
         asked.answered("node-2", number, "second")

@@ -19,7 +19,7 @@ from tallymq.service.peers import replica_queries
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import Command, DropGroup, EnsureQueue, PutGroup
 from tallymq.txn.model.outcomes import Result
-from tallymq.txn.model.types import RULES_VERSION_KEPT
+from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED
 from tallymq.txn.queries import cross_shard, lookup
 from tests.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
@@ -127,7 +127,7 @@ async def test_concurrent_callers_share_one_dead_letter_count_that_yields(
 
     async def turns(turn_s: float, callers: int) -> int:
         """How many turns others have until each shard was looked at once, and all have their answer."""
-        monkeypatch.setattr(replica_queries, "TURN_S", turn_s)
+        monkeypatch.setattr(replica_queries, "SLICE_S", turn_s)
         starts.clear()
         counting, turns = asyncio.gather(*(nodes.get_node(request, Principal()) for _ in range(callers))), 0
         while not counting.done():
@@ -210,7 +210,7 @@ async def test_a_node_that_is_down_does_not_block_a_deletion(first: Running) -> 
     await first.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(first)
     shards = first.host.shards.values()
-    await until(lambda: all(cross_shard.rules_known(shard.view) == RULES_VERSION_KEPT for shard in shards))
+    await until(lambda: all(cross_shard.recorded_version(shard.view) == STATE_MACHINE_VERSION_RECORDED for shard in shards))
     first.host.connected -= {"node-3"}
     first.node.parts.cluster._reported_versions.clear()
     await delete(first)

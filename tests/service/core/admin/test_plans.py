@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallymq.raftlog.node.placement import Wished
+from tallymq.raftlog.node.placement import DesiredMembers
 from tallymq.service.core.admin import plans
 from tallymq.service.core.admin.plans import Replicas, Step, StepKind
 from tallymq.service.core.errors import Refused
@@ -26,12 +26,12 @@ def told(steps: list[Step]) -> list[tuple[str, str, list[int]]]:
     return [(NAMES[step.kind], step.node, list(step.shards)) for step in steps]
 
 
-def everywhere(nodes: str, shard_count: int = 2) -> dict[int, Wished]:
+def everywhere(nodes: str, shard_count: int = 2) -> dict[int, DesiredMembers]:
     return dict.fromkeys(range(shard_count), voting(nodes))
 
 
-def voting(nodes: str) -> Wished:
-    return Wished(frozenset(nodes))
+def voting(nodes: str) -> DesiredMembers:
+    return DesiredMembers(frozenset(nodes))
 
 
 def test_an_added_node_joins_gets_replicas_and_is_promoted() -> None:
@@ -78,10 +78,10 @@ def test_a_plan_names_every_replica_that_moves() -> None:
 
 def test_a_demoted_metadata_voter_at_most_transfers_leadership() -> None:
     copies = [Replicas(0, "a", FIVE, frozenset()), Replicas(1, "b", ABC, frozenset())]
-    assert told(plans.to_reach(copies, {0: Wished(FIVE, frozenset("f")), 1: voting("abf")}, joining="f")) == [
+    assert told(plans.to_reach(copies, {0: DesiredMembers(FIVE, frozenset("f")), 1: voting("abf")}, joining="f")) == [
         ("join", "f", []), ("copy", "f", [0]), ("copy", "f", [1]), ("count", "f", [1]), ("take away", "c", [1]),
     ]  # fmt: skip
-    wished = {0: Wished(frozenset("abcdf"), frozenset("e")), 1: voting("abc")}
+    wished = {0: DesiredMembers(frozenset("abcdf"), frozenset("e")), 1: voting("abc")}
     assert told(plans.to_reach(copies, wished, joining="f")) == [
         ("join", "f", []), ("copy", "f", [0]), ("count", "f", [0]),
     ]  # fmt: skip
@@ -92,7 +92,7 @@ def test_a_demoted_metadata_voter_at_most_transfers_leadership() -> None:
 
 def test_every_step_names_its_node() -> None:
     copies = [Replicas(0, "a", FIVE, frozenset("fg"))]
-    counted, taken = plans.to_reach(copies, {0: Wished(frozenset("acdef"), frozenset("g"))})
+    counted, taken = plans.to_reach(copies, {0: DesiredMembers(frozenset("acdef"), frozenset("g"))})
     assert counted.text == "f becomes a voter of shard 0 once it has caught up."
     assert taken.text == "The replica of shard 0 on b is removed from the cluster and no longer updated."
 

@@ -22,7 +22,7 @@ KEYS = keys_of_queue(0, 40)
 @pytest.fixture
 async def ordered(instant: Running, monkeypatch: pytest.MonkeyPatch) -> Running:
     """A node with a topic that is ordered by key, where an entry handles 100 records."""
-    monkeypatch.setattr(apply_cost, "EFFORT_MAX", 100)
+    monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     await make(instant)
     return instant
 
@@ -78,7 +78,7 @@ async def test_a_leader_that_goes_in_between_leaves_what_may_have_happened(order
 async def test_a_transaction_that_would_keep_a_shard_too_long_is_refused_before_it_is_stored(
     ordered: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallymq.service.core.produce.cross_shard.TRANSACTION_EFFORT_MAX", 100)
+    monkeypatch.setattr("tallymq.service.core.produce.cross_shard.TRANSACTION_COST_MAX", 100)
     first = (await ordered.messaging.Prepare(frame(1), timeout=SECONDS)).batches[0]
     named = [M.Participant(shard=first.shard, index=first.index, batch=0)]
     await ordered.messaging.Prepare(frame(2, *named), timeout=SECONDS)

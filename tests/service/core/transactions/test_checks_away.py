@@ -166,8 +166,8 @@ async def test_what_a_peer_says_that_makes_no_sense_changes_nothing(instant: Run
     node = instant
     elsewhere = OtherNode(node)
     for payload in (b"\xff\xff", b"", relay_pb2.Relay(reply=relay_pb2.Reply(question=4)).SerializeToString()):
-        node.node.peer_told("node-2", payload)
-    node.node.peer_told("node-3", b"whatever")
+        node.node.peer_message("node-2", payload)
+    node.node.peer_message("node-3", b"whatever")
     elsewhere.opens(session=5, instance=7)
     await until(lambda: node.node.parts.checks.producers.has(("bank-a", "")))
 

@@ -103,7 +103,7 @@ async def test_it_becomes_visible_on_all_shards_once_its_coordinator_is_committe
     assert transaction.visible() == [0, 0]
     await commit(node, handle(whole.batches[0], 2))
     await until(lambda: transaction.visible() == [2, 2])
-    await until(lambda: cross_shard.shards_to_tell(transaction.view(HOME)) == [])
+    await until(lambda: cross_shard.shards_with_undelivered(transaction.view(HOME)) == [])
     await commit(node, handle(whole.batches[0], 2))
 
 
@@ -208,7 +208,7 @@ async def test_it_is_refused_while_a_member_may_be_of_a_version_that_does_not_kn
             with pytest.raises(grpc.aio.AioRpcError) as refused:
                 await call()
             assert error_info(refused.value).reason == "JOINT_UNSUPPORTED"
-        assert cross_shard.rules_known(transaction.view(HOME)) == 0
+        assert cross_shard.recorded_version(transaction.view(HOME)) == 0
         first.host.rules["node-2"] = 6
         assert (await transaction.coordinate()).joint
 
@@ -317,9 +317,9 @@ async def test_a_participant_on_another_node_is_told_until_it_confirms(instant: 
     other.says(relay_pb2.Relay(report=report(first, DECIDED, DECIDED)))
     again = (await heard(other, "errand")).errand
     assert again.resolve == first.resolve
-    assert cross_shard.shards_to_tell(view) == [transaction.away]
+    assert cross_shard.shards_with_undelivered(view) == [transaction.away]
     other.says(relay_pb2.Relay(report=report(again, DECIDED)))
-    await until(lambda: cross_shard.shards_to_tell(view) == [])
+    await until(lambda: cross_shard.shards_with_undelivered(view) == [])
 
 
 async def test_a_participant_of_what_stays_in_doubt_asks_once_an_hour(instant: Running) -> None:
