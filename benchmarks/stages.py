@@ -29,18 +29,21 @@ SERVICE, RAFTLOG = r"\(tallymq/service/", r"\(tallymq/raftlog/"
 PLACES: Sequence[tuple[str, re.Pattern[str]]] = tuple(
     (stage, re.compile(pattern))
     for stage, pattern in (
-        ("reply", rf"(_finish|_reply) {SERVICE}produce|_answer {RAFTLOG}host_shard"),
-        ("gRPC in and out", rf"cygrpc|grpc/aio|{SERVICE}(calls|entrance)|(_read|_write|run) {SERVICE}produce"),
-        ("decode and check", rf"{SERVICE}(produce|frames|fields|batches|validation|messaging)"),
-        ("propose", rf"{RAFTLOG}(proposals|stamps)|(propose|gather|_append|_encode) {RAFTLOG}host_shard"),
-        ("peer send", rf"(_flush|_flush_soon|send|put|take) {RAFTLOG}(links|links_connection|framing|host)\."),
+        ("reply", rf"(_finish|_reply) {SERVICE}fronts/native/produce|_answer {RAFTLOG}node/shard\."),
+        ("gRPC in and out", rf"cygrpc|grpc/aio|{SERVICE}fronts/grpc/(calls|accepting)"),
+        ("gRPC in and out", rf"(_read|_write|run) {SERVICE}fronts/native/produce"),
+        ("decode and check", rf"{SERVICE}(fronts/|core/(produce/|broker|validation))"),
+        ("propose", rf"{RAFTLOG}apply/(proposals|timestamps)|(propose|gather|_append|_encode) {RAFTLOG}node/shard\."),
+        ("peer send", rf"(_flush|_flush_soon|send|put|take) {RAFTLOG}(transport/(links|connection|framing)|node/host)"),
         ("peer send", rf"SSLProtocol__(process_outgoing|do_write|write_appdata)|replicate {RAFTLOG}"),
-        ("apply", rf"{RAFTLOG}(replica|rocks|store|keys|host_shards)|_apply_entr(y|ies) {RAFTLOG}raft/|\(tallymq/txn/"),
-        ("log", rf"{RAFTLOG}(log|segments|records|disk|raft/journal|locations|host_worker)"),
-        ("log", rf"(_write|_synced|_seal) {RAFTLOG}host_rounds"),
-        ("peer receive", rf"{RAFTLOG}framing|(buffer_updated|get_buffer|received|peer_frames) {RAFTLOG}(links|host)"),
+        ("apply", rf"{RAFTLOG}(apply/replica|storage/(rocks|store|keys)|node/shard_builder)|\(tallymq/txn/"),
+        ("apply", rf"_apply_entr(y|ies) {RAFTLOG}raft/"),
+        ("log", rf"{RAFTLOG}(wal/|storage/(disk|locations)|raft/journal|node/worker)"),
+        ("log", rf"(_write|_synced|_seal) {RAFTLOG}node/group_commit"),
+        ("peer receive", rf"{RAFTLOG}transport/framing|peer_frames {RAFTLOG}node/host"),
+        ("peer receive", rf"(buffer_updated|get_buffer|received) {RAFTLOG}transport/"),
         ("peer receive", r"SSLProtocol_+(buffer_updated|do_read)|uv__read|decode_addressed"),
-        ("consensus", rf"{RAFTLOG}(raft/|membership|host_rounds|host_shard|host_members)"),
+        ("consensus", rf"{RAFTLOG}(raft/|membership|node/(group_commit|shard|members))"),
     )
 )
 

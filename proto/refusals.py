@@ -161,8 +161,7 @@ REFUSALS: tuple[Refusal, ...] = (
     ),
     _row(
         "TXN-024 TOO_MANY_NODES FAILED_PRECONDITION",
-        "The cluster already has the maximum number of nodes: 5, or 16 if the replication factor (`copies`) is below "
-        "5.",
+        "The cluster already has the maximum number of nodes: 5, or 16 if `replication_factor` is below 5.",
         "Replace a node with `tallymq node replace OLD NEW`, or remove one first.",
     ),
     _row(

@@ -56,7 +56,7 @@ class BodyDamaged(RaftLogError):
 
 
 class LogFull(RaftLogError):
-    """The disk has no space for the open batch. None of it is durable, and `write_group_commit` may be retried. Definite."""
+    """No space for the open batch. None of it is durable, and `write_group_commit` may be retried. Definite."""
 
 
 class LogWriteFailed(RaftLogError):

@@ -22,7 +22,7 @@ from tallymq._runtime.signals import on_sigterm
 from tallymq._transactions import flows
 from tallymq._transactions.flows import Ask, Flow, Work
 from tallymq._transactions.handles import BaseHalf, BaseTransaction
-from tallymq.databases.stack import adapter_of
+from tallymq.databases.adapter import adapter_of
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.types import Body, Encoder, MessageOptions, Receipt, Tls
 

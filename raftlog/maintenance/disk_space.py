@@ -12,7 +12,7 @@
 
 from __future__ import annotations
 
-from tallymq.raftlog.errors import DiskFull, Accepts
+from tallymq.raftlog.errors import Accepts, DiskFull
 from tallymq.raftlog.raft.consensus import Space
 from tallymq.raftlog.settings import HostSettings
 from tallymq.raftlog.storage.disk import Disk

@@ -83,7 +83,10 @@ class Host:
         self._opened = opened
         self._failure: ShardStopped | None = None
         self._full: DiskFull | None = None
-        self._space_policy, self._settling = SpacePolicy(settings), SpaceStatus(settings.election_ms_max, settings.heartbeat_ms)
+        self._space_policy, self._settling = (
+            SpacePolicy(settings),
+            SpaceStatus(settings.election_ms_max, settings.heartbeat_ms),
+        )
         self._free_bytes = 0
         self.refuses_copies = False
         self._stopping: asyncio.Task[None] | None = None

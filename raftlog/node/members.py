@@ -31,13 +31,13 @@ from tallymq.raftlog.membership import (
     Configuration,
     Place,
     incarnation_of,
-    split_address,
     node_of,
+    split_address,
 )
 from tallymq.raftlog.node.bootstrap import BootstrapGuard
 from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings, Member
-from tallymq.raftlog.storage.starts import note_duplicate, explain_duplicate
+from tallymq.raftlog.storage.starts import explain_duplicate, note_duplicate
 from tallymq.raftlog.transport.dialer import Addresses
 from tallymq.raftlog.transport.handshake import Greeting
 from tallymq.raftlog.transport.links import Roster

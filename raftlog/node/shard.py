@@ -14,6 +14,7 @@ from tallymq.raftlog.apply.proposals import Body, Proposal, Proposals, proposal_
 from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.apply.timestamps import Stamps
 from tallymq.raftlog.errors import (
+    Accepts,
     BodyDamaged,
     DiskFull,
     NotLeader,
@@ -21,7 +22,6 @@ from tallymq.raftlog.errors import (
     Overloaded,
     RaftLogError,
     ShardStopped,
-    Accepts,
 )
 from tallymq.raftlog.membership import DIRECTORY_BYTES, AddLearner, Bind, Change, Configuration, Refusal, node_of
 from tallymq.raftlog.node.proposal_future import Answer

@@ -15,7 +15,7 @@ from tallymq.raftlog.apply.timestamps import Stamps
 from tallymq.raftlog.errors import StoreFailed, StoreFull
 from tallymq.raftlog.membership import Place
 from tallymq.raftlog.node.opening import Opened
-from tallymq.raftlog.node.placement import NodePlace, DesiredMembers, desired_members
+from tallymq.raftlog.node.placement import DesiredMembers, NodePlace, desired_members
 from tallymq.raftlog.node.shard import Caller, ShardHandle, ShardOwner
 from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings
 from tallymq.raftlog.raft.journal import Journal
@@ -88,7 +88,12 @@ def make_shards(
 
 
 def _make_shard(
-    number: int, settings: HostSettings, opened: Opened, host: ShardHost, may_bootstrap: Callable[[], bool], gaps: EmptyRanges
+    number: int,
+    settings: HostSettings,
+    opened: Opened,
+    host: ShardHost,
+    may_bootstrap: Callable[[], bool],
+    gaps: EmptyRanges,
 ) -> Shard:
     generation = opened.log.shard_state(number).generation
     notices = partial(host.notices, number)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
-from tallymq.raftlog.errors import DiskFull, RaftLogError, Accepts
+from tallymq.raftlog.errors import Accepts, DiskFull, RaftLogError
 from tallymq.raftlog.membership import node_of
 from tallymq.raftlog.node.opening import Opened
 from tallymq.raftlog.node.shard_builder import Shard, now_ms

@@ -28,7 +28,7 @@ that is not in it, to the ID that an entry at that index would have assigned.
 
 from __future__ import annotations
 
-from tallymq.raftlog.membership import incarnation_of, split_address, node_of
+from tallymq.raftlog.membership import incarnation_of, node_of, split_address
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import RemovalNotice

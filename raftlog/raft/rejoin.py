@@ -33,7 +33,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from tallymq.raftlog.membership import split_address, node_of
+from tallymq.raftlog.membership import node_of, split_address
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import AppendReply, Message

@@ -146,7 +146,9 @@ class Repair:
 
     def _take_copies(self) -> None:
         for index, repairing in list(self._wanted.items()):
-            if repairing.copies and all(copy.group_commit <= self._parts.log.synced_group_commit for copy in repairing.copies):
+            if repairing.copies and all(
+                copy.group_commit <= self._parts.log.synced_group_commit for copy in repairing.copies
+            ):
                 if not self._is_needed(index):
                     del self._wanted[index]
                     continue

@@ -19,9 +19,9 @@ from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.inbox import Inbox
 from tallymq.databases import steps
+from tallymq.databases.key_locks import probe_key_locks
 from tallymq.databases.sources import Source
 from tallymq.databases.steps import Plain
-from tallymq.databases.turns import probe_key_locks
 from tallymq.exceptions import ConfigurationError, StaleAttempt
 from tallymq.types import Message, Retry
 

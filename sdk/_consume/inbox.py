@@ -15,8 +15,8 @@ from typing import Any
 from tallymq._base.backoff import backoff_s
 from tallymq._consume.key_locks import KeyLocks, SplitBatch
 from tallymq.databases import errors, steps
+from tallymq.databases.adapter import Adapter, drive, drive_async
 from tallymq.databases.sources import Source
-from tallymq.databases.stack import Adapter, drive, drive_async
 from tallymq.databases.steps import Plain
 from tallymq.types import Message
 
@@ -54,13 +54,13 @@ class Inbox:
     def handle(self, messages: Sequence[Message], handler: Callable[[Any], None]) -> bool:
         """Claim the messages and call `handler(connection)` in one transaction. Return False if already handled."""
 
-        def work(stack: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            first = drive(stack, connection, self.claims(stack.dialect, messages))
+        def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
+            first = drive(adapter, connection, self.claims(adapter.dialect, messages))
             if first:
                 self._in_handler = True
                 handler(connection)
                 self._in_handler = False
-                drive(stack, connection, self._still_claimed(stack.dialect, messages))
+                drive(adapter, connection, self._still_claimed(adapter.dialect, messages))
             return first
 
         return self._in_transaction(work)
@@ -68,13 +68,13 @@ class Inbox:
     async def handle_async(self, messages: Sequence[Message], handler: Callable[[Any], Awaitable[None]]) -> bool:
         """The async form of `handle`."""
 
-        async def work(stack: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            first = await drive_async(stack, connection, self.claims(stack.dialect, messages))
+        async def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
+            first = await drive_async(adapter, connection, self.claims(adapter.dialect, messages))
             if first:
                 self._in_handler = True
                 await handler(connection)
                 self._in_handler = False
-                await drive_async(stack, connection, self._still_claimed(stack.dialect, messages))
+                await drive_async(adapter, connection, self._still_claimed(adapter.dialect, messages))
             return first
 
         return await self._async_in_transaction(work)
@@ -82,8 +82,8 @@ class Inbox:
     def run(self, make: Callable[[str], Plain], commit: bool) -> None:
         """Run the statements of `make(dialect)` in a transaction, then commit or roll back."""
 
-        def work(stack: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            drive(stack, connection, make(stack.dialect))
+        def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
+            drive(adapter, connection, make(adapter.dialect))
             return commit
 
         self._in_transaction(work)
@@ -91,8 +91,8 @@ class Inbox:
     async def run_async(self, make: Callable[[str], Plain], commit: bool) -> None:
         """The async form of `run`."""
 
-        async def work(stack: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            await drive_async(stack, connection, make(stack.dialect))
+        async def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
+            await drive_async(adapter, connection, make(adapter.dialect))
             return commit
 
         await self._async_in_transaction(work)
@@ -100,18 +100,18 @@ class Inbox:
     def close(self) -> None:
         """Close the connection that is kept between transactions, if there is one."""
         if self._kept is not None:
-            (stack, connection), self._kept = self._kept, None
+            (adapter, connection), self._kept = self._kept, None
             try:
-                stack.close(connection)
+                adapter.close(connection)
             except Exception as error:  # noqa: BLE001 - the connection is discarded either way
                 _log_not_closed(error)
 
     async def close_async(self) -> None:
         """The async form of `close`."""
         if self._kept is not None:
-            (stack, connection), self._kept = self._kept, None
+            (adapter, connection), self._kept = self._kept, None
             try:
-                await stack.close(connection)
+                await adapter.close(connection)
             except Exception as error:  # noqa: BLE001 - the connection is discarded either way
                 _log_not_closed(error)
 
@@ -164,30 +164,30 @@ class Inbox:
 
     def _try_transaction(self, work: Callable[[Adapter, Any], bool]) -> bool:
         self._in_handler = False
-        stack, connection = self._kept or self._source.open_blocking()
+        adapter, connection = self._kept or self._source.open_blocking()
         self._kept = None
         clean = False
         try:
-            stack.begin(connection)
-            done = work(stack, connection)
+            adapter.begin(connection)
+            done = work(adapter, connection)
             if done:
-                stack.commit(connection)
+                adapter.commit(connection)
             else:
-                stack.rollback(connection)
+                adapter.rollback(connection)
             clean = True
             return done
         finally:
-            self._put_away(stack, connection, clean)
+            self._put_away(adapter, connection, clean)
 
-    def _put_away(self, stack: Adapter, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
+    def _put_away(self, adapter: Adapter, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
         try:
             if not clean:
-                stack.rollback(connection)
+                adapter.rollback(connection)
         finally:
             if clean and not self._source.pooled:
-                self._kept = (stack, connection)
+                self._kept = (adapter, connection)
             else:
-                self._source.give_back(stack, connection)
+                self._source.give_back(adapter, connection)
 
     async def _async_in_transaction(self, work: Callable[[Adapter, Any], Awaitable[bool]]) -> bool:
         for retry in range(CONFLICT_RETRIES_MAX):
@@ -201,30 +201,30 @@ class Inbox:
 
     async def _try_async_transaction(self, work: Callable[[Adapter, Any], Awaitable[bool]]) -> bool:
         self._in_handler = False
-        stack, connection = self._kept or await self._source.open_async()
+        adapter, connection = self._kept or await self._source.open_async()
         self._kept = None
         clean = False
         try:
-            await stack.begin(connection)
-            done = await work(stack, connection)
+            await adapter.begin(connection)
+            done = await work(adapter, connection)
             if done:
-                await stack.commit(connection)
+                await adapter.commit(connection)
             else:
-                await stack.rollback(connection)
+                await adapter.rollback(connection)
             clean = True
             return done
         finally:
-            await asyncio.shield(self._put_away_async(stack, connection, clean))
+            await asyncio.shield(self._put_away_async(adapter, connection, clean))
 
-    async def _put_away_async(self, stack: Adapter, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
+    async def _put_away_async(self, adapter: Adapter, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
         try:
             if not clean:
-                await stack.rollback(connection)
+                await adapter.rollback(connection)
         finally:
             if clean and not self._source.pooled:
-                self._kept = (stack, connection)
+                self._kept = (adapter, connection)
             else:
-                given = self._source.give_back(stack, connection)
+                given = self._source.give_back(adapter, connection)
                 if inspect.isawaitable(given):
                     await given
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tallymq.databases import turns
+from tallymq.databases import key_locks
 from tallymq.databases.steps import Plain, now_ms
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message
@@ -25,15 +25,15 @@ class KeyLocks:
 
     def take(self, dialect: str, messages: Sequence[Message]) -> Plain:
         """Lock the keys before the handler runs. Raises StaleAttempt, or SplitBatch for a batch."""
-        wanted: dict[int, turns.FencingToken] = {}
+        wanted: dict[int, key_locks.FencingToken] = {}
         for each in messages:
-            turn = turns.FencingToken(each.queue, each.key_hash, each.attempt_token)
+            turn = key_locks.FencingToken(each.queue, each.key_hash, each.attempt_token)
             if turn.token and wanted.setdefault(each.key_hash, turn) != turn:
                 # Two messages of a key from different leases: one lease has ended.
                 raise SplitBatch
         if not wanted:
             return
-        late = yield from turns.take(dialect, self._group, self._topic, list(wanted.values()))
+        late = yield from key_locks.take(dialect, self._group, self._topic, list(wanted.values()))
         if late and len(messages) > 1:
             raise SplitBatch
         if late:
@@ -50,11 +50,11 @@ class KeyLocks:
     @property
     def cleaning_is_due(self) -> bool:
         """Whether a page's worth of keys was locked since the last cleanup."""
-        return self._taken >= turns.PAGE
+        return self._taken >= key_locks.PAGE
 
     def clean(self, dialect: str) -> Plain:
         """Delete the old rows of one page. The next call continues after it and wraps around."""
         self._taken = 0
-        self._after = yield from turns.clean(
-            dialect, self._group, self._topic, self._after or "", now_ms() - turns.KEPT_MS
+        self._after = yield from key_locks.clean(
+            dialect, self._group, self._topic, self._after or "", now_ms() - key_locks.KEPT_MS
         )

@@ -21,7 +21,7 @@ from tallymq._produce.claims import Claim
 from tallymq._runtime.runtime import Runtime
 from tallymq._transactions.outbox import Deferred
 from tallymq.databases import outbox, status, steps, undone
-from tallymq.databases.stack import DetectsRollback, Adapter, begin_async, drive, drive_async
+from tallymq.databases.adapter import Adapter, DetectsRollback, begin_async, drive, drive_async
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError
 from tallymq.types import DeliveryPath, Receipt
 

@@ -8,8 +8,8 @@ from typing import Any
 import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
 from pymysql.converters import escape_item
 
+from tallymq.databases.adapter import Adapter
 from tallymq.databases.pymysql import PyMySqlAdapter
-from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 
 

@@ -7,8 +7,8 @@ from typing import Any, TypeVar
 
 import aiosqlite
 
+from tallymq.databases.adapter import Adapter
 from tallymq.databases.sqlite import SqliteAdapter
-from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement
 
 Result = TypeVar("Result")

@@ -7,7 +7,7 @@ from typing import Any
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
 from tallymq.databases import errors
-from tallymq.databases.stack import Adapter
+from tallymq.databases.adapter import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 
 

@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 from tallymq._base.threads import DaemonThreads
 from tallymq.databases import schema, steps
+from tallymq.databases.adapter import adapter_of, drive, drive_async
 from tallymq.databases.sources import Source
-from tallymq.databases.stack import adapter_of, drive, drive_async
 from tallymq.databases.steps import Rows, Statement
 from tallymq.databases.tables import is_refusal
 from tallymq.exceptions import ConfigurationError

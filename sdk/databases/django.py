@@ -8,8 +8,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 from django.db.utils import IntegrityError
 
+from tallymq.databases.adapter import Adapter
 from tallymq.databases.schema import known_dialect
-from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.django.transactions import Atomic, is_inside
 from tallymq.django.undone import is_undone

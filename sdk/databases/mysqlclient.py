@@ -8,7 +8,7 @@ import MySQLdb
 from MySQLdb.cursors import Cursor
 
 from tallymq.databases import errors
-from tallymq.databases.stack import Adapter
+from tallymq.databases.adapter import Adapter
 from tallymq.databases.steps import Rows, Statement, number, with_style
 
 _TRANSACTION_IN_PROGRESS = 1568

@@ -10,7 +10,7 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from tallymq.databases import errors
-from tallymq.databases.stack import Adapter
+from tallymq.databases.adapter import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.databases.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
 

@@ -10,7 +10,7 @@ from psycopg2 import extensions
 from psycopg2.extensions import connection as Connection  # noqa: N812 - it is a class
 
 from tallymq.databases import errors
-from tallymq.databases.stack import Adapter
+from tallymq.databases.adapter import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.databases.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
 from tallymq.exceptions import ConfigurationError

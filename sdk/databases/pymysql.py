@@ -9,7 +9,7 @@ from pymysql.constants import SERVER_STATUS
 from pymysql.cursors import Cursor
 
 from tallymq.databases import errors
-from tallymq.databases.stack import Adapter
+from tallymq.databases.adapter import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from tallymq.databases import preparing
-from tallymq.databases.stack import Adapter, adapter_of
+from tallymq.databases.adapter import Adapter, adapter_of
 from tallymq.databases.steps import Statement, number
 from tallymq.exceptions import ConfigurationError
 

@@ -14,10 +14,10 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
 from sqlalchemy.util import await_only
 
+from tallymq.databases.adapter import Adapter
 from tallymq.databases.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq.databases.schema import known_dialect
 from tallymq.databases.sqlite import autocommit_of
-from tallymq.databases.stack import Adapter
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.databases.undone import has_undone
 from tallymq.exceptions import ConfigurationError

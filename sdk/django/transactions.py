@@ -28,7 +28,7 @@ from tallymq._transactions import flows
 from tallymq._transactions.flows import Ask, Flow, Work
 from tallymq._transactions.outbox import Deferred
 from tallymq.databases import outbox, status, steps
-from tallymq.databases.stack import adapter_of, drive
+from tallymq.databases.adapter import adapter_of, drive
 from tallymq.databases.undone import undone
 from tallymq.django.client import alias, tally
 from tallymq.django.undone import Stored, is_undone

@@ -14,7 +14,7 @@ import structlog
 
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.membership import Change, Demote, Refusal, Remove
-from tallymq.raftlog.node.placement import NodePlace, DesiredMembers, is_as_desired, next_change, desired_members
+from tallymq.raftlog.node.placement import DesiredMembers, NodePlace, desired_members, is_as_desired, next_change
 from tallymq.raftlog.settings import METADATA_SHARD, Member
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
@@ -60,7 +60,7 @@ def places_of(nodes: Sequence[NodeInfo], *, adding: str = "", removing: str = ""
     return [NodePlace(*place) for place in zones.items()]
 
 
-def desired_members(cluster: Cluster, shard: int) -> DesiredMembers:
+def joined_members(cluster: Cluster, shard: int) -> DesiredMembers:
     """Return a shard's desired members according to the registry; none if the registry is empty.
 
     A node that lost its disk gets its old replicas back. Until it rejoins, its slots stay empty and nothing else moves.
@@ -313,7 +313,7 @@ class PlacementController:
         """
         if self._cluster.holds(shard) and shard.health != HEALTHY:
             return False
-        desired = desired_members(self._cluster, shard.number)
+        desired = joined_members(self._cluster, shard.number)
         is_voter = running.wants in now.voters
         return (
             now.applied

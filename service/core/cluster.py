@@ -153,7 +153,11 @@ class Cluster:
         *arguments: *Given,
     ) -> tuple[dict[int, Answer], dict[int, Refused]]:
         """Query shards concurrently. Return the answers and the errors, each by shard number."""
-        here = {shard.number: await answer_of(question(shard, *arguments)) for shard in shards if self.can_answer_locally(shard)}
+        here = {
+            shard.number: await answer_of(question(shard, *arguments))
+            for shard in shards
+            if self.can_answer_locally(shard)
+        }
         others = [shard for shard in shards if shard.number not in here]
         answers, refused = await ask_each(lambda shard: self.query(question, shard, *arguments), others)
         return {**here, **answers}, refused

@@ -23,7 +23,8 @@ async def enable_refunds(cluster: Cluster, shard: Shard) -> bool:
     # Every node is a member of the metadata shard.
     metadata = cluster.metadata
     if recorded_version(metadata.view) < REFUNDS_VERSION and (
-        cluster.members_without_version(metadata, REFUNDS_VERSION) or cluster.members_without_version(shard, REFUNDS_VERSION)
+        cluster.members_without_version(metadata, REFUNDS_VERSION)
+        or cluster.members_without_version(shard, REFUNDS_VERSION)
     ):
         return False
     await cluster.require(shard, RaiseRules(REFUNDS_VERSION))

@@ -40,7 +40,7 @@ from tallymq.service.peers import replica_queries, transaction_queries
 from tallymq.service.peers.remote_shards import RemoteShards
 from tallymq.service.server.gauges import add_gauges
 from tallymq.service.server.peer_dispatch import dispatch_peer_message
-from tallymq.txn.model.types import ChecksDue, Effect, CrossShardDue, MetadataChanged, QueueGrew, TimersDue
+from tallymq.txn.model.types import ChecksDue, CrossShardDue, Effect, MetadataChanged, QueueGrew, TimersDue
 
 QUERIES = (*replica_queries.QUERIES, *transaction_queries.QUERIES)
 """The queries that a node may send to the replicas of another."""

@@ -8,8 +8,8 @@ LOOP = "main (tallymq/service/__main__.py:36);Runner.run (asyncio/runners.py:86)
 READ = LOOP + "uv__read (stream.c:1154);SSLProtocol__do_read (loop.c:1590);"
 TAKEN = (
     READ
-    + "PeerConnection.buffer_updated (tallymq/raftlog/links_connection.py:118);Links.received "
-    + ("(tallymq/raftlog/links.py:245);Host.peer_frames (tallymq/raftlog/host.py:295);")
+    + "PeerConnection.buffer_updated (tallymq/raftlog/transport/connection.py:118);Links.received "
+    + ("(tallymq/raftlog/transport/links.py:245);Host.peer_frames (tallymq/raftlog/node/host.py:295);")
 )
 
 
@@ -17,17 +17,20 @@ TAKEN = (
     ("stack", "stage"),
     [
         (LOOP + "0x7f (grpc/_cython/cygrpc.cpython-311.so)", "gRPC in and out"),
-        (LOOP + "ProduceStream._take (tallymq/service/produce.py:81);check_batch (tallymq/service/batches.py:47)",
+        (LOOP + "ProduceStream._take (tallymq/service/fronts/native/produce.py:81);"
+         "check_batch (tallymq/service/core/produce/batches.py:47)",
          "decode and check"),
-        (LOOP + "ShardHandle.gather (tallymq/raftlog/host_shard.py:289);encode_entry (tallymq/raftlog/codec.py:1)",
+        (LOOP + "ShardHandle.gather (tallymq/raftlog/node/shard.py:289);"
+         "encode_entry (tallymq/raftlog/transport/codec.py:1)",
          "propose"),
-        (LOOP + "PeerConnection._flush (tallymq/raftlog/links_connection.py:247);SSL_write (libssl.so)", "peer send"),
+        (LOOP + "PeerConnection._flush (tallymq/raftlog/transport/connection.py:247);"
+         "SSL_write (libssl.so)", "peer send"),
         (READ + "SSL_read (libssl.so)", "peer receive"),
-        (TAKEN + "decode_addressed (tallymq/raftlog/codec.py:2)", "peer receive"),
+        (TAKEN + "decode_addressed (tallymq/raftlog/transport/codec.py:2)", "peer receive"),
         (TAKEN + "Journal.add (tallymq/raftlog/raft/journal.py:9)", "log"),
         (TAKEN + "Raft._apply_entry (tallymq/raftlog/raft/raft.py:2);apply (tallymq/txn/x.py:1)", "apply"),
         (TAKEN + "ProgressTracker.active (tallymq/raftlog/raft/progress.py:3)", "consensus"),
-        (LOOP + "ProduceStream._finish (tallymq/service/produce.py:119);SerializeToString", "reply"),
+        (LOOP + "ProduceStream._finish (tallymq/service/fronts/native/produce.py:119);SerializeToString", "reply"),
         (LOOP + "uv__run_timers (timer.c:1)", "loop and rest"),
     ],
 )  # fmt: skip

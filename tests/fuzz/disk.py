@@ -244,7 +244,9 @@ def read_mark(data: bytes) -> None:
 def mark_seeds() -> list[bytes]:
     """Without shards and with two."""
     shards = {0: ShardCheckpoint(7, 3, "node-2", Base()), 5: ShardCheckpoint(9, 4, "", Base(4, 2, 1, b"configuration"))}
-    return [encode_checkpoint(Checkpoint(Position(2, 8192), 40, 99, Position(2, 4096), known)) for known in ({}, shards)]
+    return [
+        encode_checkpoint(Checkpoint(Position(2, 8192), 40, 99, Position(2, 4096), known)) for known in ({}, shards)
+    ]
 
 
 def read_location(data: bytes) -> None:

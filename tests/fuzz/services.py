@@ -21,7 +21,7 @@ from tallymq.service.core.transactions.resolution_rpc import ResolutionRpc
 from tallymq.service.core.transactions.sessions import Session, Sessions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers import replica_queries
-from tallymq.service.peers.remote_shards import RemoteShards, QueryCodec
+from tallymq.service.peers.remote_shards import QueryCodec, RemoteShards
 from tallymq.service.server import wiring
 from tallymq.service.server.peer_dispatch import dispatch_peer_message
 from tallymq.txn.model.commands import (
@@ -182,9 +182,7 @@ def service_seeds() -> list[bytes]:
     ]
     rpc: list[tuple[int, ResolutionRequest]] = [(HERE, RESOLVE), (HOME, INQUIRE)]
     said += [relay_pb2.Relay(errand=request_message(9, shard, each)) for shard, each in rpc]
-    asked = [(WIRE_NAMES[each.function], _sample_of(each.arguments)) for each in QUERIES] + [
-        ("halves", b'["ALL",0,0]')
-    ]
+    asked = [(WIRE_NAMES[each.function], _sample_of(each.arguments)) for each in QUERIES] + [("halves", b'["ALL",0,0]')]
     said += [
         relay_pb2.Relay(query=relay_pb2.Query(query=9, shard=HERE, question=name, arguments=arguments))
         for name, arguments in asked

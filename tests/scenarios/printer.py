@@ -34,7 +34,7 @@ from tallymq.txn.model.outcomes import (
     Stored,
     TopicCreated,
 )
-from tallymq.txn.model.types import ChecksDue, Effect, CrossShardDue, MetadataChanged, QueueGrew, Role, TimersDue
+from tallymq.txn.model.types import ChecksDue, CrossShardDue, Effect, MetadataChanged, QueueGrew, Role, TimersDue
 
 START_MS = 1_000_000
 

@@ -30,7 +30,11 @@ async def settle(node: Running) -> None:
     for shard in shards:
         # It would look again by itself, a second later.
         node.node.parts.resolvers.began_to_lead(shard)
-    await until(lambda: all(cross_shard.recorded_version(shard.view) == STATE_MACHINE_VERSION_RECORDED for shard in shards.values()))
+    await until(
+        lambda: all(
+            cross_shard.recorded_version(shard.view) == STATE_MACHINE_VERSION_RECORDED for shard in shards.values()
+        )
+    )
     await until(lambda: len(lookup.nodes(view(node))) == 3)
 
 

@@ -34,7 +34,7 @@ from tallymq.txn.model.commands import (
     RecordChecks,
 )
 from tallymq.txn.model.outcomes import Prepared, Result
-from tallymq.txn.model.types import STATE_MACHINE_VERSION, Batch, Coordinator, Identity, CrossShardDue, Participant
+from tallymq.txn.model.types import STATE_MACHINE_VERSION, Batch, Coordinator, CrossShardDue, Identity, Participant
 from tallymq.txn.queries import cross_shard, lookup
 from tests.hotpath.loop import VirtualLoop
 from tests.support.view import Shard

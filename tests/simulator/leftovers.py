@@ -8,7 +8,6 @@ from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.storage.keys import stage_key
 from tallymq.service.peers.replica_queries import has_group_remnants
 from tallymq.txn.consumption.removal import OF_QUEUE
-from tallymq.txn.messages import body
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.draft import decode
@@ -17,6 +16,7 @@ from tallymq.txn.model.types import View
 from tallymq.txn.queries import lookup
 from tests.simulator.handle import Handle
 from tests.simulator.node import Node
+from tests.support.reference_counts import count_all
 
 PLENTY = 1 << 30
 AT_A_PLACE = (*(kind.letter for kind in OF_QUEUE), keys.WAITING)
@@ -77,5 +77,5 @@ def _of_groups(view: View) -> Iterator[str]:
 
 
 def _of_bodies(view: View) -> Iterator[str]:
-    if view.range(keys.BODIES, keys.end_of(keys.BODIES), PLENTY) != body.count_all(view):
+    if view.range(keys.BODIES, keys.end_of(keys.BODIES), PLENTY) != count_all(view):
         yield "the bodies that are kept are not those that something refers to"

@@ -7,7 +7,14 @@ from typing import TYPE_CHECKING
 
 from tallymq.raftlog.errors import NotLeader
 from tallymq.raftlog.membership import VOTERS_MAX, Change, Configuration, Demote, Promote, Remove, node_of
-from tallymq.raftlog.node.placement import COPIES_MIN, NodePlace, DesiredMembers, is_as_desired, next_change, desired_members
+from tallymq.raftlog.node.placement import (
+    COPIES_MIN,
+    DesiredMembers,
+    NodePlace,
+    desired_members,
+    is_as_desired,
+    next_change,
+)
 from tallymq.raftlog.settings import Member
 from tests.simulator.calls import Answered, Ask
 from tests.simulator.steward import NOTHING_YET, Steward, change

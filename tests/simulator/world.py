@@ -11,7 +11,7 @@ from zlib import crc32
 from structlog.testing import capture_logs
 
 from tallymq.raftlog.membership import VOTERS_MAX
-from tallymq.raftlog.node.placement import NodePlace, DesiredMembers, desired_members
+from tallymq.raftlog.node.placement import DesiredMembers, NodePlace, desired_members
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.storage.keys import state_key, state_range_end
 from tallymq.txn.model.answers import HalfInfo

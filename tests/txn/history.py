@@ -6,7 +6,6 @@ import random
 
 from msgspec.structs import replace
 
-from tallymq.txn.messages.body import count_all
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import (
     Acknowledge,
@@ -33,6 +32,7 @@ from tallymq.txn.model.commands import (
 from tallymq.txn.model.outcomes import Done, Expired, Leased, Result
 from tallymq.txn.model.types import Batch, Identity
 from tallymq.txn.queries import lookup
+from tests.support.reference_counts import count_all
 from tests.support.view import Shard
 from tests.txn.joint import Words, compare_joint, last_words
 from tests.txn.model import QUEUE_COUNT, TOPIC, WINDOW_MS, Model

@@ -69,7 +69,9 @@ class Model:
         self.first = [0] * QUEUE_COUNT
         self.together: list[list[tuple[int, int]]] = [[] for _ in range(QUEUE_COUNT)]
 
-    def store(self, frame: Publish | Prepare, index: int, batch_first: int, now_ms: int) -> Stored | Prepared | Rejection:
+    def store(
+        self, frame: Publish | Prepare, index: int, batch_first: int, now_ms: int
+    ) -> Stored | Prepared | Rejection:
         """Publish or prepare."""
         name = (frame.identity.instance, frame.identity.sequence)
         if name in self.frames:

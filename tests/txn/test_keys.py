@@ -13,9 +13,7 @@ def test_every_kind_of_key_has_a_unique_prefix() -> None:
     """That of checks in older states too: it is still looked for in a store that an earlier version wrote."""
     letters = {name: value for name, value in vars(keys).items() if name.isupper() and isinstance(value, bytes)}
     letters = {name: value for name, value in letters.items() if not name.startswith("_")}
-    assert {keys.CHECKS_UNTIL_2, keys.CHECKS, keys.UNANSWERED, keys.HOLD_QUEUES, keys.KEY_LOCKS} <= set(
-        letters.values()
-    )
+    assert {keys.CHECKS, keys.UNANSWERED, keys.HOLD_QUEUES, keys.KEY_LOCKS} <= set(letters.values())
     assert all(len(letter) == 1 for letter in letters.values())
     assert len(set(letters.values())) == len(letters)
 

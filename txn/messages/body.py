@@ -7,16 +7,8 @@ no reference of their own, because trimming never removes their queue entries.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator
-
 from tallymq.txn.model import keys
-from tallymq.txn.model.draft import S, decode, encode
-from tallymq.txn.model.state import BodyState, DeadState, DelayedState, HalfState, HeldState, QueueEntry
 from tallymq.txn.model.types import View
-
-_CHUNK = 1_000
-
 
 _INDEX_MAX = (1 << 64) - 1
 
@@ -34,22 +26,3 @@ def needed_bodies(view: View, after_index: int, limit: int, until_index: int = _
 def is_body_needed(view: View, index: int) -> bool:
     """Return whether any state refers to the bodies of a Raft entry."""
     return view.get(keys.body_key(index)) is not None
-
-
-def count_all(view: View) -> list[tuple[bytes, bytes]]:
-    """Recompute the key and value of every reference count from scratch. This reads the whole state."""
-    counts: Counter[int] = Counter()
-    counts.update(entry.source.reference.index for entry in _all(view, keys.ENTRIES, QueueEntry))
-    counts.update(delayed.source.reference.index for delayed in _all(view, keys.DELAYED, DelayedState))
-    counts.update(held.source.reference.index for held in _all(view, keys.HELD, HeldState))
-    counts.update(half.source.reference.index for half in _all(view, keys.HALVES, HalfState))
-    counts.update(dead.entry.source.reference.index for dead in _all(view, keys.DEAD_LETTERS, DeadState))
-    return [(keys.body_key(index), encode(BodyState(count))) for index, count in sorted(counts.items())]
-
-
-def _all(view: View, letter: bytes, kind: type[S]) -> Iterator[S]:
-    start, end = letter, keys.end_of(letter)
-    while pairs := view.range(start, end, _CHUNK):
-        for _, value in pairs:
-            yield decode(value, kind)
-        start = pairs[-1][0] + b"\0"

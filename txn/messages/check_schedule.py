@@ -15,15 +15,13 @@ from msgspec.structs import replace
 
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import CheckSent, RecordChecks
-from tallymq.txn.model.draft import Draft, decode, encode
+from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done
 from tallymq.txn.model.state import MARK, HalfState
-from tallymq.txn.model.types import Role, View
+from tallymq.txn.model.types import Role
 
 UNANSWERED_MAX = 15
 """After this many consecutive unanswered checks, a half batch is reported to operators. That takes about an hour."""
-
-_CHUNK = 1_000
 
 
 def schedule(draft: Draft, half: HalfState) -> None:
@@ -114,21 +112,3 @@ def _key(half: HalfState) -> bytes:
 
 def _unanswered_key(half: HalfState) -> bytes:
     return keys.unanswered_key(half.source.reference.index, half.source.reference.batch)
-
-
-def lines_of(view: View) -> list[tuple[bytes, bytes | None]]:
-    """Return the changes that migrate state format 2 to 3, which has one check queue per producer group.
-
-    A value of None deletes the key. This reads every half batch in doubt, so it is for startup only.
-    """
-    changes: list[tuple[bytes, bytes | None]] = []
-    start = keys.CHECKS_UNTIL_2
-    while pairs := view.range(start, keys.end_of(keys.CHECKS_UNTIL_2), _CHUNK):
-        for key, _ in pairs:
-            stored = view.get(keys.half_key(*keys.half_name(key)))
-            if stored is not None:
-                # Write the new key first, so that an interrupted migration still finds the old one and repeats.
-                changes.append((_key(decode(stored, HalfState)), encode(MARK)))
-            changes.append((key, None))
-        start = pairs[-1][0] + b"\0"
-    return changes

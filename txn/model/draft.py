@@ -13,9 +13,9 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.state import MARK, BodyState, Counts, Source
 from tallymq.txn.model.types import (
     ChecksDue,
+    CrossShardDue,
     Delete,
     Effect,
-    CrossShardDue,
     MetadataChanged,
     Put,
     QueueGrew,

@@ -18,17 +18,25 @@ from tallymq.txn.maintenance.trimming import is_held as _is_held
 from tallymq.txn.maintenance.trimming import trim_until as _trim_until
 from tallymq.txn.messages.body import is_body_needed, needed_bodies
 from tallymq.txn.model import bits, keys
-from tallymq.txn.model.answers import DeadLetterInfo, GroupCopy, GroupInfo, GroupQueueInfo, QueueInfo, GroupPosition, TopicInfo
+from tallymq.txn.model.answers import (
+    DeadLetterInfo,
+    GroupCopy,
+    GroupInfo,
+    GroupPosition,
+    GroupQueueInfo,
+    QueueInfo,
+    TopicInfo,
+)
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import LeasedRun
 from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlightRange, QueueState, TopicState
 from tallymq.txn.model.types import View
 from tallymq.txn.queries.delivery import standing
 from tallymq.txn.queries.due_checks import (
-    check_queues,
-    checks_due,
     check_queue_due,
     check_queue_next_ms,
+    check_queues,
+    checks_due,
     next_check_ms,
     unanswered_total,
 )
@@ -239,7 +247,9 @@ def dead_letters_past(view: View, until_ms: int, after: bytes, limit: int) -> tu
     for key, cursor in cursors:
         died_ms = first_dead_letter_ms(draft, key[1:]) if cursor.dead_letters else None
         if died_ms is not None and died_ms <= until_ms:
-            found.append(GroupPosition(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:])))
+            found.append(
+                GroupPosition(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:]))
+            )
     return found, cursors[-1][0] if len(cursors) == limit else None
 
 

@@ -226,7 +226,11 @@ class TransactionAdmin:
         error: Refused | None = None
         # A caller that has found the message does not care about errors of the remaining shards.
         with Tasks(on_error=lambda _: None) as tasks:
-            local = {number: shard for number, shard in self._cluster.shards.items() if self._cluster.can_answer_locally(shard)}
+            local = {
+                number: shard
+                for number, shard in self._cluster.shards.items()
+                if self._cluster.can_answer_locally(shard)
+            }
             # Catching up costs each leader a heartbeat round, so skip the others if one replica has the message.
             likely = [shard for shard in local.values() if has_message(shard, message_id)] or local.values()
             # All catch up concurrently: a node that lags on every shard delays the caller only once.

@@ -46,7 +46,9 @@ def test_an_entry_of_several_commands_decides_so_many_records_at_most() -> None:
 def test_what_a_command_moves_besides_counts_for_its_entry() -> None:
     proposals: Proposals[int] = Proposals(1 << 30, 1 << 30)
     for caller in range(4):
-        proposals.add(Decide("g", "p", "call", (Decision(caller, 0, 1, 1, 1, 0),)), (), caller, effort=APPLY_COST_MAX // 2)
+        proposals.add(
+            Decide("g", "p", "call", (Decision(caller, 0, 1, 1, 1, 0),)), (), caller, effort=APPLY_COST_MAX // 2
+        )
     assert [len(proposals.take()) for _ in range(2)] == [2, 2]
 
 

@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tallymq.raftlog.errors import DiskFull, LogFull, Accepts
+from tallymq.raftlog.errors import Accepts, DiskFull, LogFull
 from tallymq.raftlog.maintenance.disk_space import (
     BALLAST,
     SCARCE_SHARE,

@@ -18,14 +18,14 @@ from tallymq.raftlog.membership import (
     node_of,
 )
 from tallymq.raftlog.node.placement import (
-    NodePlace,
     DesiredMembers,
+    NodePlace,
+    desired_members,
     desired_voters,
     interim_voters,
     is_as_desired,
     next_change,
     successors,
-    desired_members,
 )
 from tallymq.raftlog.settings import Member
 
@@ -154,7 +154,9 @@ def test_whose_disk_is_full_gives_its_copy_up_first() -> None:
 
 def test_a_node_whose_place_is_not_known_is_waited_for() -> None:
     configuration = Configuration(members("a b c"))
-    assert next_change(configuration, {}, DesiredMembers(frozenset("abcd")), "a", lambda node: True, set("abcd")) is None
+    assert (
+        next_change(configuration, {}, DesiredMembers(frozenset("abcd")), "a", lambda node: True, set("abcd")) is None
+    )
 
 
 def subsets(names: str, low: int, high: int) -> list[frozenset[str]]:
@@ -256,7 +258,10 @@ def test_who_lost_its_disk_goes_also_while_another_one_is_still_to_come() -> Non
 def test_who_leaves_the_cluster_goes_before_others_also_where_it_leads() -> None:
     now, staying = Configuration(members("a b e f"), members("c+9")), {name: PLACES[name] for name in "abcde"}
     heard = set("abcef")
-    assert said(next_change(now, staying, DesiredMembers(frozenset("abc")), "f", lambda node: node != "c", heard)) == "remove f"
+    assert (
+        said(next_change(now, staying, DesiredMembers(frozenset("abc")), "f", lambda node: node != "c", heard))
+        == "remove f"
+    )
 
 
 def test_of_two_copies_that_may_go_the_one_goes_without_which_as_many_zones_have_one() -> None:

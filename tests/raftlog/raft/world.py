@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import cast
 
-from tallymq.raftlog.membership import MARK, split_address, node_of
+from tallymq.raftlog.membership import MARK, node_of, split_address
 from tallymq.raftlog.raft.consensus import Consensus, ConsensusSettings, ProposalKind, ProposalOutcome
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message

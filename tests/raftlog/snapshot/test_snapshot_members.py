@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tallymq.raftlog.errors import DiskFull, Accepts
+from tallymq.raftlog.errors import Accepts, DiskFull
 from tallymq.raftlog.membership import Configuration, Place
 from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.node.snapshots import HostSnapshots

@@ -11,9 +11,9 @@ import pytest
 from tallymq.raftlog.errors import StoreFailed, TooManyTombstones
 from tallymq.raftlog.storage.keys import (
     applied_key,
+    checkpoint_key,
     location_key,
     location_range,
-    checkpoint_key,
     stage_key,
     state_key,
     state_range,

@@ -257,7 +257,9 @@ def test_bodies_that_are_not_the_commands_own_are_refused() -> None:
     [
         replicated_pb2.Entry(format_version=2, rules_version=STATE_MACHINE_VERSION),
         replicated_pb2.Entry(format_version=1, rules_version=STATE_MACHINE_VERSION + 1),
-        replicated_pb2.Entry(format_version=1, rules_version=STATE_MACHINE_VERSION, commands=[replicated_pb2.Command()]),
+        replicated_pb2.Entry(
+            format_version=1, rules_version=STATE_MACHINE_VERSION, commands=[replicated_pb2.Command()]
+        ),
     ],
 )
 def test_an_entry_of_a_newer_version_is_not_guessed_at(header) -> None:

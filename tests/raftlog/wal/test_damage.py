@@ -10,7 +10,7 @@ from typing import cast
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, DirectoryFormatUnknown, LogDamaged
-from tallymq.raftlog.storage.keys import applied_key, location_key, checkpoint_key
+from tallymq.raftlog.storage.keys import applied_key, checkpoint_key, location_key
 from tallymq.raftlog.wal.checkpoint import decode_checkpoint, encode_checkpoint
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, encode_header, peek_header
 from tallymq.raftlog.wal.segments import parse_segment_name, segment_name

@@ -4,7 +4,7 @@ import pytest
 
 from tallymq.raftlog.errors import LogDamaged
 from tallymq.raftlog.maintenance.reclaiming import FREE_SHARE, Reclaiming
-from tallymq.raftlog.storage.keys import applied_key, encode_applied, checkpoint_key, state_key
+from tallymq.raftlog.storage.keys import applied_key, checkpoint_key, encode_applied, state_key
 from tallymq.raftlog.wal.checkpoint import decode_checkpoint, encode_checkpoint
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.payloads import DISCARDED, Base

@@ -6,7 +6,7 @@ import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, LogDamaged
 from tallymq.raftlog.storage.disk import Disk
-from tallymq.raftlog.storage.keys import applied_key, encode_applied, checkpoint_key
+from tallymq.raftlog.storage.keys import applied_key, checkpoint_key, encode_applied
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.checkpoint import decode_checkpoint
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
@@ -66,7 +66,8 @@ def places(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:
     assert value is not None
     names = {int(name.split("-")[1], 16): name for name in disk.names()}
     return [
-        (names[found.segment], found.record) for found in LogReader(Segments(disk, 4), decode_checkpoint(value)).records()
+        (names[found.segment], found.record)
+        for found in LogReader(Segments(disk, 4), decode_checkpoint(value)).records()
     ]
 
 

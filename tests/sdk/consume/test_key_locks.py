@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from tallymq import ConfigurationError, Message, Reject, Retry, Tally
-from tallymq.databases import turns
+from tallymq.databases import key_locks
+from tallymq.databases.adapter import adapter_of, drive
 from tallymq.databases.schema import statements
-from tallymq.databases.stack import adapter_of, drive
 from tallymq.memory import Broker
 from tests.sdk.conftest import Bank, ask, balance
 from tests.support.nodes import Cluster
@@ -149,7 +149,7 @@ def test_every_delivery_of_a_key_has_a_higher_token_than_the_one_before(place: B
 @pytest.mark.long
 def test_turns_of_keys_that_nothing_comes_of_any_more_go_by_themselves(place: Broker, bank: Bank) -> None:
     path = bank("hanmeimei")
-    each = turns.PAGE + 50
+    each = key_locks.PAGE + 50
     with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
 
         @tally.consumer(TOPIC, group="bank-b", concurrency=1)
@@ -202,8 +202,12 @@ def test_many_keys_together_wait_for_no_other_key() -> None:
                 cursor.execute(sql)
         stack = adapter_of(one)
 
-        def take(connection: Any, token: int, *keys: int) -> list[turns.FencingToken]:
-            return drive(stack, connection, turns.take("mysql", "g", "t", [turns.FencingToken(0, key, token) for key in keys]))
+        def take(connection: Any, token: int, *keys: int) -> list[key_locks.FencingToken]:
+            return drive(
+                stack,
+                connection,
+                key_locks.take("mysql", "g", "t", [key_locks.FencingToken(0, key, token) for key in keys]),
+            )
 
         for key in range(60):
             take(one, 1, key)
@@ -214,4 +218,4 @@ def test_many_keys_together_wait_for_no_other_key() -> None:
         other.begin()
         assert take(other, 2, *range(30)) == []
         # What was noted of each is still looked at.
-        assert take(other, 1, *range(30)) == [turns.FencingToken(0, key, 1) for key in range(30)]
+        assert take(other, 1, *range(30)) == [key_locks.FencingToken(0, key, 1) for key in range(30)]

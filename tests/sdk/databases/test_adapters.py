@@ -11,7 +11,7 @@ import pytest
 from tallymq import Message, Retry, StaleAttempt
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._consume.key_locks import SplitBatch
-from tallymq.databases import turns
+from tallymq.databases import key_locks
 from tallymq.databases.checker import Checker
 from tallymq.databases.sources import source_of
 from tallymq.databases.steps import now_ms
@@ -224,7 +224,7 @@ class Turns:
 
     async def clean(self, before_ms: int) -> None:
         await self.worker._run(
-            lambda _inbox, dialect: turns.clean(dialect, "bank-b", "transfers", "", before_ms),
+            lambda _inbox, dialect: key_locks.clean(dialect, "bank-b", "transfers", "", before_ms),
             commit=True,
         )
 

@@ -11,9 +11,9 @@ import pytest
 from tallymq import StaleAttempt
 from tallymq._consume import inbox as _inbox
 from tallymq._consume.inbox import Inbox
-from tallymq.databases import steps, turns
+from tallymq.databases import key_locks, steps
+from tallymq.databases.adapter import adapter_of, drive
 from tallymq.databases.sources import source_of
-from tallymq.databases.stack import adapter_of, drive
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, delivered
 from tests.support.waiting import DEADLINE_S, wait_for
@@ -79,7 +79,9 @@ def test_a_late_delivery_is_detected_at_serializable_by_its_key_and_by_the_floor
     assert handle(2, token=9)
     with pytest.raises(StaleAttempt):
         handle(4, token=8)
-    worker.run(lambda dialect: turns.clean(dialect, "bank-b", "transfers", "", steps.now_ms() + 60_000), commit=True)
+    worker.run(
+        lambda dialect: key_locks.clean(dialect, "bank-b", "transfers", "", steps.now_ms() + 60_000), commit=True
+    )
     assert bank.ask("SELECT turn, token FROM tallymq_turn") == [("queue 1", 9)]
     with pytest.raises(StaleAttempt):
         handle(8, token=8)
@@ -150,7 +152,11 @@ def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox):
         stack = adapter_of(other)
         # InnoDB aborts the transaction that has changed fewer rows.
         other.cursor().executemany("INSERT INTO account VALUES (%s, 0)", [(f"z{each}",) for each in range(20)])
-        drive(stack, other, turns.take("mysql", "bank-b", "transfers", [turns.FencingToken(1, message.key_hash, 4)]))
+        drive(
+            stack,
+            other,
+            key_locks.take("mysql", "bank-b", "transfers", [key_locks.FencingToken(1, message.key_hash, 4)]),
+        )
         handled = thread.submit(inbox(bank.url()).handle, [message], lambda db: adapters.on_cursor(db, ADD + "1"))
         wait_for("the worker's lock wait", lambda: bank.ask(waiting)[0][1] != "0")
         assert drive(stack, other, steps.claim("mysql", [("bank-b", message.id, "transfers", 1, 1)], 0)) == 1

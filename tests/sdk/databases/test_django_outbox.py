@@ -13,8 +13,8 @@ from tallymq import Decision, HalfMessage
 from tallymq._base.records import outgoing
 from tallymq._transactions.outbox import Outbox
 from tallymq.databases import outbox, steps
+from tallymq.databases.adapter import adapter_of, drive
 from tallymq.databases.checker import Checker
-from tallymq.databases.stack import adapter_of, drive
 from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
 from tests.sdk.outbox.test_checks import leave_unheard
 from tests.support.waiting import wait_for

@@ -13,7 +13,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq.databases import checker, schema, sources, steps
-from tallymq.databases.stack import adapter_of, drive
+from tallymq.databases.adapter import adapter_of, drive
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import Seen, client, put, spend
 from tests.sdk.transactions.test_markers import MARKERS

@@ -19,9 +19,9 @@ from tallymq import AsyncTally, ConfigurationError, Message, Tally
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._consume.inbox import RolledBack
 from tallymq.databases import steps
+from tallymq.databases.adapter import drive
 from tallymq.databases.sources import source_of
 from tallymq.databases.sqlite import SqliteAdapter
-from tallymq.databases.stack import drive
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.adapters import Bank, Kit, delivered

@@ -11,11 +11,11 @@ import pytest
 
 from tallymq import ConfigurationError, Message, Tally, UnknownTopic, Way
 from tallymq.databases import outbox, schema, steps
+from tallymq.databases.adapter import drive
 from tallymq.databases.checker import KEPT_S_MAX, Checker
 from tallymq.databases.outbox import RelayLease
 from tallymq.databases.sources import source_of
 from tallymq.databases.sqlite import SqliteAdapter
-from tallymq.databases.stack import drive
 from tallymq.proto import admin_pb2, messaging_pb2
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.transactions.test_doubt import dispatcher_of

@@ -24,9 +24,9 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from tallymq import AsyncTally, Way
 from tallymq.databases import sources, steps
+from tallymq.databases.adapter import Adapter, adapter_of
 from tallymq.databases.checker import Checker
 from tallymq.databases.sources import Source, source_of
-from tallymq.databases.stack import Adapter, adapter_of
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.conftest import Bank

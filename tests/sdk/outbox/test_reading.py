@@ -9,11 +9,11 @@ import pytest
 
 from tallymq._base.records import outgoing
 from tallymq.databases import outbox
+from tallymq.databases.adapter import drive
 from tallymq.databases.outbox import RelayLease
 from tallymq.databases.pymysql import PyMySqlAdapter
 from tallymq.databases.schema import statements
 from tallymq.databases.sqlite import SqliteAdapter
-from tallymq.databases.stack import drive
 from tests.sdk.conftest import Bank
 from tests.support.servers import MariaDb
 

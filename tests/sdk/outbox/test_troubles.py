@@ -17,9 +17,9 @@ from tallymq._transactions import relay
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.relay import Relay
 from tallymq.databases import outbox
+from tallymq.databases.adapter import drive
 from tallymq.databases.checker import Checker
 from tallymq.databases.schema import IDS_MAX, statements
-from tallymq.databases.stack import drive
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, put
 from tests.sdk.transactions.test_fence import Database, begin, checker, database  # noqa: F401 - fixtures

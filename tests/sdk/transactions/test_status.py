@@ -11,9 +11,9 @@ import pytest
 from tallymq import AsyncTally, ConfigurationError, Message, Tally
 from tallymq._base.threads import DaemonThreads
 from tallymq.databases import status
+from tallymq.databases.adapter import drive
 from tallymq.databases.psycopg import PsycopgAdapter
 from tallymq.databases.sources import source_of
-from tallymq.databases.stack import drive
 from tallymq.databases.status import StatusChecker
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk import adapters

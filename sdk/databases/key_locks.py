@@ -91,7 +91,9 @@ def _select_tokens(dialect: str, place: Sequence[str], queue: int, names: Sequen
     return Statement(sql, [*place, _watermark(queue), *place, *names])
 
 
-def take(dialect: str, group: str, topic: str, deliveries: Sequence[FencingToken]) -> Generator[Statement, Rows, list[FencingToken]]:
+def take(
+    dialect: str, group: str, topic: str, deliveries: Sequence[FencingToken]
+) -> Generator[Statement, Rows, list[FencingToken]]:
     """Record the tokens of distinct keys, in the handler's transaction and before it runs. Return the stale ones."""
     place = (group, topic)
     # Sorted, so that concurrent handlers of overlapping keys cannot deadlock.
