@@ -10,7 +10,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.soak
 
 
 def bench(tmp_path: Path, *words: str) -> list[dict[str, object]]:
@@ -39,7 +39,6 @@ def test_each_kind_of_row_finds_what_it_is_for(tmp_path: Path) -> None:
     assert set(dict(rows["start"]["facts"])) == {"new, s", "again, s", "new, longest, s"}  # type: ignore[call-overload]
 
 
-@pytest.mark.soak
 def test_messages_are_followed_from_end_to_end_more_than_once(tmp_path: Path) -> None:
     (row,) = bench(tmp_path, "--only", "end-to-end", "--repeats", "2")
     repeats: list[dict[str, object]] = row["repeats"]  # type: ignore[assignment]
@@ -49,7 +48,6 @@ def test_messages_are_followed_from_end_to_end_more_than_once(tmp_path: Path) ->
 
 
 @pytest.mark.needs_go
-@pytest.mark.soak
 def test_the_generator_in_go_is_built_and_offers_unary_calls(tmp_path: Path) -> None:
     (row,) = bench(tmp_path, "--only", "unary")
     assert float(str(row["operations_per_s"])) > 0

@@ -47,6 +47,7 @@ def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
 
 
 @pytest.mark.parametrize("with_power", [False, True], ids=["process", "power"])
+@pytest.mark.long
 def test_a_node_may_end_before_and_after_whatever_it_stores_or_sends(with_power: bool) -> None:
     """At each of the points once, one node after the other."""
     trace: list[str] = []
@@ -65,6 +66,7 @@ def test_a_node_may_end_before_and_after_whatever_it_stores_or_sends(with_power:
     assert ended == [f"{name} {point} {'power cut' if with_power else 'process'}" for name, point in ends]
 
 
+@pytest.mark.long
 def test_members_come_and_go_and_a_lost_machine_is_replaced() -> None:
     """Away from a founder and back, a disk lost in between, leaders asked to hand over: all is kept, all comes about.
 
@@ -249,6 +251,7 @@ def test_one_seed_is_one_history_in_any_process() -> None:
 
 
 @pytest.mark.needs_go
+@pytest.mark.long
 def test_the_models_judge_what_a_run_was_told_and_find_what_has_no_order(tmp_path: Path) -> None:
     models = build_models(tmp_path)
     world = World(2, SHORT, [])

@@ -71,6 +71,7 @@ async def told_off(cluster: Growing, folder: Path, name: str, *by: str, is_attri
 
 
 @pytest.mark.parametrize("is_of_this_start", [False, True])
+@pytest.mark.sample(1, rest="long")
 async def test_a_second_process_on_a_copy_is_refused_while_the_node_runs(
     tmp_path: Path, is_of_this_start: bool
 ) -> None:

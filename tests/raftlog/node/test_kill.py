@@ -99,6 +99,7 @@ async def check_nothing_lost(nodes: Mapping[str, Process], acknowledged: Mapping
                 assert found[str(offset)] == body_of(number)[:64].hex(), f"message {number} is lost"
 
 
+@pytest.mark.long
 async def test_kill_of_a_single_node_loses_nothing_acknowledged(tmp_path: Path) -> None:
     async with processes(tmp_path, ["n1"]) as nodes:
         await make_queues(nodes)

@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from tallymq.raftlog.membership import Demote, Promote
 from tallymq.raftlog.node.placement import NodePlace, desired_voters
 from tallymq.raftlog.settings import METADATA_SHARD, Member
@@ -29,6 +31,7 @@ class Many(Spread):
         return [self.hosts[name].membership(METADATA_SHARD) for name in SEVEN]
 
 
+@pytest.mark.long
 async def test_seven_founders_hold_the_metadata_and_five_of_them_vote(tmp_path: Path) -> None:
     cluster = Many(tmp_path)
     try:

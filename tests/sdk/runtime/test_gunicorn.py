@@ -76,6 +76,7 @@ def site(cluster: Cluster, topic: str, tmp_path: Path) -> Iterator[Site]:
         end_family(made.process)
 
 
+@pytest.mark.long
 def test_a_tally_made_before_gunicorn_forks_publishes_once_from_each_worker(
     cluster: Cluster, topic: str, site: Site
 ) -> None:

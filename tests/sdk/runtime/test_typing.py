@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import tallymq
 
 # mypy begins without a cache and reads SQLAlchemy too: half a minute, and minutes where the machine has more to do.
@@ -69,6 +71,7 @@ tally.prepare("t", b"").commit(5)
 """
 
 
+@pytest.mark.long
 def test_the_api_type_checks_strictly_and_tells_mistakes(tmp_path: Path) -> None:
     home = Path(tallymq.__file__).parent
     # mypy does not follow every kind of editable installation; it follows links.

@@ -49,6 +49,7 @@ async def test_whoever_is_late_in_a_frame_that_goes_on_does_not_know_whether_it_
     assert await stored(node) == [b"first", b"impatient", b"patient"]
 
 
+@pytest.mark.long
 async def test_whoever_is_late_with_all_of_its_frame_knows_that_nothing_is_stored(absent: Absent) -> None:
     tally, node = absent
     with pytest.raises(Unavailable) as caught:

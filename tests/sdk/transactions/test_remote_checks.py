@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
+import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2, messaging_pb2_grpc
 from tests.support.nodes import Cluster, Node
@@ -76,6 +77,7 @@ def _prepared(cluster: Cluster, sequence: int, number: int) -> bool:
     return False
 
 
+@pytest.mark.long
 def test_a_producer_connected_to_one_node_is_asked_by_whoever_leads_also_after_a_leader_died(tmp_path: Path) -> None:
     settings = {"check_after_ms": 1_000, "orphan_after_ms": 500}
     with Cluster.create(tmp_path / "cluster", settings=settings) as cluster:

@@ -73,6 +73,7 @@ async def test_without_a_majority_callers_learn_soon_that_nobody_leads(three: Cl
 
 
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
+@pytest.mark.sample(1)
 async def test_without_a_majority_transactions_wait_once_and_go_on_by_the_outbox(
     three: Cluster, survivor: str, bank: Bank
 ) -> None:

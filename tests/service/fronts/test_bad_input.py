@@ -54,6 +54,7 @@ CASES = {"messaging": TABLE, "admin": ADMIN, "any": ANY}
 
 
 @pytest.mark.parametrize("table", CASES)
+@pytest.mark.sample(2, rest="long")
 async def test_every_bad_request_is_refused_by_name_and_changes_nothing(node: Running, table: str) -> None:
     known = await known_things(node)
     before = node.state()
