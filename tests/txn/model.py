@@ -240,7 +240,7 @@ class Model:
         end = len(self.logs[queue])
         held = min([end, *(group.floor() for name, group in self.groups.items() if name[1] == queue)])
         removed = 0
-        for _, after in self.runs(queue):
+        for _, after in self.pieces(queue):
             if after <= min(held, command.first_offset) and removed < max(command.limit, 1):
                 self.first[queue] = after
                 removed += 1
@@ -255,7 +255,7 @@ class Model:
     def past(self, queue: int, now_ms: int, retention_ms: int, messages_max: int) -> int:
         """The offset below which nothing need be kept: too old, or too many behind it."""
         until = self.first[queue]
-        for when_ms, after in self.runs(queue):
+        for when_ms, after in self.pieces(queue):
             too_many = messages_max and len(self.logs[queue]) - until > messages_max
             if not too_many and not (retention_ms and when_ms + retention_ms <= now_ms):
                 break
