@@ -1,6 +1,6 @@
-"""The main job as a story: two banks, two databases, one node, and kill -9. `make demo`
+"""Transfer money between two banks while the banks and the node are killed with SIGKILL. Run it with `make demo`.
 
-Exits with 0 only if every yuan is where it belongs.
+Exits with 0 only if the balances are exact and transaction checks resolved the interrupted transfers.
 """
 
 import contextlib
@@ -37,18 +37,18 @@ BEGAN = time.monotonic()
 
 
 def say(text: str) -> None:
-    """One line of the story."""
+    """Print a line with the elapsed time."""
     print(f"{time.monotonic() - BEGAN:5.1f} s  {text}", flush=True)
 
 
 def ask(database: Path, sql: str) -> int:
-    """One number out of a database."""
+    """Run a query that returns one integer."""
     with contextlib.closing(sqlite3.connect(database, timeout=30)) as connection:
         return int(connection.execute(sql).fetchone()[0])
 
 
 def wait(what: str, reached: Callable[[], bool]) -> None:
-    """Waits until it is so. Raises TimeoutError when the demo has taken too long."""
+    """Poll until `reached` returns true. Raises TimeoutError after the demo's overall deadline."""
     while not reached():
         if time.monotonic() - BEGAN > DEADLINE_S:
             raise TimeoutError(f"waited too long: {what}")
@@ -56,7 +56,7 @@ def wait(what: str, reached: Callable[[], bool]) -> None:
 
 
 class Demo:
-    """The two banks, the node between them, and what is done to them."""
+    """The processes and databases of the two banks and the node."""
 
     def __init__(self, folder: Path) -> None:
         self.lilei = folder / "lilei.db"
@@ -67,7 +67,7 @@ class Demo:
         self.log = self.said.open("ab")
 
     def end(self) -> None:
-        """Ends everything this demo has started."""
+        """Kill every process that the demo started."""
         for program in self.programs:
             if program.poll() is None:
                 program.kill()
@@ -76,7 +76,7 @@ class Demo:
         self.log.close()
 
     def make_banks(self) -> None:
-        """The banks' own tables, and those that `tallymq migrate` prints."""
+        """Create each bank's own tables and those that `tallymq migrate` prints."""
         command = [sys.executable, "-m", "tallymq.cli", "migrate", "sqlite"]
         printed = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60, env=environment())
         for database, tables in ((self.lilei, LILEI_TABLES), (self.hanmeimei, HANMEIMEI_TABLES)):
@@ -84,7 +84,7 @@ class Demo:
                 connection.executescript(tables + printed.stdout)
 
     def make_topic(self) -> None:
-        """Topics are made, not guessed."""
+        """Create the `transfers` topic."""
         command = ["--server", self.node.address, "topic", "create", "transfers", "--queues", "4"]
         subprocess.run(
             [sys.executable, "-m", "tallymq.cli", *command],
@@ -110,28 +110,28 @@ class Demo:
         return started
 
     def wait_death(self, program: subprocess.Popen[bytes], what: str) -> None:
-        """Waits until it was killed."""
+        """Wait until the program exits. Raises RuntimeError unless SIGKILL ended it."""
         wait(what, lambda: program.poll() is not None)
         if program.returncode != -9:
             raise RuntimeError(f"{what}: it ended with {program.returncode} instead")
 
     def sent(self) -> int:
-        """Transfers that Li Lei's bank has made."""
+        """Count the transfers that Li Lei's bank has committed."""
         return ask(self.lilei, "SELECT count(*) FROM transfer")
 
     def was_delivered_twice(self, number: int) -> bool:
-        """True once the client said that it recognised this transfer's message as done before."""
+        """Return whether the client has logged that it skipped a duplicate of this transfer's message."""
         with contextlib.closing(sqlite3.connect(self.hanmeimei)) as connection:
             row = connection.execute("SELECT message_id FROM receipt WHERE number = ?", (number,)).fetchone()
         return row is not None and f"Message {row[0]} of transfers was done before" in self.said.read_text("utf-8")
 
     def received(self) -> int:
-        """Transfers that Han Meimei's bank has credited."""
+        """Count the transfers that Han Meimei's bank has credited."""
         return ask(self.hanmeimei, "SELECT count(*) FROM receipt")
 
 
 def tell(demo: Demo) -> None:
-    """The story up to the last transfer."""
+    """Run and narrate the transfers and the crashes."""
     demo.make_banks()
     say(f"Two banks, two databases. Li Lei has {START_YUAN} yuan, Han Meimei has none.")
     say(f"A node is ready after {demo.node.start():.1f} s. {TRANSFERS} transfers of 100 yuan begin.")
@@ -165,7 +165,7 @@ def tell(demo: Demo) -> None:
 
 
 def transactions(address: str) -> list[admin_pb2.Transaction]:
-    """Every transaction the node knows."""
+    """List every transaction on the node."""
     found: list[admin_pb2.Transaction] = []
     after = b""
     with grpc.insecure_channel(address) as channel:
@@ -180,24 +180,24 @@ def transactions(address: str) -> list[admin_pb2.Transaction]:
 
 
 def none_in_doubt(address: str) -> bool:
-    """True once everything is decided."""
+    """Return whether every transaction is decided."""
     return all(one.state != admin_pb2.TRANSACTION_STATE_IN_DOUBT for one in transactions(address))
 
 
 def balances(lilei: Path, hanmeimei: Path) -> tuple[int, int]:
-    """What Li Lei and Han Meimei have, in yuan."""
+    """Return the balances of Li Lei and Han Meimei, in yuan."""
     return ask(lilei, "SELECT balance FROM account"), ask(hanmeimei, "SELECT balance FROM account")
 
 
 def is_exact(lilei: Path, hanmeimei: Path) -> bool:
-    """True if every yuan is where it belongs, and each transfer was made and credited once."""
+    """Return whether both balances are exact and each transfer was made and credited once."""
     moved = 100 * TRANSFERS
     made, credited = ask(lilei, "SELECT count(*) FROM transfer"), ask(hanmeimei, "SELECT count(*) FROM receipt")
     return balances(lilei, hanmeimei) == (START_YUAN - moved, moved) and made == credited == TRANSFERS
 
 
 def ranges(numbers: list[int]) -> str:
-    """Numbers for people: those that follow each other as one range, "1-24, 26-120"."""
+    """Format numbers as ranges, such as "1-24, 26-120"."""
     parts: list[list[int]] = []
     for number in sorted(numbers):
         if parts and number == parts[-1][-1] + 1:
@@ -208,14 +208,14 @@ def ranges(numbers: list[int]) -> str:
 
 
 def judge(demo: Demo) -> bool:
-    """Who decided what, and where the money is. True if every yuan is where it belongs."""
+    """Print how each transaction was decided and the final balances. Return whether the result is correct."""
     wait("nothing in doubt", lambda: none_in_doubt(demo.node.address))
     with contextlib.closing(sqlite3.connect(demo.hanmeimei)) as connection:
         numbers = {message: number for number, message in connection.execute("SELECT number, message_id FROM receipt")}
     decided: dict[tuple[str, str], list[int]] = {}
     for one in transactions(demo.node.address):
         state = "committed" if one.state == admin_pb2.TRANSACTION_STATE_COMMITTED else "rolled back"
-        # What was rolled back is no transfer of any number: it stands as 0.
+        # A rolled-back transaction has no receipt, so it is listed as transfer 0.
         decided.setdefault((state, one.decided_by), []).append(numbers.get(one.transaction_id.hex(), 0))
     print("\n  Who decided each transaction:")
     for (state, by), those in sorted(decided.items()):
@@ -230,7 +230,7 @@ def judge(demo: Demo) -> bool:
 
 
 def main() -> int:
-    """Exit code 1 where a yuan is missing."""
+    """Run the demo and return its exit code."""
     with tempfile.TemporaryDirectory(prefix="tallymq-demo-") as folder:
         demo = Demo(Path(folder))
         try:

@@ -9,7 +9,7 @@ from tallymq import Message, Tally
 
 
 def main() -> None:
-    """`hanmeimei.py URL DATABASE DEATH`: credits transfers until its input ends."""
+    """`hanmeimei.py URL DATABASE DEATH`: credit transfers until stdin is closed."""
     url, database, death = sys.argv[1:]
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     mortal.choose_death(death)

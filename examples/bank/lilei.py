@@ -1,6 +1,6 @@
-"""Li Lei's bank. For each transfer it takes 100 yuan from his account and tells Han Meimei's bank, both or neither.
+"""Li Lei's bank. Each transfer atomically debits 100 yuan from his account and notifies Han Meimei's bank.
 
-There is no check code here: the marker row that the client writes into this database answers for it.
+It needs no check handler: the client answers transaction checks from the marker row that it writes to this database.
 """
 
 import sqlite3
@@ -22,13 +22,13 @@ def transfer(tally: Tally, bank: mortal.MortalConnection, number: int) -> None:
 
 
 def next_number(bank: mortal.MortalConnection) -> int:
-    """What is to be done next. The database is the only truth: a transfer is in it or it did not happen."""
+    """Return the next transfer number. A transfer happened if and only if the database has its row."""
     row = bank.execute("SELECT coalesce(max(number), 0) + 1 FROM transfer").fetchone()
     return int(row[0])
 
 
 def main() -> None:
-    """`lilei.py URL DATABASE TRANSFERS DEATH`: makes the transfers, then waits for its input to end."""
+    """`lilei.py URL DATABASE TRANSFERS DEATH`: make the transfers, then wait until stdin is closed."""
     url, database, transfers, death = sys.argv[1:]
     mortal.choose_death(death)
     bank = mortal.connect(database)
@@ -37,7 +37,7 @@ def main() -> None:
             try:
                 transfer(tally, bank, number)
             except TallyError as error:
-                # Nothing to repair: whether it happened is in the database, and the check settles the message.
+                # No recovery is needed: the database records the outcome, and a check resolves the message.
                 print(f"transfer {number}: {type(error).__name__}", file=sys.stderr)
             time.sleep(0.01)
         sys.stdin.read()

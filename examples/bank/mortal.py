@@ -1,4 +1,4 @@
-"""A database connection that dies at a chosen moment, as by kill -9 or a power cut. Only the demo wants one."""
+"""A database connection that kills its process at a chosen moment, to simulate a crash in the demo."""
 
 import os
 import signal
@@ -10,13 +10,13 @@ class MortalConnection(sqlite3.Connection):
     """Kills its own process right before or right after the COMMIT of one chosen transfer."""
 
     transfer = 0
-    """The transfer that is being made on this connection; set by the program."""
+    """The number of the current transfer, set by the program."""
     dies_at = 0
-    """The transfer whose COMMIT is the last; 0 means that it lives."""
+    """The transfer at whose COMMIT the process is killed; 0 means never."""
     dies_before_commit = False
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
-        """As ever, with death in the right place."""
+        """Execute the statement, killing the process before or after it if it is the chosen COMMIT."""
         fatal = sql == "COMMIT" and self.dies_at != 0 and self.transfer == self.dies_at
         if fatal and self.dies_before_commit:
             die()
@@ -27,12 +27,12 @@ class MortalConnection(sqlite3.Connection):
 
 
 def die() -> None:
-    """kill -9 of this process: nothing is flushed, closed or said."""
+    """Kill this process with SIGKILL, so that nothing is flushed or closed."""
     os.kill(os.getpid(), signal.SIGKILL)
 
 
 def connect(path: str) -> MortalConnection:
-    """A connection that waits for others to finish writing, and whose COMMIT is on the disk."""
+    """Open a connection that waits for other writers and syncs every COMMIT to disk."""
     connection = sqlite3.connect(path, factory=MortalConnection, timeout=30, check_same_thread=False)
     connection.execute("PRAGMA journal_mode = WAL")
     connection.execute("PRAGMA synchronous = FULL")
@@ -40,7 +40,7 @@ def connect(path: str) -> MortalConnection:
 
 
 def choose_death(text: str) -> None:
-    """Takes `after:20` or `before:60`; an empty text means life."""
+    """Set the crash point from text such as `after:20` or `before:60`. Empty text means no crash."""
     if text:
         when, _, number = text.partition(":")
         MortalConnection.dies_at = int(number)

@@ -1,4 +1,4 @@
-"""A node of one's own: started on free ports, killed, started again on the same ports."""
+"""Run a local node on free ports, kill it, and restart it on the same ports."""
 
 import os
 import socket
@@ -25,7 +25,7 @@ free_bytes_min = 67108864
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nothing listens on."""
+    """Return `count` unused ports."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [each.getsockname()[1] for each in sockets]
     for each in sockets:
@@ -34,7 +34,7 @@ def free_ports(count: int) -> list[int]:
 
 
 class DemoNode:
-    """One `tallymqd` with its data in a folder of its own."""
+    """A `tallymqd` process with its own data directory."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir()
@@ -48,7 +48,7 @@ class DemoNode:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> float:
-        """Starts it, waits until it is ready, and returns the seconds that took. Raises RuntimeError if it is not."""
+        """Start the node and return the seconds it took to become ready. Raises RuntimeError if it does not."""
         began = time.monotonic()
         command = [sys.executable, "-m", "tallymq.service", "--config", str(self._configuration)]
         with self._log.open("ab") as log:
@@ -62,7 +62,7 @@ class DemoNode:
         return time.monotonic() - began
 
     def kill(self) -> None:
-        """kill -9."""
+        """Kill the node with SIGKILL."""
         if self._process is not None and self._process.poll() is None:
             self._process.kill()
             self._process.wait()
@@ -76,5 +76,5 @@ class DemoNode:
 
 
 def environment() -> dict[str, str]:
-    """Our environment without settings meant for another node."""
+    """Return the environment without TALLYMQ_ settings, which may be meant for another node."""
     return {name: value for name, value in os.environ.items() if not name.startswith("TALLYMQ_")}

@@ -14,11 +14,11 @@ import (
 
 // Cluster knows the nodes, and which of them leads each shard.
 //
-// A topic is split into queues, each queue belongs to a shard, and each shard has one leader among the nodes. What
-// changes or takes messages goes to the leader of their shard; any node tells who that is (Route).
+// A topic is split into queues, each queue belongs to a shard, and each shard has one leader. Produce and consume
+// requests go to the shard's leader, which any node can name (Route).
 type Cluster struct {
 	connections map[string]*grpc.ClientConn // by address, host:port
-	seed        string                      // the address we were given
+	seed        string                      // the bootstrap address
 	route       *tally.RouteReply
 }
 
@@ -30,17 +30,17 @@ func Connect(address string) *Cluster {
 // Close closes all connections.
 func (cluster *Cluster) Close() {
 	for _, connection := range cluster.connections {
-		_ = connection.Close() // nothing to be done about it at the end
+		_ = connection.Close() // a close error at shutdown can be ignored
 	}
 }
 
-// at returns the connection to an address. gRPC connects when the first call is made, and again by itself.
+// at returns the connection to an address. gRPC connects on the first call and reconnects automatically.
 func (cluster *Cluster) at(address string) (*grpc.ClientConn, error) {
 	if connection, ok := cluster.connections[address]; ok {
 		return connection, nil
 	}
-	// Nodes on loopback speak plain text. For TLS: credentials.NewTLS with the CA of the cluster and a certificate
-	// (`tallymq certs` makes them).
+	// Nodes on loopback use plaintext. For TLS, use credentials.NewTLS with the cluster's CA and a certificate
+	// (`tallymq certs` creates them).
 	connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		return nil, err
@@ -49,7 +49,7 @@ func (cluster *Cluster) at(address string) (*grpc.ClientConn, error) {
 	return connection, nil
 }
 
-// Learn asks where the topic's queues are.
+// Learn fetches the routing metadata of a topic.
 func (cluster *Cluster) Learn(ctx context.Context, topic string) error {
 	connection, err := cluster.at(cluster.seed)
 	if err != nil {
@@ -67,7 +67,7 @@ func (cluster *Cluster) queueShards() []uint32 {
 	return cluster.route.Topics[0].QueueShards
 }
 
-// addresses returns where all nodes are.
+// addresses returns the addresses of all nodes.
 func (cluster *Cluster) addresses() []string {
 	var found []string
 	for _, node := range cluster.route.Nodes {
@@ -76,7 +76,7 @@ func (cluster *Cluster) addresses() []string {
 	return found
 }
 
-// leaderOf returns the address of the node that leads a shard; of the node we know, while nobody does.
+// leaderOf returns the address of a shard's leader, or the bootstrap address if it has none.
 func (cluster *Cluster) leaderOf(shard uint32) string {
 	for _, place := range cluster.route.Shards {
 		for _, node := range cluster.route.Nodes {
@@ -88,8 +88,8 @@ func (cluster *Cluster) leaderOf(shard uint32) string {
 	return cluster.seed
 }
 
-// Call makes a call, first at this address, and again while that is worth while: it follows the leader, and repeats the
-// very same request where the answer got lost. That is safe, because the service recognises what it has done.
+// Call makes a call at this address and retries it on retryable errors. It follows leader redirects and resends the
+// identical request if a response is lost, which is safe because the service deduplicates requests.
 func (cluster *Cluster) Call(ctx context.Context, address string, call func(context.Context, *grpc.ClientConn) error) error {
 	for {
 		connection, err := cluster.at(address)

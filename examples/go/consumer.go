@@ -9,23 +9,23 @@ import (
 	tally "example.com/tallymq/tallymqv1"
 )
 
-// Consumer takes messages of a topic for a group. Each message goes to one consumer of the group, under a lease; what
-// is not acknowledged before the lease ends is delivered again.
+// Consumer reads a topic for a group. Each message is leased to one consumer of the group, and is redelivered unless it
+// is acknowledged before the lease expires.
 type Consumer struct {
 	cluster *Cluster
 	topic   string
 	group   string
-	id      uint64 // random, of this process
+	id      uint64 // random, per process
 }
 
-// Receive consumes until every wanted message has come, by id, with the wanted body. A message of this producer that is
-// not wanted is an error; those of others are acknowledged and passed over.
+// Receive consumes until every wanted message has arrived with the expected body. Any other message from this producer
+// is an error. Messages from other producers are acknowledged and skipped.
 func (consumer *Consumer) Receive(ctx context.Context, producer uint64, want map[string]string) error {
 	for len(want) > 0 {
 		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("%w; still missing %v", err, want)
 		}
-		// A node hands out the queues that it leads, so each is asked.
+		// A node serves only the queues that it leads, so fetch from each node.
 		for _, address := range consumer.cluster.addresses() {
 			deliveries, err := consumer.fetch(ctx, address)
 			if err != nil {
@@ -44,7 +44,7 @@ func (consumer *Consumer) Receive(ctx context.Context, producer uint64, want map
 	return nil
 }
 
-// take compares the messages of one delivery with what is wanted, and strikes out what has come.
+// take checks the messages of one delivery against the wanted set and removes them from it.
 func take(delivery *tally.Delivery, producer uint64, want map[string]string) error {
 	if int(delivery.Count) != len(delivery.Records.GetRecords()) {
 		return fmt.Errorf("a delivery of %d messages holds %d", delivery.Count, len(delivery.Records.GetRecords()))
@@ -82,7 +82,7 @@ func (consumer *Consumer) fetch(ctx context.Context, address string) ([]*tally.D
 	return reply.GetDeliveries(), err
 }
 
-// acknowledge says that the messages of a delivery are done and must not come again.
+// acknowledge marks the messages of a delivery as processed, so that they are not redelivered.
 func (consumer *Consumer) acknowledge(ctx context.Context, address string, delivery *tally.Delivery) error {
 	request := &tally.AcknowledgeRequest{ConsumerGroup: consumer.group, Ranges: []*tally.LeasedRange{{
 		Topic: delivery.Topic, Queue: delivery.Queue, Lease: delivery.Lease, FirstOffset: delivery.FirstOffset,

@@ -1,8 +1,8 @@
 #!/bin/sh
 # Generates the Go package tallymqv1 from the public proto files; prints nothing. `generate.sh DIRECTORY` writes there.
 #
-# The proto files name no Go package: that is the client's business, and stands in the options below. Any protoc will
-# do; grpcio-tools brings one (`pip install grpcio-tools`), and PYTHON says which Python has it. The two plug-ins are
+# The proto files declare no Go package, so the options below supply one. Any protoc works;
+# grpcio-tools includes one (`pip install grpcio-tools`), and PYTHON says which Python has it. The two plug-ins are
 # tools of go.mod, so their versions are pinned there.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)

@@ -1,9 +1,9 @@
-// A producer and a consumer of TallyMQ in Go, made from nothing but the public proto files.
+// A TallyMQ producer and consumer in Go, built only on the public proto files.
 //
-// A producer stores a half message first, then does its own work (usually a database transaction), and then commits the
-// half or rolls it back. If it dies in between, the service asks: what became of it? This program does all three: it
-// commits one transfer, rolls one back, and leaves one undecided until it is asked. Then it consumes, and finds exactly
-// the two that were committed. It exits with 1 if anything is otherwise.
+// A producer stores a half message, does its own work (usually a database transaction), and then commits or rolls back
+// the message. If it crashes in between, the service sends a transaction check. This program commits one transfer,
+// rolls back another, and leaves a third in doubt until it is checked. It then consumes and expects exactly the two
+// committed transfers; otherwise it exits with 1.
 package main
 
 import (
@@ -23,7 +23,7 @@ import (
 
 const (
 	producerGroup = "go-bank"
-	checkAfterMs  = 1000 // how long the service waits before it asks; the least there is
+	checkAfterMs  = 1000 // delay before the first transaction check; the minimum allowed
 )
 
 func main() {
@@ -40,7 +40,7 @@ func main() {
 	fmt.Println("Everything matches.")
 }
 
-// transfer is one half message of ours and what we know of it.
+// transfer is one half message sent by this program.
 type transfer struct {
 	key    string // routing key: transfers of one account stay in order
 	id     string
@@ -57,11 +57,11 @@ func run(ctx context.Context, server, topic string) error {
 		return fmt.Errorf("route: %w", err)
 	}
 
-	// A producer's instance is a random number of this process, drawn anew at every start. With a sequence number it
-	// names a frame, so that a frame that is sent twice is stored once.
+	// A producer's instance is a random number generated at every start. Together with a sequence number it identifies
+	// a frame, so that a resent frame is stored once.
 	producer := &Producer{cluster: cluster, topic: topic, instance: randomNumber()}
 
-	// The session first: who may be asked must be there before there is something to ask.
+	// Open the sessions before preparing, so that the service can send checks.
 	checks, err := producer.OpenSessions(ctx)
 	if err != nil {
 		return fmt.Errorf("session: %w", err)
@@ -78,7 +78,7 @@ func run(ctx context.Context, server, topic string) error {
 	}
 	committed, rolledBack, undecided := transfers[0], transfers[1], transfers[2]
 
-	// Here a real program commits its database transaction. Then it says so:
+	// A real program commits its database transaction here, and then commits the message.
 	if err := producer.Commit(ctx, committed); err != nil {
 		return fmt.Errorf("commit: %w", err)
 	}
@@ -88,12 +88,12 @@ func run(ctx context.Context, server, topic string) error {
 	}
 	fmt.Println("rolled back", rolledBack.id)
 
-	// The first decision is final; the opposite one is refused, by name.
+	// The first decision is final: the opposite one fails with a named error.
 	if refusal := RefusalOf(producer.RollBack(ctx, committed)); refusal.Name != "ALREADY_COMMITTED" || !refusal.Definite {
 		return fmt.Errorf("a second, opposite decision was not refused as it should be: %s", refusal)
 	}
 
-	// Nobody decides the third one. After a second the service asks on the session, and we answer: commit.
+	// Leave the third in doubt. After a second the service sends a check on the session, and we answer commit.
 	if err := producer.AnswerCheck(ctx, checks, undecided); err != nil {
 		return fmt.Errorf("check: %w", err)
 	}
@@ -113,7 +113,7 @@ func run(ctx context.Context, server, topic string) error {
 	return expectState(ctx, cluster, rolledBack, tally.TransactionState_TRANSACTION_STATE_ROLLED_BACK)
 }
 
-// createTopic makes the topic; one that exists with as many queues is left as it is.
+// createTopic creates the topic, unless it exists with the same number of queues.
 func createTopic(ctx context.Context, cluster *Cluster, topic string) error {
 	return cluster.Call(ctx, cluster.seed, func(ctx context.Context, connection *grpc.ClientConn) error {
 		_, err := tally.NewAdminClient(connection).CreateTopic(ctx, &tally.CreateTopicRequest{Name: topic, QueueCount: 4})
@@ -121,9 +121,9 @@ func createTopic(ctx context.Context, cluster *Cluster, topic string) error {
 	})
 }
 
-// expectState asks what an operator would ask: what became of this transaction?
+// expectState checks a transaction's state through the admin API.
 func expectState(ctx context.Context, cluster *Cluster, sent transfer, state tally.TransactionState) error {
-	id, err := hex.DecodeString(sent.id) // people write 32 digits, the wire has 16 bytes
+	id, err := hex.DecodeString(sent.id) // 32 hex digits as text, 16 bytes on the wire
 	if err != nil {
 		return err
 	}

@@ -10,15 +10,15 @@ import (
 	tally "example.com/tallymq/tallymqv1"
 )
 
-// Producer prepares half messages, decides them, and answers when it is asked about them.
+// Producer prepares half messages, commits or rolls them back, and answers transaction checks.
 type Producer struct {
 	cluster  *Cluster
 	topic    string
-	instance uint64 // random, of this process
+	instance uint64 // random, per process
 	sequence uint32 // of the next frame
 }
 
-// Prepare stores one half message: nobody sees it until it is committed.
+// Prepare stores one half message, which is invisible to consumers until it is committed.
 func (producer *Producer) Prepare(ctx context.Context, key string, body []byte) (transfer, error) {
 	shards := producer.cluster.queueShards()
 	if len(shards) == 0 {
@@ -34,7 +34,7 @@ func (producer *Producer) Prepare(ctx context.Context, key string, body []byte) 
 			Header: &tally.BatchHeader{
 				Topic:         producer.topic,
 				Queue:         queue,
-				QueueCount:    uint32(len(shards)), // what we chose the queue by; refused if it is so no longer
+				QueueCount:    uint32(len(shards)), // the count used to choose the queue; rejected if it has changed
 				RecordLengths: LengthsOf(records),
 			},
 			Records: &tally.RecordBatch{Records: records},
@@ -50,7 +50,7 @@ func (producer *Producer) Prepare(ctx context.Context, key string, body []byte) 
 	if err != nil {
 		return transfer{}, err
 	}
-	// One batch of one record: the first and only half of the frame. A frame may hold thousands.
+	// This frame has one batch with one record. A frame may hold thousands of records.
 	half, sequence := reply.Batches[0], request.Identity.Sequence
 	return transfer{
 		key:    key,
@@ -76,7 +76,7 @@ func (producer *Producer) Commit(ctx context.Context, sent transfer) error {
 		})
 }
 
-// RollBack makes sure that nobody ever sees a half message.
+// RollBack discards a half message, so that it is never delivered.
 func (producer *Producer) RollBack(ctx context.Context, sent transfer) error {
 	request := &tally.RollBackRequest{ProducerGroup: producerGroup, Handles: []*tally.Handle{sent.handle}}
 	return producer.cluster.Call(ctx, producer.cluster.leaderOf(sent.handle.Shard),
@@ -86,14 +86,14 @@ func (producer *Producer) RollBack(ctx context.Context, sent transfer) error {
 		})
 }
 
-// question is a check, and where to answer it.
+// question is a transaction check and the session to answer it on.
 type question struct {
 	check   *tally.Check
 	session grpc.BidiStreamingClient[tally.SessionRequest, tally.SessionReply]
 	err     error
 }
 
-// OpenSessions opens a session to every node: whichever leads the shard of a half may ask. What they ask comes on the
+// OpenSessions opens a session to every node, since any shard leader may send a check. Checks arrive on the returned
 // channel. The sessions end with the context.
 func (producer *Producer) OpenSessions(ctx context.Context) (<-chan question, error) {
 	questions := make(chan question)
@@ -141,8 +141,8 @@ func listen(
 	}
 }
 
-// AnswerCheck waits until the service asks about this transfer, and answers that it is committed. A real program looks
-// in its database: is the row there that my transaction wrote?
+// AnswerCheck waits for the check of this transfer and answers that it is committed. A real program queries its
+// database for the row that its transaction wrote.
 func (producer *Producer) AnswerCheck(ctx context.Context, questions <-chan question, sent transfer) error {
 	for {
 		select {
@@ -154,13 +154,13 @@ func (producer *Producer) AnswerCheck(ctx context.Context, questions <-chan ques
 			}
 			check := asked.check
 			if check == nil {
-				continue // something a later version says
+				continue // a message type from a later version
 			}
 			answer := &tally.CheckAnswer{Check: check.Check}
 			ours := check.Instance == producer.instance && check.Sequence == sent.handle.Sequence
 			if ours {
 				answer.CommitBits = check.InDoubtBits
-			} // of anything else we know nothing: records in neither set are asked about again later
+			} // records in neither set stay in doubt and are checked again later
 			err := asked.session.Send(&tally.SessionRequest{Request: &tally.SessionRequest_Answer{Answer: answer}})
 			if err != nil || ours {
 				return err

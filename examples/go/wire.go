@@ -14,15 +14,15 @@ import (
 	tally "example.com/tallymq/tallymqv1"
 )
 
-// The little arithmetic that a client does itself. proto/vectors.json has examples of all of it; vectors_test.go
-// compares.
+// Computations that a client does itself. proto/vectors.json has test vectors for all of them, which vectors_test.go
+// checks.
 
-// QueueOfKey returns the queue of a routing key on a topic of so many queues.
+// QueueOfKey returns the queue of a routing key, given the number of queues.
 func QueueOfKey(key []byte, queueCount uint32) uint32 {
 	return uint32(xxhash.Sum64(key) % uint64(queueCount))
 }
 
-// MessageID returns the id of the record at a position of a frame, as people write it: 32 hexadecimal digits.
+// MessageID returns the ID of the record at a position of a frame, as 32 hexadecimal digits.
 func MessageID(instance uint64, sequence, position uint32) string {
 	var id [16]byte
 	binary.BigEndian.PutUint64(id[:8], instance)
@@ -54,7 +54,7 @@ func RecordsOf(bits []byte) []int {
 	return records
 }
 
-// LengthsOf returns the encoded size of each record, which stands in the batch's header.
+// LengthsOf returns the encoded size of each record, for the batch's header.
 func LengthsOf(records []*tally.Record) []uint32 {
 	var lengths []uint32
 	for _, record := range records {
@@ -63,18 +63,18 @@ func LengthsOf(records []*tally.Record) []uint32 {
 	return lengths
 }
 
-// Refusal is what the service says of a call that failed.
+// Refusal holds the error details of a failed call.
 type Refusal struct {
 	Name          string // stable, for example ALREADY_COMMITTED
 	Code          string // stable, for example TMQ-TXN-003; `tallymq explain CODE` tells more
-	Definite      bool   // it certainly did not happen; otherwise it may have
+	Definite      bool   // the request definitely had no effect; otherwise the outcome is unknown
 	Retryable     bool   // the same request may be sent again and may succeed
-	LeaderAddress string // with NOT_LEADER, where the leader is known
+	LeaderAddress string // set with NOT_LEADER if the leader is known
 	Message       string
 }
 
-// RefusalOf reads the service's own account from the details of a gRPC status. Where there is none, gRPC itself failed:
-// whether it happened is then not known, and asking again is right where nobody answered.
+// RefusalOf reads the service's error details from a gRPC status. Without details, gRPC itself failed: the outcome is
+// unknown, and the call should be retried if the node did not respond.
 func RefusalOf(err error) Refusal {
 	state, _ := status.FromError(err)
 	for _, detail := range state.Details() {

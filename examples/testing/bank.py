@@ -17,11 +17,11 @@ class Account(Base):
 
 
 class SendingBank:
-    """Takes money off an account; the transfer goes out with the database's commit."""
+    """Debits an account. The transfer message is sent when the database transaction commits."""
 
     def __init__(self, url: str, engine: Engine) -> None:
         class SendingSession(Session):
-            """Of this bank alone, so that its client hears no other's sessions."""
+            """A separate session class, so that this bank's client receives no events from other sessions."""
 
         self.sessions = sessionmaker(engine, class_=SendingSession)
         self.tally = Tally(url, group="bank-a", checker=engine)
@@ -34,7 +34,7 @@ class SendingBank:
 
 
 class ReceivingBank:
-    """Puts the money on an account: once, however often the transfer is delivered."""
+    """Credits an account once per transfer, however often the message is delivered."""
 
     def __init__(self, url: str, engine: Engine) -> None:
         self.tally = Tally(url, inbox=sessionmaker(engine))

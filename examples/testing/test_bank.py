@@ -1,6 +1,6 @@
-"""What a transfer does when all is well, and when a program dies in the worst places. No server, no sleeping.
+"""Test a transfer with and without crashes, using no server and no sleeps.
 
-Run it from this folder: `pytest test_bank.py`. docs/testing.md goes through it.
+Run it from this folder: `pytest test_bank.py`. See docs/testing.md for a walkthrough.
 """
 
 from collections.abc import Iterator
@@ -39,7 +39,7 @@ class World:
         self.sender.transfer("lilei", "hanmeimei", 100)
 
     def balances(self) -> tuple[int, int]:
-        """What is on the accounts once nothing is under way."""
+        """Return both balances once the broker is idle."""
         self.broker.wait_until_idle()
         found = []
         for account, engine in self.engines.items():

@@ -1,4 +1,4 @@
-"""What TallyMQ wants of a project: its app, and where the service is."""
+"""Minimal settings for TallyMQ: its app and the URL of the service."""
 
 import os
 
