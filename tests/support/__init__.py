@@ -1,1 +1,1 @@
-"""What several tests need: servers of their own, clusters, places on disk. Every process it starts, it ends."""
+"""Shared test helpers: servers, clusters, disks and test doubles. Each helper stops the processes that it starts."""

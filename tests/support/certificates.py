@@ -1,4 +1,4 @@
-"""A throwaway certificate authority: what a cluster's operator would make, and what an intruder would."""
+"""A throwaway certificate authority, for issuing both trusted and untrusted certificates."""
 
 import datetime as dt
 import ipaddress
@@ -13,7 +13,7 @@ from tallymq.raftlog.settings import TlsFiles
 
 
 class Authority:
-    """Signs certificates into a folder. Two authorities know nothing of each other."""
+    """Issues certificates into a folder. Separate authorities do not trust each other."""
 
     def __init__(self, folder: Path, name: str = "ca") -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -31,7 +31,7 @@ class Authority:
         self.key_path = _write_key(folder / f"{name}-key.pem", self.key)
 
     def issue(self, node: str, file: str = "", days: int = 2) -> TlsFiles:
-        """Files for a node of that name; `days` negative: already expired."""
+        """Issue TLS files for a node. A negative `days` gives an expired certificate."""
         key = ec.generate_private_key(ec.SECP256R1())
         names = [x509.DNSName(node), x509.DNSName("localhost"), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
         certificate = (

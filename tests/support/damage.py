@@ -1,4 +1,4 @@
-"""Damage to what a node has on its disk."""
+"""Corrupt a node's log on disk."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from tallymq.raftlog.wal.segments import Segments, segment_name
 
 
 def flip(folder: Path, shard: int, kind: Kind) -> None:
-    """Flip a bit in the middle of the last record of a kind that a shard has in a node's log, and that was synced."""
+    """Flip a bit in the middle of the shard's last synced log record of the given kind."""
     segments = Segments(RealDisk(folder / "log"), 8)
     reader = LogReader(segments, BEGINNING)
     found: list[tuple[int, Record]] = [

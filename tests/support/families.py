@@ -1,4 +1,4 @@
-"""Processes that fork others."""
+"""Kill a process tree."""
 
 import contextlib
 import subprocess
@@ -9,7 +9,7 @@ END_S = 60.0
 
 
 def end_family(process: subprocess.Popen[bytes]) -> None:
-    """kill -9 of a process and of all it forked, which may be past noticing that it is gone."""
+    """Kill a process and all its descendants, which might not notice that their parent has exited."""
     children: list[psutil.Process] = []
     if process.poll() is None:
         with contextlib.suppress(psutil.NoSuchProcess):

@@ -1,7 +1,4 @@
-"""A file system of one's own whose power can be cut: what was synced is there afterwards, the rest is gone.
-
-It can be filled to the last byte, too.
-"""
+"""A loop-mounted file system for simulating a full disk or a power cut, which loses everything not synced."""
 
 import errno
 import fcntl
@@ -16,13 +13,13 @@ BALLAST = "ballast"
 MIB = 1 << 20
 BLOCK = 4096
 SHUTDOWN = 0x8004587D
-"""The call by which xfs and ext4 take themselves off their disk."""
+"""The ioctl that shuts down an xfs or ext4 file system."""
 WITHOUT_THE_JOURNAL = struct.pack("I", 2)
 MAKE = {"xfs": ("mkfs.xfs", "-q"), "ext4": ("mkfs.ext4", "-q", "-F")}
 
 
 def run(*command: str) -> None:
-    """Runs a program. Raises CalledProcessError with what it said."""
+    """Run a program. Raises CalledProcessError with its output if it fails."""
     subprocess.run(command, check=True, capture_output=True, timeout=120, stdin=subprocess.DEVNULL)
 
 
@@ -45,20 +42,20 @@ class LoopFileSystem:
         self.discard()
 
     def mount(self) -> None:
-        """Mounts it; what was synced is there."""
+        """Mount the image."""
         run("mount", "-o", "loop", str(self._image), str(self.folder))
 
     def unmount(self) -> None:
-        """Takes it off. Whoever uses it must have ended."""
+        """Unmount the image. Every process that uses it must have exited."""
         run("umount", str(self.folder))
 
     def discard(self) -> None:
-        """Takes it off, for good."""
+        """Unmount and delete the image."""
         self.unmount()
         self._image.unlink()
 
     def fill(self) -> None:
-        """Takes all the room there is, until `free`."""
+        """Allocate all free space until `free` is called."""
         with (self.folder / BALLAST).open("wb") as ballast:
             size = MIB
             while size >= BLOCK:
@@ -72,7 +69,7 @@ class LoopFileSystem:
                     size *= 2
 
     def free(self) -> None:
-        """Gives back what `fill` took, for good: a power cut right after it does not bring it back."""
+        """Release the space that `fill` took, and sync so that a power cut cannot undo the release."""
         (self.folder / BALLAST).unlink()
         folder = os.open(self.folder, os.O_RDONLY)
         try:
@@ -81,15 +78,15 @@ class LoopFileSystem:
             os.close(folder)
 
     def cut_power(self) -> None:
-        """As `cut_power_together`."""
+        """Cut the power of this file system. See `cut_power_together`."""
         cut_power_together([self])
 
 
 def cut_power_together(disks: Sequence[LoopFileSystem]) -> None:
-    """Cuts the power of all of them, microseconds apart: from then on nothing reaches them, and every call fails.
+    """Shut down the file systems within microseconds of each other. All later I/O on them fails.
 
-    A sync that is under way at that moment may still report success, and what it synced is gone (11 of 5,000 cuts of
-    xfs, where a process did nothing but write and sync). So whoever has a promise to keep must stand still before it.
+    A sync in progress may still report success although its data is lost (seen in 11 of 5,000 cuts of xfs under a
+    write-and-sync loop). Freeze any process whose durability is under test before calling this.
     """
     handles = [os.open(disk.folder, os.O_RDONLY) for disk in disks]
     try:

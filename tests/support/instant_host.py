@@ -1,7 +1,7 @@
-"""A host without log, disk or peers: every proposal is applied at once, by the real rules, over a sorted dict.
+"""A host without log, disk or peers, whose proposals the real state machine applies at once to a sorted dict.
 
-The test double of the seam `Log.propose`. It can be told to follow instead of lead, to be overloaded, or to answer
-that the outcome is unknown; nothing else of a host is imitated.
+This is the test double for `Log.propose`. A test can make it a follower, or make proposals fail as overloaded or with
+an unknown outcome.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from tests.support.view import SortedView
 
 
 class InstantShard:
-    """One shard; answers a proposal in the next turn of the loop."""
+    """A shard that completes each proposal in the next event loop iteration."""
 
     def __init__(self, number: int, node: str, host: "InstantHost") -> None:
         self.number = number
@@ -63,7 +63,7 @@ class InstantShard:
         return node in self.caught_up
 
     def change_members(self, change: Change) -> asyncio.Future[Refusal | None]:
-        """Change them by the real rules, at once."""
+        """Apply a membership change at once, with the real validation."""
         self.changes.append(change)
         future: asyncio.Future[Refusal | None] = asyncio.get_running_loop().create_future()
         self.applied_index += 1
@@ -163,7 +163,7 @@ class InstantShard:
 
 
 class NoLog:
-    """What a host says of its log, where there is none."""
+    """The log statistics of a host that has no log."""
 
     log_bytes = freed_bytes = start_read_bytes = carried_bytes = damaged_segment = 0
     read_bytes = damaged_bodies = finished_ms = repaired_bodies = 0
@@ -238,7 +238,7 @@ class InstantHost:
             self.listener.effects(shard, notices)
 
     def lead(self, shard: int, leader: str) -> None:
-        """Let another node, or this one, lead a shard from now on."""
+        """Make `leader`, which may be this node, the leader of a shard in a new term."""
         was_leader = self.shards[shard].is_leader
         self.shards[shard].leader = leader
         self.shards[shard].term += 1

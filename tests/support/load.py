@@ -1,4 +1,4 @@
-"""Callers that publish to a cluster while something is done to it, and what is stored of that in the end."""
+"""Publish to a cluster during faults, then compare the stored messages with the acknowledged ones."""
 
 from dataclasses import dataclass
 
@@ -7,7 +7,7 @@ from tests.workloads.publishing import Publishing, browse_all
 
 TOPIC = "faults"
 CALLERS = 64
-# Acknowledged before each fault and after it: enough that some are always on their way.
+# Messages acknowledged before and after each fault: enough to keep some in flight at all times.
 MESSAGES = 2_000
 
 
@@ -17,19 +17,19 @@ def begin(cluster: Cluster) -> Publishing:
 
 @dataclass
 class Stored:
-    """What is found in the topic, beside what was acknowledged."""
+    """The topic's contents compared with the acknowledged messages."""
 
     messages: int
     twice: int
-    """Messages stored a second time."""
+    """Duplicate messages."""
     lost: int
-    """Messages acknowledged, and not there."""
+    """Messages that were acknowledged but are missing."""
     unknown: int
-    """Messages there, and not acknowledged: at most one of each caller, which does not know of it."""
+    """Messages that were stored but not acknowledged. Each caller can have at most one."""
 
     @property
     def is_whole(self) -> bool:
-        """True if every acknowledged message is there, once, and no message is there that nobody sent."""
+        """Whether each acknowledged message is stored once, with no more unacknowledged messages than callers."""
         return (self.twice, self.lost) == (0, 0) and self.unknown <= CALLERS
 
 

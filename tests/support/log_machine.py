@@ -1,4 +1,4 @@
-"""Drives a node's log at random beside an obvious model of it, and compares the two after power cuts."""
+"""Apply random operations to a node's log and to a simple model, and compare the two after each crash."""
 
 import contextlib
 from collections.abc import Callable, Sequence
@@ -18,7 +18,7 @@ Operation = tuple[str, int, int, int, bytes]
 
 
 class PowerCutError(Exception):
-    """The power went away during an operation of the disk."""
+    """The power was cut during a disk operation."""
 
 
 GONE = (0, b"forgotten by Raft")
@@ -73,12 +73,12 @@ def empty_model() -> Model:
 
 
 def observed(log: NodeLog) -> Model:
-    """Everything the log says, read entry by entry."""
+    """Read the whole log into a model, entry by entry."""
     model = empty_model()
     for shard, seen in model.items():
         state = log.shard_state(shard)
         seen.term, seen.voted_for = state.term, state.voted_for
-        # What Raft has forgotten is not asked for here.
+        # Compacted entries are not read.
         seen.entries += [GONE] * state.base_index
         for index in range(state.base_index + 1, state.last_index + 1):
             term = log.term_at(shard, index)
@@ -90,7 +90,7 @@ def observed(log: NodeLog) -> Model:
 
 
 class LogMachine:
-    """One node's log, its model, and how much of it must survive. Everything random comes from one seed."""
+    """A node's log, its model, and the part that must survive a crash. One seed determines all randomness."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -100,11 +100,11 @@ class LogMachine:
             draw_salt=lambda: self.random.getrandbits(64), segment_bytes=SEGMENT_BYTES, open_files_max=2
         )
         self.log = NodeLog.open(self.disk, self.store, self.settings)
-        # The model when everything known was durable, and what was appended since, with its round.
+        # The model as of the last sync, and the operations appended since, each with its group commit number.
         self.durable = empty_model()
         self.since: list[tuple[int, Operation]] = []
         self.model = empty_model()
-        # What a majority has: never withdrawn again, whatever becomes of the store.
+        # Committed entries are never truncated, even if the store loses writes.
         self.committed = dict.fromkeys(SHARDS, 0)
         self.applied = dict.fromkeys(SHARDS, 0)
         self.written = self.log.synced_group_commit
@@ -114,12 +114,12 @@ class LogMachine:
     # --- Steps -------------------------------------------------------------------------------------------------------
 
     def step(self) -> None:
-        """Do one thing."""
+        """Perform one random operation."""
         steps = self.steps()
         self.random.choices([step for step, _ in steps], [weight for _, weight in steps])[0]()
 
     def steps(self) -> Sequence[tuple[Callable[[], None], int]]:
-        """What may be done, and how often."""
+        """Return the operations and their weights."""
         return (
             (self.append_entries, 8),
             (self.truncate, 2),
@@ -149,7 +149,7 @@ class LogMachine:
         return self.random.randbytes(self.random.choice((0, 1, 40, 500, 3000, 9000)))
 
     def imitation(self) -> bytes:
-        """Bytes of the log itself, so that sound records lie inside a body, some of them at block boundaries."""
+        """Return bytes copied from the log, so that a body contains valid records, some at block boundaries."""
         content = self.disk.files[self.random.choice(self.disk.names())].data
         start = self.random.choice((0, 4096, 8192)) - self.random.choice((0, 136, 96))
         return bytes(content[max(start, 0) : max(start, 0) + self.random.randint(1, 9000)])
@@ -177,7 +177,7 @@ class LogMachine:
         self.written = self.log.write_group_commit() or self.written
 
     def sync(self) -> None:
-        """In a thread of its own: another round may be written meanwhile, which the sync says nothing of."""
+        """Sync as the sync thread does: a group commit written in the meantime is not covered."""
         synced = self.written
         self.log.sync()
         if self.random.random() < 0.3:
@@ -203,7 +203,7 @@ class LogMachine:
         self.log.applied(shard, until)
 
     def pairs(self, shard: int, index: int) -> list[Pair]:
-        """What is written to the store with an entry."""
+        """Return the store writes that accompany applying an entry."""
         return [self.log.location_pair(shard, index), (self.applied_key(shard), encode_applied(index))]
 
     def applied_key(self, shard: int) -> bytes:
@@ -218,7 +218,7 @@ class LogMachine:
             self.log.flushes.completed()
 
     def repeat(self) -> None:
-        """What waits is written again, mostly sooner than it pays."""
+        """Append pending entries again, usually earlier than a real node would."""
         before = len(self.log._drafts)
         self.log.repeat_waiting(self.random.choice((0, SEGMENT_BYTES)), 1 << 20)
         self.repeated += len(self.log._drafts) - before
@@ -244,7 +244,7 @@ class LogMachine:
     # --- Crashes -----------------------------------------------------------------------------------------------------
 
     def crash(self, *, power: bool) -> None:
-        """Lose the process, and with `power` what was not synced; start again, perhaps in several attempts."""
+        """Crash the process and restart it, possibly crashing again during recovery. `power` drops unsynced data."""
         self.crashes += 1
         self._lose(power=power)
         while self.random.random() < 0.3:
@@ -268,7 +268,7 @@ class LogMachine:
         self.store = self.store.power_cut(self.random)
 
     def _compare(self) -> None:
-        """The log must be the durable model plus some of the records after it, the first ones, and nothing else."""
+        """Assert that the log equals the durable model plus a prefix of the later operations."""
         found = observed(self.log)
         candidate = self.durable
         rest = [operation for _, operation in self.since]
@@ -278,7 +278,7 @@ class LogMachine:
         assert found == candidate, f"after {self.crashes} crashes"
         self.since.clear()
         for shard, model in found.items():
-            # The bytes of what Raft has forgotten are still known here: some of them must be readable.
+            # Keep the payloads of compacted entries in the model: some of them must stay readable.
             model.entries = candidate[shard].entries
         self.model = {shard: model.copy() for shard, model in found.items()}
         self.durable = found

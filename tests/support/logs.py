@@ -16,7 +16,7 @@ def open_log(disk: Disk, store: Store, *, seed: int = 1, segment_bytes: int = 64
 
 
 def finish_round(log: NodeLog) -> int:
-    """Write and sync what is open; returns the round."""
+    """Write and sync the open group commit, and return its number."""
     written = log.write_group_commit()
     assert written is not None
     log.sync()
@@ -32,7 +32,7 @@ def append(log: NodeLog, shard: int, payload: bytes, *, term: int = 1) -> int:
 
 
 def apply_all(log: NodeLog, store: Store, shard: int, until: int) -> None:
-    """Do to the store what a replica does for the entries up to `until`."""
+    """Update the store as a replica does when it applies the entries up to `until`."""
     for index in range(1, until + 1):
         assert store.write([log.location_pair(shard, index), (applied_key(shard), encode_applied(index))])
     log.applied(shard, until)

@@ -1,4 +1,4 @@
-"""`tallymqd --processes N`, as a process with its nodes."""
+"""Run `tallymqd --processes N` and track its node processes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Machine:
     """A supervisor with its nodes."""
 
     def __init__(self, folder: Path, port: int, count: int, *options: str) -> None:
-        # Other programs may have the default ports; where they are is said by the environment, not by an argument.
+        # The default ports may be in use. Override them through the environment, not through arguments.
         ports = {"LISTEN": port, "LISTEN_PEERS": port + 1, "LISTEN_METRICS": port + 2}
         settings = {f"TALLYMQ_{key}": f"127.0.0.1:{value}" for key, value in ports.items()}
         self.port = port
@@ -37,7 +37,7 @@ class Machine:
                 text=True,
                 env=ENVIRONMENT | settings,
                 cwd=folder,
-                # As from a terminal, whose Ctrl-C reaches all of a group.
+                # Use a separate process group, as in a terminal, where Ctrl-C reaches the whole group.
                 start_new_session=True,
             )
         self.nodes: dict[str, psutil.Process] = {}
@@ -46,7 +46,7 @@ class Machine:
         self.look()
 
     def look(self) -> dict[str, psutil.Process]:
-        """Find the processes of the nodes as they are now."""
+        """Refresh and return the live node processes."""
         found = psutil.Process(self.process.pid).children()
         self.nodes = {Path(each.cmdline()[-1]).name: each for each in found if each.status() != psutil.STATUS_ZOMBIE}
         return self.nodes
@@ -74,7 +74,7 @@ def machine(folder: Path, port: int, count: int, *options: str) -> Iterator[Mach
 
 
 def typed(line: str, patience_s: float = SECONDS) -> subprocess.CompletedProcess[str]:
-    """Runs a line as somebody types it, its program being ours."""
+    """Run a command line with this environment's installed script."""
     name, *arguments = shlex.split(line)
     return subprocess.run(
         [str(SCRIPTS / name), *arguments],

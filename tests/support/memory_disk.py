@@ -1,4 +1,4 @@
-"""A disk in memory that forgets, at a power cut, what was not synced: each pending write kept, dropped or torn."""
+"""An in-memory disk on which a power cut keeps, drops or tears each unsynced write."""
 
 import errno
 from collections.abc import Callable, Sequence
@@ -10,7 +10,7 @@ UNBOUNDED = 1 << 40
 
 
 class Content:
-    """The bytes of one file: what reads show, what is on stable storage, and the writes between the two."""
+    """A file's contents: the bytes that reads return, the durable bytes, and the pending writes."""
 
     def __init__(self, data: bytes = b"") -> None:
         self.data = bytearray(data)
@@ -23,7 +23,7 @@ class Content:
 
     def resize(self, length: int) -> None:
         _resize(self.data, length)
-        # A length is metadata: taken as durable at once, which a journalling file system may well do.
+        # Treat the length as durable at once: it is metadata, which a journaling file system may persist early.
         _resize(self.synced, length)
 
     def synchronize(self) -> None:
@@ -31,7 +31,7 @@ class Content:
         self.pending.clear()
 
     def after_power_cut(self, random: Random) -> "Content":
-        """Return what is found when the power is back."""
+        """Return the contents that survive a power cut."""
         data = bytearray(self.synced)
         for offset, written in self.pending:
             fate = random.randrange(3)
@@ -66,7 +66,7 @@ class MemoryFile:
         self._disk.before("write")
         missing = self._disk.missing(len(self._content.data), offset + len(data))
         if missing:
-            # As the kernel does: some of it is written before the disk is found to be full.
+            # Like the kernel, write part of the data before reporting a full disk.
             self._content.write(offset, data[: max(len(data) - missing, 0)])
             raise OSError(errno.ENOSPC, "No space left on device")
         self._content.write(offset, data)
@@ -158,7 +158,7 @@ class MemoryDisk:
         return UNBOUNDED if self.capacity == UNBOUNDED else self.capacity - self.used_bytes()
 
     def missing(self, length: int, wanted: int) -> int:
-        """Return how many bytes of room a file of this length lacks to reach `wanted`."""
+        """Return how many more free bytes a file of `length` needs in order to grow to `wanted`."""
         if wanted <= length or self.capacity == UNBOUNDED:
             return 0
         return max(wanted - length - self.free_bytes(), 0)
@@ -168,12 +168,12 @@ class MemoryDisk:
         self._name_operations.append(operation)
 
     def power_cut(self, random: Random) -> "MemoryDisk":
-        """Return the disk as it is found when the power is back; changes of names survive in their order."""
+        """Return the disk after a power cut. A prefix of the unsynced directory operations survives."""
         names = dict(self._synced_names)
         for operation in self._name_operations[: random.randint(0, len(self._name_operations))]:
             operation(names)
         return MemoryDisk({name: content.after_power_cut(random) for name, content in names.items()}, self.capacity)
 
     def killed(self) -> "MemoryDisk":
-        """Return the disk as it is found after the process alone was killed: everything written is there."""
+        """Return the disk after a process crash, which all writes survive."""
         return MemoryDisk({name: Content(bytes(content.data)) for name, content in self.files.items()}, self.capacity)

@@ -1,4 +1,4 @@
-"""A program of a test's own that is killed and started again."""
+"""A test program that can be killed and restarted."""
 
 import os
 import subprocess
@@ -11,7 +11,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 
 
 class Mortal:
-    """`python -m module arguments`; lines are written to its input, and its input ends with us."""
+    """Runs `python -m module arguments` with a pipe as stdin, which closes when the test process exits."""
 
     def __init__(self, module: str, arguments: Sequence[str], log: IO[bytes]) -> None:
         self._command = [sys.executable, "-m", module, *arguments]
@@ -19,26 +19,26 @@ class Mortal:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Starts it; does not wait."""
+        """Start the program without waiting for it."""
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         self._process = subprocess.Popen(
             self._command, env=environment, stdin=subprocess.PIPE, stdout=self._log, stderr=self._log
         )
 
     def tell(self, line: str) -> None:
-        """Writes a line to its input."""
+        """Write a line to the program's stdin."""
         assert self._process is not None
         assert self._process.stdin is not None
         self._process.stdin.write(f"{line}\n".encode())
         self._process.stdin.flush()
 
     def kill(self) -> None:
-        """kill -9, if it runs."""
+        """Kill the program with SIGKILL if it is running."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
 
     def expect_alive(self) -> None:
-        """Raises RuntimeError where it has ended by itself."""
+        """Raise RuntimeError if the program has exited."""
         if self._process is not None and self._process.poll() is not None:
             raise RuntimeError(f"{self._command} ended by itself with {self._process.returncode}")

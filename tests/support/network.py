@@ -1,7 +1,7 @@
-"""A network of one's own: a bridge, and a namespace for each machine on it. Links can be cut, lossy or slow.
+"""A private network: a bridge and one network namespace per machine, with links that can be cut, lossy or slow.
 
-Everything is made in the namespaces of a process that `isolated` started, so it is gone when that process is, however
-it ends; and two of them never meet.
+Everything lives in the namespaces of a process started with `ISOLATED`. It disappears however that process exits, and
+concurrent networks cannot interfere with each other.
 """
 
 import subprocess
@@ -10,16 +10,16 @@ from pathlib import Path
 
 SUBNET = "10.77.0"
 OUTSIDE = f"{SUBNET}.254"
-"""Where whoever made the network is on it."""
+"""The address of the process that created the network."""
 BRIDGE = "switch"
 NAMESPACES = Path("/run/netns")
 
 ISOLATED = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
-"""Runs a program in namespaces of its own: its networks, mounts and processes end with it."""
+"""A command prefix that runs a program in new namespaces, so that its networks, mounts and children end with it."""
 
 
 def run(*command: str) -> None:
-    """Runs a program. Raises RuntimeError with what it said."""
+    """Run a program. Raises RuntimeError with its output if it fails."""
     ran = subprocess.run(
         command, capture_output=True, text=True, timeout=60, stdin=subprocess.DEVNULL, check=False
     )  # fmt: skip
@@ -41,7 +41,7 @@ class Network:
         run("ip", "link", "set", BRIDGE, "up")
 
     def add(self, name: str) -> str:
-        """Puts a machine on the network; returns its address."""
+        """Add a machine to the network and return its address."""
         number = len(self.addresses) + 1
         self._namespaces[name] = name
         address, port = f"{SUBNET}.{number}", f"port{number}"
@@ -58,32 +58,32 @@ class Network:
         return address
 
     def rename(self, name: str, to: str) -> None:
-        """Another node has this machine from now on."""
+        """Reassign a machine to another node name."""
         for names in (self.addresses, self._namespaces):
             names[to] = names.pop(name)
 
     def wrapper(self, name: str) -> tuple[str, ...]:
-        """What starts a program on a machine. Not `ip netns exec`, which would keep all mounts busy."""
+        """Return the command prefix that runs a program on a machine. `ip netns exec` would keep all mounts busy."""
         return ("nsenter", f"--net={NAMESPACES / self._namespaces[name]}")
 
     def deafen(self, name: str, sources: Iterable[str]) -> None:
-        """From now on nothing that these machines send arrives at `name`."""
+        """Drop all packets from `sources` to `name`."""
         for source in sources:
             self._inside(name, "nft", f"add rule inet faults input ip saddr {self.addresses[source]} drop")
 
     def lose(self, name: str, percent: int) -> None:
-        """From now on so much of what others send is lost on its way to `name`."""
+        """Drop `percent` of the packets from other machines to `name`."""
         others = ", ".join(address for other, address in self.addresses.items() if other != name)
         rule = f"add rule inet faults input ip saddr {{ {others} }} numgen random mod 100 < {percent} drop"
         self._inside(name, "nft", rule)
 
     def slow(self, name: str, rate: str) -> None:
-        """From now on `name` sends no faster than this, and no more than 400 ms of it waits."""
+        """Limit the outgoing rate of `name`, queueing packets for at most 400 ms."""
         self._inside(name, "tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", rate, "burst", "32kbit",
                      "latency", "400ms")  # fmt: skip
 
     def heal(self) -> None:
-        """All links are whole again."""
+        """Remove all network faults."""
         for name in self.addresses:
             self._inside(name, "nft", "flush", "chain", "inet", "faults", "input")
             subprocess.run(

@@ -1,4 +1,4 @@
-"""Real nodes as processes of one's own: started, killed, started again on the same ports."""
+"""Real nodes as child processes that can be killed and restarted on the same ports."""
 
 import contextlib
 import os
@@ -26,7 +26,7 @@ CALL_S = 15.0
 
 @dataclass
 class Node:
-    """One `tallymqd`. Its folder holds the configuration, the data and what it said."""
+    """A `tallymqd` process. Its folder holds its configuration, data and output."""
 
     name: str
     folder: Path
@@ -38,40 +38,40 @@ class Node:
     environment: Mapping[str, str] = field(default_factory=dict)
     host: str = "127.0.0.1"
     wrapper: Sequence[str] = ()
-    """What its program is started by, for example in another network namespace; it must become the program."""
+    """A command prefix, for example to enter a network namespace. It must exec the program."""
     arguments: Sequence[str] = ()
-    """What its program is told instead of its configuration: of a node that joins."""
+    """Arguments used instead of the configuration file, for a joining node."""
     line: str = ""
-    """What it reads from its input."""
+    """Text written to the process's stdin."""
     certificates: Certificates | None = None
-    """By which we speak with it; None: without TLS."""
+    """The client certificates for connecting to the node, or None for plaintext."""
 
     @property
     def client_address(self) -> str:
-        """Where clients reach it."""
+        """The address for clients."""
         return f"{self.host}:{self.client_port}"
 
     @property
     def peer_address(self) -> str:
-        """Where its peers reach it."""
+        """The address for peers."""
         return f"{self.host}:{self.peer_port}"
 
     @property
     def log(self) -> Path:
-        """What it said, over all its lives."""
+        """The file with the node's output across all restarts."""
         return self.folder / "log.txt"
 
     @property
     def is_running(self) -> bool:
-        """True until it ends."""
+        """Whether the process is running."""
         return self.process is not None and self.process.poll() is None
 
     def channel(self) -> grpc.Channel:
-        """A channel to it."""
+        """Open a gRPC channel to the node."""
         return channel(self.client_address, self.certificates)
 
     def start(self) -> None:
-        """Starts it with its configuration; does not wait."""
+        """Start the node without waiting for it."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("TALLYMQ_")}
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
@@ -89,7 +89,7 @@ class Node:
         return self.arguments or ("--config", str(self.folder / "node.toml"))
 
     def is_ready(self) -> bool:
-        """True if it says that it is healthy. Raises RuntimeError where it has ended."""
+        """Return whether the node reports that it is healthy. Raises RuntimeError if it has exited."""
         if not self.is_running:
             raise RuntimeError(f"{self.name} ended by itself; it said:\n{self.tail()}")
         context = self.certificates.context() if self.certificates else None
@@ -101,45 +101,45 @@ class Node:
             return False
 
     def wait_ready(self, timeout_s: float = READY_S) -> None:
-        """Waits until it says so."""
+        """Wait until the node is healthy."""
         wait_for(f"{self.name} ready", self.is_ready, timeout_s)
 
     def freeze(self) -> None:
-        """Lets it do nothing any more, as a machine whose power goes; returns once it stands still."""
+        """Suspend the process with SIGSTOP and wait until none of its threads is running."""
         assert self.process is not None
         self.process.send_signal(signal.SIGSTOP)
         threads = Path(f"/proc/{self.process.pid}/task")
 
         def stands_still() -> bool:
-            # The state follows the name, which is in brackets.
+            # The state follows the thread name, which is in parentheses.
             states = [(each / "stat").read_text(encoding="utf-8").rpartition(") ")[2][0] for each in threads.iterdir()]
             return "R" not in states
 
         wait_for(f"{self.name} stands still", stands_still, pause_s=0.001)
 
     def thaw(self) -> None:
-        """Let it go on from where it was frozen."""
+        """Resume a frozen node."""
         self.process.send_signal(signal.SIGCONT)
 
     def kill(self) -> None:
-        """kill -9."""
+        """Kill the node with SIGKILL."""
         assert self.process is not None
         self.process.kill()
         self.process.wait(STOP_S)
 
     def stop(self) -> int:
-        """SIGTERM, and its exit code."""
+        """Stop the node with SIGTERM and return its exit code."""
         assert self.process is not None
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(STOP_S)
 
     def rss_bytes(self) -> int:
-        """The memory it uses now."""
+        """Return the resident memory of the process."""
         assert self.process is not None
         return int(psutil.Process(self.process.pid).memory_info().rss)
 
     def cpu_s(self) -> float:
-        """What it has computed since it was started, all its threads together."""
+        """Return the CPU time of all threads since the process started."""
         assert self.process is not None
         times = psutil.Process(self.process.pid).cpu_times()
         return float(times.user + times.system)
@@ -151,7 +151,7 @@ class Node:
         return float(next(words[1] for words in lines if words[:1] == [name]))
 
     def tail(self, lines: int = 20) -> str:
-        """The last that it said."""
+        """Return the last lines of the node's output."""
         if not self.log.exists():
             return ""
         return "\n".join(self.log.read_text(encoding="utf-8", errors="replace").splitlines()[-lines:])
@@ -173,9 +173,10 @@ class Cluster:
         hosts: Sequence[str] = (),
         operator: str = "",
     ) -> "Cluster":
-        """Makes folders, certificates and configurations; starts nothing. `hosts`: an address for each node.
+        """Create folders, certificates and configurations without starting the nodes.
 
-        `operator`: of a cluster that shows clients certificates, and knows them by theirs, and who may change it.
+        `hosts` gives each node's address. With `operator`, clients use mutual TLS and that name may administer the
+        cluster.
         """
         names = [f"node-{number}" for number in range(1, node_count + 1)]
         addresses = hosts or ["127.0.0.1"] * node_count
@@ -208,12 +209,12 @@ class Cluster:
 
     @property
     def addresses(self) -> str:
-        """Where clients reach the nodes, joined by commas."""
+        """The client addresses of all nodes, separated by commas."""
         return ",".join(node.client_address for node in self.nodes)
 
     @property
     def url(self) -> str:
-        """What a client is told."""
+        """The URL for clients."""
         return f"tally://{self.addresses}"
 
     def start(self) -> None:
@@ -225,11 +226,11 @@ class Cluster:
         self.wait_leaders()
 
     def processes(self) -> list[psutil.Process]:
-        """The processes of the nodes that run."""
+        """Return the processes of the running nodes."""
         return [psutil.Process(node.process.pid) for node in self.nodes if node.process and node.is_running]
 
     def leaders(self) -> dict[int, str]:
-        """The leader of each shard ("" where there is none), as the first node says that answers."""
+        """Return each shard's leader ("" if it has none) according to the first node that responds."""
         for node in self.nodes:
             if node.is_running:
                 try:
@@ -242,7 +243,7 @@ class Cluster:
         return {}
 
     def wait_leaders(self, timeout_s: float = READY_S) -> dict[int, str]:
-        """Waits until each shard has a leader that runs."""
+        """Wait until each shard's leader is a running node."""
         running = {node.name for node in self.nodes if node.is_running}
 
         def look() -> dict[int, str] | None:
@@ -252,7 +253,7 @@ class Cluster:
         return wait_for("a leader for each shard", look, timeout_s)
 
     def wait_balanced(self) -> dict[int, str]:
-        """Waits until each node that runs leads its share, which needs a `balance_interval_ms`."""
+        """Wait until leadership is spread evenly over the running nodes. Requires `balance_interval_ms`."""
 
         def look() -> dict[int, str] | None:
             leaders = self.leaders()
@@ -266,7 +267,7 @@ class Cluster:
         return next(node for node in self.nodes if node.name == name)
 
     def create_topic(self, topic: str, queue_count: int = 4, order: str | None = None) -> admin_pb2.Topic:
-        """Makes a topic, or finds it made; asks each node until one can."""
+        """Create a topic unless it exists, trying each node until one succeeds."""
         settings = admin_pb2.TopicSettings(order=admin_pb2.TOPIC_ORDER_KEY if order else admin_pb2.TOPIC_ORDER_NONE)
         request = admin_pb2.CreateTopicRequest(name=topic, queue_count=queue_count, settings=settings)
 
@@ -285,7 +286,7 @@ class Cluster:
         return wait_for(f"topic {topic}", look)
 
     def put_groups(self, groups: Iterable[str]) -> None:
-        """Makes consumer groups that never give a message up, and try again soon."""
+        """Create consumer groups that retry quickly and in practice never dead-letter a message."""
         settings = admin_pb2.GroupSettings(attempts_max=1_000, backoff_ms_min=200, backoff_ms_max=2_000)
         for name in groups:
             request = admin_pb2.PutGroupRequest(name=name, settings=settings)
@@ -303,12 +304,12 @@ class Cluster:
 
 
 def serving(own: Certificates) -> dict[str, object]:
-    """The settings of a node that shows clients its certificate, knows them by theirs, and lets others in."""
+    """Return the settings of a node that uses mutual TLS with clients and can admit new nodes."""
     return {
         "server_certificate": str(own.certificate),
         "server_key": str(own.key),
         "client_ca": str(own.ca),
-        # gRPC asks clients for a certificate only where they must have one.
+        # gRPC requests a client certificate only if one is required.
         "client_certificate_required": True,
         "peer_ca_key": str(own.folder / "ca-key.pem"),
     }
@@ -323,7 +324,7 @@ def configuration(node: Node, nodes: list[Node], settings: Mapping[str, object],
         "listen": node.client_address,
         "listen_peers": node.peer_address,
         "listen_metrics": f"{node.host}:{node.metrics_port}",
-        # Who leads stays as a test found it.
+        # Disable balancing so that leaders do not move during a test.
         "balance_interval_ms": 0,
         **settings,
     }
@@ -339,7 +340,7 @@ def configuration(node: Node, nodes: list[Node], settings: Mapping[str, object],
 
 
 def as_toml(value: object) -> str:
-    """A value as TOML writes it."""
+    """Format a value as TOML."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, int):

@@ -22,14 +22,14 @@ END_S = 120.0
 
 
 class Joining(NamedTuple):
-    """How a new machine joins: what to run there, and what that reads from its input."""
+    """The command that joins a new node to the cluster, and the token that it reads from stdin."""
 
     command: str
     token: str
 
     @property
     def words(self) -> list[str]:
-        """What the program is told first; where it is reached is for whoever starts it to say."""
+        """The command's arguments without the listen addresses, which the caller supplies."""
         program, *words = shlex.split(self.command)
         told = words.index("--token") + 2
         listens = ["--listen", "ADDRESS:7070", "--listen-peers", "ADDRESS:7071"]
@@ -38,14 +38,14 @@ class Joining(NamedTuple):
 
 
 class Operated:
-    """A cluster of three with TLS between nodes, and what its operator does."""
+    """A cluster with TLS between nodes, and the operator's actions on it."""
 
     def __init__(self, folder: Path, cluster: Cluster) -> None:
         self.folder = folder
         self.cluster = cluster
 
     def tallymq(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """Runs the program, for programs to read; it knows every node that there ever was."""
+        """Run the CLI with JSON output, giving it the addresses of all the cluster's nodes."""
         return subprocess.run(
             self.command(*words), capture_output=True, text=True, timeout=END_S, check=False, stdin=subprocess.DEVNULL
         )
@@ -56,7 +56,7 @@ class Operated:
         return [sys.executable, "-m", "tallymq.cli", "--server", self.cluster.addresses, *known, "-o", "json", *words]
 
     def ask(self, *words: str) -> Any:
-        """Runs the program and returns what it answers; it must succeed."""
+        """Run the CLI, which must succeed, and return its parsed output."""
 
         def look() -> Any:
             ran = self.tallymq(*words)
@@ -65,21 +65,21 @@ class Operated:
             assert ran.returncode == 0, (words, ran.stdout, ran.stderr)
             return json.loads(ran.stdout)
 
-        # While a leader is chosen nobody can answer, and the program gives up before the test does.
+        # Retry: during an election no node can answer, and the CLI's timeout is shorter than the test's.
         return wait_for(" ".join(words), look, END_S)
 
     def begin(self, *words: str) -> tuple[int, Joining]:
-        """Begins a change; returns its operation and, where there is one, how the new machine joins."""
+        """Start a membership change. Return its operation ID and the join instructions, if any."""
         answer = self.ask("node", *words, "--yes", "--no-wait")
         joining = Joining(answer.get("join_command") or "", answer.get("token") or "")
         return answer["operation"]["operation"], joining
 
     def wait(self, operation: int) -> None:
-        """Waits until it is done."""
+        """Wait until the operation is done."""
         assert self.ask("operation", "wait", str(operation))["stage"] == "done"
 
     def machine(self, name: str, joining: Joining, folder: str = "", client_port: int = 0) -> Node:
-        """A new machine, not started."""
+        """Return a new node that is ready to join but not started."""
         node = Node(name, self.folder / (folder or f"new-{name}"), client_port or free_port())
         node.folder.mkdir()
         node.data = node.folder / "data"
@@ -88,17 +88,17 @@ class Operated:
             *joining.words, "--data", str(node.data), "--listen", node.client_address,
             "--listen-peers", node.peer_address, "--listen-metrics", f"{node.host}:{node.metrics_port}",
             "--set", "free_bytes_min=0",
-            # It may come to lead the metadata, and then lets others in.
+            # The node may become the metadata leader, which needs the key to admit other nodes.
             "--set", f"peer_ca_key={self.folder / 'certs' / 'ca-key.pem'}",
         ]  # fmt: skip
         return node
 
     def stages(self) -> dict[str, str]:
-        """What each node is, by name."""
+        """Return each node's membership stage, by name."""
         return {node.node: admin_pb2.NodeStage.Name(node.stage)[11:].lower() for node in self._listed()}
 
     def places(self) -> dict[str, tuple[str, str]]:
-        """Where clients and peers reach each node, by name."""
+        """Return each node's client and peer addresses, by name."""
         return {node.node: (node.client_address, node.peer_address) for node in self._listed()}
 
     def _listed(self) -> Sequence[admin_pb2.NodeStatus]:
@@ -106,14 +106,14 @@ class Operated:
             return admin_pb2_grpc.AdminStub(to).ListNodes(admin_pb2.ListNodesRequest(), timeout=CALL_S).nodes
 
     def remove(self, name: str) -> None:
-        """Removes a node, waits until it holds no copies, and stops it."""
+        """Remove a node, wait until it holds no replicas, and stop it."""
         operation, _ = self.begin("remove", name)
         self.wait(operation)
         self.cluster.node(name).stop()
         self.cluster.nodes.remove(self.cluster.node(name))
 
     def use(self, text: str, node: str = "") -> None:
-        """Publish to every queue, and find it there; told of one node alone where that is named."""
+        """Publish under many keys and look up the first and last message. `node` limits the client to one seed."""
         url = f"tally://{self.cluster.node(node).client_address}" if node else self.cluster.url
         with Tally(url, timeout_s=END_S) as tally:
             ids = [tally.publish(TOPIC, text, key=str(number)).id for number in range(32)]
@@ -121,7 +121,7 @@ class Operated:
             assert self.ask("message", "get", message)["state"] == "published"
 
     def led(self) -> dict[int, admin_pb2.ShardReport]:
-        """The shards that have a leader, as that one says."""
+        """Return the leader's report for each shard that has a leader."""
         found: dict[int, admin_pb2.ShardReport] = {}
         for node in self.cluster.nodes:
             if node.is_running:
@@ -135,12 +135,12 @@ class Operated:
         return found
 
     def voters(self) -> set[tuple[str, ...]]:
-        """Who counts, as the leaders of the shards say."""
+        """Return the distinct voter sets that the shard leaders report, or none if a shard has no leader."""
         found = self.led()
         return {tuple(shard.voters) for shard in found.values()} if len(found) == 4 else set()
 
     def wait_voters(self, *names: str) -> None:
-        """Waits until these and no others count in every shard."""
+        """Wait until every shard has exactly these voters."""
         wait_for(f"{names} to be all that count", lambda: self.voters() == {tuple(sorted(names))}, END_S)
 
 
@@ -148,7 +148,7 @@ class Operated:
 def operating(
     folder: Path, signs: Sequence[str] = ("node-1", "node-2", "node-3"), nodes: int = 3, **more: object
 ) -> Iterator[Operated]:
-    """Nodes with a topic. `signs`: those that have the key of the authority; `more`: settings of all."""
+    """Start a cluster with a topic. The nodes in `signs` get the CA key; `more` adds settings for all nodes."""
     settings = {
         "free_bytes_min": 0,
         "segment_bytes": 4 << 20,

@@ -1,4 +1,4 @@
-"""Another node of the cluster, as the service of one in this process hears it and is heard by it."""
+"""A fake peer that exchanges relay messages with the service of an in-process node."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support.waiting import until
 
 
 class OtherNode:
-    """What another node would say and hear."""
+    """Sends and receives relay messages as a peer would."""
 
     def __init__(self, node: Running, name: str = "node-2") -> None:
         self._node = node

@@ -8,7 +8,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-# Below the range from which the system takes the ports of outgoing connections, so that none of those takes ours.
+# Stay below the ephemeral port range, so that an outgoing connection cannot take a reserved port.
 PORT_MIN, PORT_MAX = 20_000, 32_000
 ATTEMPTS_MAX = 1_000
 
@@ -17,17 +17,17 @@ _given: set[int] = set()
 
 @cache
 def _claims() -> int:
-    """A file of one byte for each port; who locks a byte has the port, until its process ends."""
-    # Of the machine, whatever TMPDIR is: two runs that have each their own must not take each other's ports.
+    """Open the lock file. A process reserves a port until it exits by locking the byte at that offset."""
+    # Prefer a machine-wide path, so that runs with different TMPDIRs do not take each other's ports.
     memory = Path("/dev/shm")
     path = (memory if memory.is_dir() else Path(tempfile.gettempdir())) / f"tallymq-test-ports-{os.getuid()}"
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
 
 def free_port() -> int:
-    """A port that nothing listens on now and that no process of tests was given. Raises OSError where none is found.
+    """Reserve and return an unused port that no test process has reserved. Raises OSError if none is found.
 
-    A node that is stopped and started again keeps its port: no other test takes it in between.
+    The reservation outlasts a node's restart, so no other test can take the port in between.
     """
     chooser = random.SystemRandom()
     for _ in range(ATTEMPTS_MAX):
@@ -45,7 +45,7 @@ def free_port() -> int:
 
 
 def free_port_before(*distances: int) -> int:
-    """A free port, with free ones so far above it: of a program that derives its others from one."""
+    """Reserve a port and those at `distances` above it, for a program that derives its ports from one."""
     for _ in range(ATTEMPTS_MAX):
         port = free_port()
         if all(_claimed(port + distance) and _is_unused(port + distance) for distance in distances):
@@ -72,5 +72,5 @@ def _claimed(port: int) -> bool:
 
 
 def free_ports(count: int) -> list[int]:
-    """Several of them, all different."""
+    """Reserve `count` distinct ports."""
     return sorted(free_port() for _ in range(count))

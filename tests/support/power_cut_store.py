@@ -8,7 +8,7 @@ from tests.support.memory_store import MemoryStore
 
 
 class PowerCutStore(MemoryStore):
-    """`stalled` makes every write be refused, as RocksDB does when it cannot keep up."""
+    """While `stalled` is set, every write is rejected, as in a RocksDB write stall."""
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]] = ()) -> None:
         super().__init__(pairs)
@@ -28,11 +28,11 @@ class PowerCutStore(MemoryStore):
         self._batches.clear()
 
     def power_cut(self, random: Random) -> "PowerCutStore":
-        """Return the store as it is found when the power is back."""
+        """Return the store after a power cut."""
         return self.at_batch(random.randint(0, len(self._batches)))
 
     def at_batch(self, count: int) -> "PowerCutStore":
-        """Return the store as it is found if only so many batches since the last flush survived."""
+        """Return the store with only the first `count` batches written since the last flush."""
         found = MemoryStore(self._flushed)
         for batch in self._batches[:count]:
             found.write(batch)
@@ -40,7 +40,7 @@ class PowerCutStore(MemoryStore):
 
 
 class CountingStore(PowerCutStore):
-    """Calls `before` and `after` around every write and flush, as the disk in memory does."""
+    """Calls `before` and `after` around every write and flush, as `MemoryDisk` does."""
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]] = ()) -> None:
         super().__init__(pairs)

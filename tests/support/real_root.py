@@ -1,4 +1,4 @@
-"""Whether this process may do what root may: a container's root often may not."""
+"""Detect whether this process can mount file systems. Root in a container often cannot."""
 
 import functools
 import os
@@ -11,7 +11,7 @@ from tests.support.filesystem import LoopFileSystem
 
 @functools.cache
 def root_is_missing() -> str | None:
-    """Why no file system of one's own can be made here, or None where one was made, mounted and taken off."""
+    """Try to create and mount a file system. Return the reason for a failure, or None."""
     if os.name != "posix" or os.geteuid() != 0:
         return "needs root"
     try:

@@ -1,4 +1,4 @@
-"""The log machine with a state that needs bodies for a while, and room given back: everything needed stays readable."""
+"""Extend `LogMachine` with space reclamation, and check that every referenced body stays readable."""
 
 import contextlib
 from collections.abc import Callable, Sequence
@@ -17,7 +17,7 @@ from tests.support.log_machine import SHARDS, LogMachine, PowerCutError
 
 
 class StoredState:
-    """A shard's state as the store has it."""
+    """A shard's state, read directly from the store."""
 
     def __init__(self, store: Store, shard: int, generation: int = 0) -> None:
         self._store = store
@@ -37,7 +37,7 @@ class StoredState:
 
 
 class ReclaimMachine(LogMachine):
-    """`needs` says of each applied entry whether its body is needed; it is what the store's keys say."""
+    """Keys in the store record which applied entries have bodies that are still referenced."""
 
     def __init__(self, seed: int) -> None:
         self.pins: list[tuple[Pin, list[str]]] = []
@@ -70,7 +70,7 @@ class ReclaimMachine(LogMachine):
         return [*super().pairs(shard, index), (key, encode(BodyState(1)))]
 
     def trim(self) -> None:
-        """Some bodies, mostly the oldest, are not needed any more."""
+        """Drop the references to some bodies, mostly the oldest."""
         shard = self.random.choice(SHARDS)
         needed = lookup.needed_bodies(self.states[shard].view, 0, 1000)
         gone = needed[: self.random.randint(0, len(needed))] if self.random.random() < 0.7 else needed
@@ -86,7 +86,7 @@ class ReclaimMachine(LogMachine):
         self.carried += self.reclaiming.carried_bytes - before
 
     def flush_all(self) -> None:
-        """What a node does now and then: write, sync, apply, flush, give files back."""
+        """Run a node's periodic cycle: write, sync, apply, flush and delete released segments."""
         self.write()
         self.sync()
         self.apply()
@@ -106,7 +106,7 @@ class ReclaimMachine(LogMachine):
                 raise PowerCutError(operation)
 
         self.disk.before = before
-        # Cut short, it leaves files behind, which the next start removes.
+        # An interrupted removal leaves files behind, which the next start deletes.
         with contextlib.suppress(PowerCutError):
             self.log.flushes.remove(names)
         self.disk.before = lambda operation: None
@@ -127,7 +127,7 @@ class ReclaimMachine(LogMachine):
             pin.release()
 
     def check(self) -> None:
-        """Everything needed is there, byte for byte."""
+        """Assert that every referenced body reads back unchanged."""
         for shard in SHARDS:
             applied = decode_applied(self.store.get(self.applied_key(shard)))
             assert self.log.shard_state(shard).base_index <= applied

@@ -1,4 +1,4 @@
-"""The machine of a node's log and room, on which copies of shards are given up and come back from entry 1 on."""
+"""Extend `ReclaimMachine` with shard replicas that are discarded and then rebuilt from entry 1."""
 
 from collections.abc import Callable, Sequence
 
@@ -9,7 +9,7 @@ from tests.support.reclaim_machine import ReclaimMachine
 
 
 class RemovalMachine(ReclaimMachine):
-    """`unswept`: shards of which the store may still have something of an earlier copy."""
+    """`unswept` holds the shards for which the store may still contain keys of a discarded replica."""
 
     def __init__(self, seed: int) -> None:
         self.given_up = 0
@@ -20,7 +20,7 @@ class RemovalMachine(ReclaimMachine):
         return (*super().steps(), (self.give_up, 1), (self.sweep, 2))
 
     def give_up(self) -> None:
-        """One record, which is durable before anything else is done with the shard; or the power goes before."""
+        """Discard a replica. Its loss record becomes durable before the shard is used again, or a crash intervenes."""
         shard = self.random.choice(SHARDS)
         state = self.log.shard_state(shard)
         memory = self.random.getrandbits(63) | DISCARDED
@@ -29,12 +29,12 @@ class RemovalMachine(ReclaimMachine):
         self.note(("hard state", shard, 0, state.term, state.voted_for.encode()))
         self.given_up += 1
         if self.random.random() < 0.5:
-            # On a full disk the record may wait for long, and for the very room that this makes.
+            # On a full disk, the record may have to wait for the space that this reclamation frees.
             self.reclaim()
         self.unswept.add(shard)
         if self.random.random() < 0.4:
             if self.random.random() < 0.5:
-                # A flush of the store may come between, and another record is then all that the start goes by.
+                # The store may flush in between. Recovery then relies on a different record.
                 assert self.store.write(self.log.checkpoint_pairs(self.applied))
                 self.store.flush()
                 self.log.flushes.completed()
@@ -48,7 +48,7 @@ class RemovalMachine(ReclaimMachine):
         self.states[shard] = self.state(shard)
 
     def sweep(self) -> None:
-        """As a node does it as soon as its store lets it."""
+        """Delete the keys of discarded replicas, as a node does once its store accepts writes."""
         for shard in self.unswept:
             assert sweep(self.store, shard, self.states[shard].generation, self.applied[shard])
         self.unswept.clear()

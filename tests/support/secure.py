@@ -1,4 +1,4 @@
-"""How clients reach nodes that show certificates, known by one of their own; or, without any, nodes that show none."""
+"""Client connections to test nodes, with mutual TLS or in plaintext."""
 
 import ssl
 from collections.abc import Sequence
@@ -15,42 +15,42 @@ Options = Sequence[tuple[str, Any]]
 
 @dataclass(frozen=True)
 class Certificates:
-    """Of whom, and the folder that `tallymq certs` made."""
+    """A certificate's name and the folder that `tallymq certs` created."""
 
     folder: Path
     name: str
 
     @property
     def ca(self) -> Path:
-        """The authority that nodes are known by."""
+        """The CA certificate that verifies the nodes."""
         return self.folder / "ca.pem"
 
     @property
     def certificate(self) -> Path:
-        """What is shown."""
+        """The certificate to present."""
         return self.folder / f"{self.name}.pem"
 
     @property
     def key(self) -> Path:
-        """Of the certificate."""
+        """The certificate's private key."""
         return self.folder / f"{self.name}-key.pem"
 
     @property
     def tls(self) -> Tls:
-        """For the SDK."""
+        """The TLS settings for the SDK."""
         return Tls(self.ca, self.certificate, self.key)
 
     @property
     def words(self) -> list[str]:
-        """For the command line."""
+        """The TLS flags for the CLI."""
         return ["--tls-ca", str(self.ca), "--tls-cert", str(self.certificate), "--tls-key", str(self.key)]
 
     def context(self) -> ssl.SSLContext:
-        """For HTTP."""
+        """Return an SSL context for HTTPS."""
         return ssl.create_default_context(cafile=str(self.ca))
 
     def credentials(self) -> grpc.ChannelCredentials:
-        """For gRPC."""
+        """Return credentials for gRPC."""
         files = (self.ca, self.key, self.certificate)
         return grpc.ssl_channel_credentials(*[path.read_bytes() for path in files])
 
@@ -63,12 +63,12 @@ def channel(address: str, certificates: Certificates | None, options: Options = 
 
 
 def channel_of_loop(address: str, certificates: Certificates | None, options: Options = ()) -> grpc.aio.Channel:
-    """One for a program that runs a loop."""
+    """Open an asyncio channel to a node."""
     if certificates is None:
         return grpc.aio.insecure_channel(address, options=options)
     return grpc.aio.secure_channel(address, certificates.credentials(), options=options)
 
 
 def parse(text: str) -> Certificates | None:
-    """What an argument says: FOLDER/NAME, or nothing."""
+    """Parse a FOLDER/NAME argument. Empty text means no TLS."""
     return Certificates(Path(text).parent, Path(text).name) if text else None

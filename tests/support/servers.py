@@ -1,4 +1,4 @@
-"""Real database servers as processes of one's own, in folders of their own: started, killed, started again."""
+"""Real database servers as child processes in temporary folders, which tests can kill and restart."""
 
 import fcntl
 import os
@@ -23,7 +23,7 @@ SMALL_REDO_LOG = "--innodb-log-file-size=16M"
 
 
 def owner(name: str) -> str | None:
-    """The user a server runs as: servers refuse to run as root. None means: as who we are."""
+    """Return the user to run a server as, since servers refuse to run as root. None means the current user."""
     if os.geteuid() != 0:
         return None
     try:
@@ -33,7 +33,7 @@ def owner(name: str) -> str | None:
 
 
 class Server(ABC):
-    """A database server on loopback. Its folder is its own and is removed at the end."""
+    """A database server on loopback, in a temporary folder that is removed on exit."""
 
     user_name = ""
 
@@ -65,11 +65,11 @@ class Server(ABC):
 
     @abstractmethod
     def command(self) -> list[str]:
-        """What runs it."""
+        """Return the command that starts the server."""
 
     @abstractmethod
     def is_ready(self) -> bool:
-        """True if it can be asked."""
+        """Return whether the server accepts queries."""
 
     def copy_template(self, program: str, install: Callable[[], None]) -> None:
         """Copy the data folder from a template under build/. The first server of a version installs and saves it."""
@@ -92,7 +92,7 @@ class Server(ABC):
         return {**os.environ, "TMPDIR": str(self.folder)}
 
     def run(self, command: Sequence[str]) -> None:
-        """Runs a program as the server's user. Raises RuntimeError with what it said."""
+        """Run a program as the server's user. Raises RuntimeError with its output if it fails."""
         ran = subprocess.run(
             command,
             user=self._user,
@@ -104,12 +104,12 @@ class Server(ABC):
             check=False,
         )
         if ran.returncode != 0:
-            # Minus a signal's number where one ended it, and then it said nothing.
+            # Include the exit code: a program killed by a signal has a negative code and may print nothing.
             said = ran.stdout[-2000:] + ran.stderr[-2000:]
             raise RuntimeError(f"{command[0]} ended with {ran.returncode}: {said}")
 
     def start(self) -> None:
-        """Starts it; does not wait."""
+        """Start the server without waiting for it."""
         with (self.folder / "log.txt").open("ab") as log:
             self._process = subprocess.Popen(
                 self.command(),
@@ -122,7 +122,7 @@ class Server(ABC):
             )
 
     def wait_ready(self) -> None:
-        """Waits until it can be asked. What is raised has the end of the server's log as a note."""
+        """Wait until the server accepts queries. On failure, attach the end of its log to the exception."""
         try:
             wait_for(f"{self.user_name} ready", self.is_ready, READY_S)
         except (TimeoutError, RuntimeError) as error:
@@ -130,7 +130,7 @@ class Server(ABC):
             raise
 
     def kill(self) -> None:
-        """kill -9."""
+        """Kill the server with SIGKILL."""
         if self._process is not None and self._process.poll() is None:
             self._process.kill()
             self._process.wait()
@@ -143,7 +143,7 @@ class Postgres(Server):
 
     @property
     def url(self) -> str:
-        """What psycopg connects to."""
+        """The connection URL for psycopg."""
         return f"postgresql://bank@127.0.0.1:{self.port}/postgres?connect_timeout=5"
 
     def program(self, name: str) -> str:
@@ -160,17 +160,17 @@ class Postgres(Server):
         self.run([self.program("initdb"), "-D", str(self.folder / "data"), *options])
 
     def command(self) -> list[str]:
-        """What runs it."""
+        """Return the command that starts the server."""
         places = ["-D", str(self.folder / "data"), "-h", "127.0.0.1", "-p", str(self.port), "-k", str(self.folder)]
         # A killed server leaves children that hold the old shared memory for a moment; the new one must not wait on it.
         return [self.program("postgres"), *places, "-c", "max_connections=200", "-c", "restart_after_crash=off"]
 
     def connect(self) -> "psycopg.Connection[tuple[object, ...]]":
-        """A connection that commits each statement."""
+        """Open an autocommit connection."""
         return psycopg.connect(self.url, autocommit=True)
 
     def is_ready(self) -> bool:
-        """True if it can be asked. Starts it again where the children of a killed one were still in its way."""
+        """Return whether the server accepts queries. Restart it if a killed server's children made it exit."""
         if self._process is not None and self._process.poll() is not None:
             self.start()
         try:
@@ -191,7 +191,7 @@ class MariaDb(Server):
         self._options = options
 
     def program(self, name: str) -> str:
-        """Where Debian keeps it."""
+        """Find a program on the path or in Debian's locations."""
         return shutil.which(name, path=os.environ.get("PATH", "") + ":/usr/sbin:/usr/bin") or name
 
     def set_up(self) -> None:
@@ -206,20 +206,20 @@ class MariaDb(Server):
         self.run([self.program("mariadb-install-db"), *options])
 
     def command(self) -> list[str]:
-        """What runs it."""
+        """Return the command that starts the server."""
         places = [f"--datadir={self.folder / 'data'}", f"--socket={self.folder / 'socket'}", f"--port={self.port}"]
         places += [f"--pid-file={self.folder / 'pid'}", "--bind-address=127.0.0.1"]
         options = ["--max-connections=200", "--skip-log-bin", SMALL_REDO_LOG, *self._options]
         return [self.program("mariadbd"), "--no-defaults", *places, *options]
 
     def connect(self) -> "pymysql.Connection[pymysql.cursors.Cursor]":
-        """A connection that commits each statement."""
+        """Open an autocommit connection."""
         return pymysql.connect(
             host="127.0.0.1", port=self.port, user="root", database="bank", autocommit=True, connect_timeout=5
         )
 
     def is_ready(self) -> bool:
-        """True if it can be asked. Raises RuntimeError where it has ended."""
+        """Return whether the server accepts queries. Raises RuntimeError if it has exited."""
         if self._process is not None and self._process.poll() is not None:
             raise RuntimeError(f"mariadbd ended with {self._process.returncode}")
         try:
@@ -248,7 +248,7 @@ class PgBouncer(Server):
         )
 
     def command(self) -> list[str]:
-        """What runs it."""
+        """Return the command that starts PgBouncer."""
         return [shutil.which("pgbouncer") or "/usr/sbin/pgbouncer", str(self.folder / "pgbouncer.ini")]
 
     def is_ready(self) -> bool:

@@ -1,4 +1,4 @@
-"""Network equipment on loopback: a TCP proxy that can forget its connections, and a name server."""
+"""A loopback TCP proxy that can black-hole its connections, and a fake DNS resolver."""
 
 import contextlib
 import select

@@ -1,11 +1,11 @@
-"""How much is done in one turn of the loop."""
+"""Measure how much work is done in one event loop iteration."""
 
 import asyncio
 from collections.abc import Awaitable
 
 
 async def most_in_one_turn(looked: list[int], work: Awaitable[object]) -> int:
-    """The most that is looked at between two turns of others while `work` goes on."""
+    """Return the largest number of items that `work` appends to `looked` without yielding to the event loop."""
     working, most = asyncio.ensure_future(work), 0
     while not working.done():
         before = len(looked)

@@ -1,4 +1,4 @@
-"""A shard in memory: a sorted dict, and the entries applied to it one after the other."""
+"""An in-memory shard that applies entries to a sorted dict."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tallymq.txn.model.types import Delete, Effect, Put
 
 
 class SortedView:
-    """What the rules read, kept in a dict and a sorted list of its keys."""
+    """The state that the state machine reads, kept in a dict and a sorted list of its keys."""
 
     def __init__(self) -> None:
         self._values: dict[bytes, bytes] = {}
@@ -37,14 +37,14 @@ class SortedView:
                 del self._keys[bisect_left(self._keys, effect.key)]
 
     def items(self) -> list[tuple[bytes, bytes]]:
-        """Return everything, by key: two shards are the same if these are."""
+        """Return all pairs in key order, for comparing the states of two shards."""
         return [(key, self._values[key]) for key in self._keys]
 
 
 class Shard:
-    """A view with a log of its own: each call applies one entry at the present time.
+    """A view with its own index and clock. Each call applies one entry at `now_ms`.
 
-    `changed` collects the keys that were written or removed, until somebody empties it.
+    `changed` accumulates the written and deleted keys until the test clears it.
     """
 
     def __init__(self, now_ms: int = 1_000_000, *, metadata_shard: bool = True) -> None:
@@ -56,7 +56,7 @@ class Shard:
         self.changed: set[bytes] = set()
 
     def apply(self, *commands: Command) -> tuple[Result, ...]:
-        """Apply one entry; return its results. What it announced is in `notices`."""
+        """Apply one entry and return its results. Effects other than writes are left in `notices`."""
         self.index += 1
         entry = Entry(self.index, self.now_ms, commands)
         results, effects = machine.apply(self.view, entry, metadata_shard=self.metadata_shard)

@@ -11,13 +11,13 @@ Found = TypeVar("Found")
 PAUSE_S = 0.05
 DEADLINE_S = 60.0
 SHORT_PAUSE_S = 0.005
-"""Within one process, where looking costs next to nothing."""
+"""The polling interval for cheap in-process conditions."""
 
 
 def wait_for(
     what: str, look: Callable[[], Found | None], timeout_s: float = DEADLINE_S, pause_s: float = PAUSE_S
 ) -> Found:
-    """What `look` finds, once it finds anything true. Raises TimeoutError that says what never came."""
+    """Poll `look` and return its first truthy result. Raises TimeoutError naming `what`."""
     deadline = time.monotonic() + timeout_s
     pause = threading.Event()
     while True:
@@ -30,7 +30,7 @@ def wait_for(
 
 
 async def until(condition: Callable[[], object], what: str = "", timeout_s: float = DEADLINE_S) -> None:
-    """Returns once the condition holds, while the loop goes on. Raises TimeoutError that says what never came."""
+    """Poll the condition without blocking the event loop. Raises TimeoutError naming `what`."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_s
     while not condition():
