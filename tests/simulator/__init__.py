@@ -1,1 +1,1 @@
-"""A cluster in one thread under virtual time: one seed is one history, to the last byte."""
+"""A deterministic cluster simulator: one thread, virtual time, and a byte-identical history for each seed."""

@@ -30,7 +30,7 @@ HOUR_US = 3_600_000_000
 
 
 def models_in(folder: Path) -> Path | None:
-    """Build the program that judges histories; None, and a word about it, where there is no Go."""
+    """Build the linearizability checker. If Go is missing, print a note and return None."""
     if find_program("go") is None:
         print("no history is judged by the models: there is no Go here", flush=True)
         return None
@@ -39,7 +39,7 @@ def models_in(folder: Path) -> Path | None:
 
 
 def replay(seed: int, folder: Path, models: Path | None = None) -> int:
-    """Run one seed; if it breaks a promise, reduce it and say how."""
+    """Run one seed. If it violates an invariant, minimize the fault schedule and print the trace."""
     shape = draw_shape(seed)
     faults = draw_faults(seed, shape)
     report = run_with(seed, shape, faults, models)
@@ -78,7 +78,7 @@ def line_of(report: Report) -> str:
 
 
 class Summary:
-    """What many runs amounted to."""
+    """Totals over many runs."""
 
     def __init__(self) -> None:
         self.totals: Counter[str] = Counter()
@@ -111,7 +111,7 @@ class Summary:
 
 
 def seeds_from(first: int, think_us: int | None, *, only_light: bool) -> Iterator[int]:
-    """Yield the seeds whose clients pause for `think_us`, None for any time, and that draw a light run if asked to."""
+    """Yield the seeds whose think time is `think_us` (None for any), optionally only those of light runs."""
     for seed in count(first):
         shape = draw_shape(seed)
         if think_us in (None, shape.think_us) and (shape.is_light or not only_light):
@@ -119,7 +119,7 @@ def seeds_from(first: int, think_us: int | None, *, only_light: bool) -> Iterato
 
 
 def run_many(minutes: float, seeds: Iterator[int], processes: int, folder: Path, judge_every: int = 0) -> int:
-    """Run these seeds until the time is over, or enough is found; the models judge some, 0: none."""
+    """Run seeds until time runs out or FOUND_MAX fail. Model-check every `judge_every`-th seed (0 for none)."""
     models = models_in(folder) if judge_every else None
     end_s = time.monotonic() + 60 * minutes
     said_s = time.monotonic()
@@ -147,7 +147,7 @@ def run_many(minutes: float, seeds: Iterator[int], processes: int, folder: Path,
 
 
 def main() -> int:
-    """Read the command line."""
+    """Parse the command line, run the simulator and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulator", description=__doc__)
     parser.add_argument("--seed", type=int, help="replay this one")
     parser.add_argument("--minutes", type=float, default=1.0, help="of wall clock, for many seeds")

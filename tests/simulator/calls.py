@@ -1,6 +1,6 @@
-"""How clients reach nodes: a request goes out, an answer comes back, either may be lost, and then nobody knows.
+"""Simulated client RPCs. A request or its response may be lost, which leaves the outcome unknown.
 
-A client is a generator of wishes: `Sleep`, or `Call`, which is answered with an `Answer`. It does one thing at a time.
+A client is a generator that yields one action at a time: a `Sleep`, or a `Call`, for which it receives an `Answer`.
 """
 
 from collections.abc import Callable, Generator, Sequence
@@ -36,9 +36,9 @@ Ask = Callable[["Node", int, Answered], None]
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """Propose a command to a node, or `ask` it something else.
+    """Propose a command to a node, or run `ask` on it.
 
-    `then` is run there on the command's result, and what it returns is answered.
+    `then` runs on the node with the command's result, and its return value becomes the response.
     """
 
     node: str
@@ -51,12 +51,12 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """How it ended, and the result, or for a refusal the error."""
+    """A call's outcome, with the result or, if it was rejected, the error."""
 
     outcome: Outcome
     value: Any = None
     is_first: bool = True
-    """Whether no earlier try of it may still happen."""
+    """Whether every earlier attempt definitely had no effect."""
 
 
 Script = Generator[Sleep | Call, Answer | None, None]
@@ -106,7 +106,7 @@ class Client:
     def _arrive(self, number: int, call: Call) -> None:
         node = self.world.nodes[call.node]
         if not node.alive:
-            # Nobody listens: the connection is refused, and that is certain.
+            # The node is down, so the connection is refused: a definite failure.
             self.world.after(self._delay_us(), self._answered, number, Answer(Outcome.REFUSED, None))
             return
         node.do(node.life, self._take, node, number, call)
@@ -122,7 +122,7 @@ class Client:
                 answer = Answer(Outcome.REFUSED, error)
             else:
                 answer = Answer(Outcome.OK, result if call.then is None else call.then(handle, result))
-            # What a process has handed to its machine's network leaves even if the process ends.
+            # Data already handed to the kernel is sent even if the process then exits.
             node.point("before answer")
             if self.chance.random() >= self.world.client_loss:
                 self.world.after(self._delay_us(), self._answered, number, answer)
@@ -137,16 +137,16 @@ class Client:
             self._number += 1
             self._resume(answer)
 
-    # What scripts use
+    # Helpers for scripts
 
     def now_ms(self, shard: int) -> int:
-        """Unix time of a shard as this client sees it, corrected by what that shard's refusals told."""
+        """Return this client's estimate of a shard's Unix time, corrected by the shard's earlier rejections."""
         return EPOCH_MS + self.world.now_us // 1000 + self.clocks_ahead_ms.get(shard, 0)
 
     def read(
         self, shard: int, then: Callable[[Handle, Any], Any], tries: int = 6
     ) -> Generator[Sleep | Call, Answer | None, Answer]:
-        """Look at a shard's state as of a moment after the question, without an entry."""
+        """Read a shard's state linearizably, without appending an entry."""
 
         def ask(node: "Node", number: int, answered: Answered) -> None:
             handle = node.handles[number]
@@ -164,9 +164,9 @@ class Client:
         tries: int = 6,
         ask: Ask | None = None,
     ) -> Generator[Sleep | Call, Answer | None, Answer]:
-        """Call until somebody answers, `tries` times; only for commands that may be repeated.
+        """Call up to `tries` times until a node answers. Use it only for commands that are safe to retry.
 
-        REFUSED only if each call certainly did not happen.
+        The outcome is REFUSED only if every attempt definitely had no effect.
         """
         known = True
         for _ in range(tries):

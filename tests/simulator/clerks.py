@@ -1,6 +1,6 @@
-"""Clerks: they make, look at and delete topics of the same names at the same time, as operators do, and use them.
+"""Admin clients that concurrently create, get, delete and use topics with the same names.
 
-What lies on these topics is in nobody's history: it is there for a deletion to remove, or to be refused for.
+Messages on these topics are not recorded in the history. They exist for a deletion to remove, or to block one.
 """
 
 from collections.abc import Callable, Coroutine, Generator, Sequence
@@ -29,20 +29,20 @@ if TYPE_CHECKING:
 NAME_EVERY_US = 10_000_000
 NAMES = tuple(f"name-{number}" for number in range(12))
 TRANSACTED = frozenset(NAMES[1::2])
-"""Topics with transactions, for which a deletion may be refused and taken back."""
+"""Topics with transactions, whose deletion may be rejected and rolled back."""
 TRIES = 6
 GROUP = "clerks"
 
 
 class Clerk(Producer):
-    """One of them."""
+    """A client that manages and uses the shared topics."""
 
     timeout_us = 8_000_000
 
     def __init__(self, world: "World", name: str, number: int) -> None:
         super().__init__(world, name, number)
         self.deleted = 0
-        """Dead letters."""
+        """The number of dead letters deleted."""
         self._name = NAMES[0]
         self._shards: dict[str, tuple[int, ...]] = {}
 
@@ -64,18 +64,18 @@ class Clerk(Producer):
                 yield from self._send(frame, Publish(frame.identity, PRODUCER_GROUP, PRINCIPAL, frame.batches))
 
     def look(self) -> Script:
-        """Look at all names, once each, when all is calm."""
+        """Get each topic once, after the faults have ended."""
         for name in NAMES:
             yield from self._call(TopicCall.GET, name)
 
     def _place(self) -> Place:
-        """Return where to send to, by what was last heard of the topic: it may be gone, or another one by now."""
+        """Pick a destination from cached metadata. The topic may since have been deleted or recreated."""
         shards = self._shards[self._name]
         shard = self.chance.choice(shards)
         return Place(self._name, shard, [queue for queue, at in enumerate(shards) if at == shard], len(shards))
 
     def _consume(self) -> Generator[Sleep | Call, Answer | None, None]:
-        """Take messages for a group that is deleted now and then, and never say that they are done."""
+        """Fetch messages without acknowledging them, or occasionally delete the group."""
         if self.chance.random() < 0.2:
             gone = admin_pb2.DeleteGroupRequest(name=GROUP)
             yield from self._ask(METADATA_SHARD, lambda service: service.admin.delete_group(gone, Principal()))
@@ -89,11 +89,11 @@ class Clerk(Producer):
                 yield from self._give_up(answer.value)
 
     def _give_up(self, deliveries: "Sequence[Delivered]") -> Generator[Sleep | Call, Answer | None, None]:
-        """Make dead letters of what was fetched, and delete them now and then."""
+        """Dead-letter the fetched messages, and sometimes delete the dead letters."""
         shards = self._shards[self._name]
         for given in deliveries:
             if given.queue >= len(shards):
-                # Of another topic of the name, which this one has not heard of.
+                # The topic was recreated with more queues than this client knows of.
                 continue
             place = LeasedRange(self._name, given.queue, given.lease, given.first_offset, given.count)
             yield from self.submit(shards[given.queue], NegativeAcknowledge(GROUP, (place,), 0, "no", dead_letter=True))
@@ -109,7 +109,7 @@ class Clerk(Producer):
     def _ask(
         self, shard: int, call: Callable[["Service"], Coroutine[Any, Any, object]]
     ) -> Generator[Sleep | Call, Answer | None, Answer]:
-        """Ask one node after the other until one leads: any other one has no message to give."""
+        """Try nodes until one is the shard's leader, since only the leader has messages to deliver."""
 
         def ask(node: "Node", number: int, answered: Answered) -> None:
             if node.handles[number].is_leader:
@@ -124,7 +124,7 @@ class Clerk(Producer):
         return answer
 
     def _call(self, call: TopicCall, name: str, queues: int = 0) -> Generator[Sleep | Call, Answer | None, None]:
-        """Do something about a topic, and write down what became of it."""
+        """Create, get or delete a topic, and record the outcome in the history."""
         began_us = self.world.now_us
         answer = yield from self._ask(METADATA_SHARD, lambda service: _begin(service.admin, call, name, queues))
         outcome, reason = answer.outcome, ""
@@ -146,7 +146,7 @@ class Clerk(Producer):
                 queues,
                 absent=reason == "UNKNOWN_TOPIC",
                 differs=reason == "TOPIC_EXISTS",
-                # The models do not know deletions that are taken back.
+                # The models do not cover deletions that are rolled back.
                 deleting=reason == "TOPIC_DELETING" and name not in TRANSACTED,
             )
         )

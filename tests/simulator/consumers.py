@@ -1,4 +1,4 @@
-"""Consumers of groups, and the operator who looks at the end: what they got, in the bytes that came."""
+"""Simulated consumers, and the operator that reads all queues at the end. Both record the bytes they received."""
 
 from collections.abc import Generator
 from typing import Any
@@ -33,7 +33,7 @@ REPAIR_PAUSE_US = 1_000_000
 
 
 def read_pieces(handle: Handle, pieces: tuple[LeasedRun, ...] | list[LeasedRun]) -> list[history.Record]:
-    """Return what the bytes of these pieces say, up to the first damaged body: that one is served to nobody."""
+    """Decode the records of these ranges, stopping at the first damaged body, which is never served."""
     records: list[history.Record] = []
     for piece in pieces:
         try:
@@ -55,12 +55,12 @@ def _read_lease(handle: Handle, result: Any) -> Any:
 
 
 class Consumer(Client):
-    """A member of a group, on all queues."""
+    """A consumer group member that reads from all queues."""
 
     group: str = GROUPS[0]
 
     def run(self) -> Script:
-        """Lease and acknowledge until nothing more can come."""
+        """Lease and acknowledge messages until all queues are drained."""
         chance, shape = self.chance, self.world.shape
         while not self.world.is_drained:
             yield Sleep(int(chance.expovariate(1) * shape.think_us) // (4 if self.world.winding_down else 1) + 1)
@@ -72,7 +72,7 @@ class Consumer(Client):
         began_us = self.world.now_us
         records_max = self.chance.choice((1, 5, 100))
         lease = Lease(self.group, topic, queue, self.instance, records_max, PLENTY, LEASE_MS, False)
-        # A lease that is not answered is over when its time is: it is not asked for again under the same name.
+        # Do not retry: a lease whose response is lost simply expires.
         answer = yield from self.submit(shard, lease, (), _read_lease, tries=1)
         if answer.outcome is not Outcome.OK or not isinstance(answer.value, tuple):
             return
@@ -97,7 +97,7 @@ class Consumer(Client):
             yield from self.submit(shard, NegativeAcknowledge(self.group, ranges, 500, "not now", False))
             return
         elif handling is not Handling.ACKNOWLEDGED:
-            # In the calm also what would be late or sent back: all is to come to its end.
+            # While winding down, late and nacked deliveries are also acknowledged, so that the queues drain.
             yield from self.submit(shard, Extend(self.group, ranges, LEASE_MS))
         began_us = self.world.now_us
         answer = yield from self.submit(shard, Acknowledge(self.group, ranges))
@@ -113,10 +113,10 @@ class Consumer(Client):
 
 
 class Operator(Client):
-    """Makes topics and groups at the beginning, looks at groups meanwhile, and reads everything at the end."""
+    """Creates topics and groups at the start, reads group progress during the run, and reads all queues at the end."""
 
     def run(self) -> Script:
-        """From the first to the last thing of a run."""
+        """Create the topics and groups, then read group progress until the world winds down."""
         shape = self.world.shape
         for number in range(shape.topics):
             yield from self._create(number)
@@ -149,7 +149,7 @@ class Operator(Client):
         self.world.topics = max(self.world.topics, number + 1)
 
     def _look(self, group: str, topic: str, queue: int) -> Generator[Sleep | Call, Answer | None, None]:
-        """Where a group stands, as a linearizable read."""
+        """Record a group's progress with a linearizable read."""
         began_us = self.world.now_us
 
         def then(handle: Handle, _: object) -> object:
@@ -168,7 +168,7 @@ class Operator(Client):
                 )
             )
 
-    # The end
+    # End of the run
 
     def close(self) -> Script:
         """Wait until everything is decided, delivered and done; then read every queue."""
@@ -218,7 +218,7 @@ class Operator(Client):
             offset = records[-1].offset + 1 if records else max(offset, first_offset)
             if offset >= next_offset:
                 break
-            # A damaged body is asked of the other nodes by who met it: it is there soon, or nowhere.
+            # A node that reads a damaged body requests it from its peers. Repair succeeds soon or not at all.
             tries = 0 if found else tries + 1
             if tries > REPAIR_TRIES:
                 break

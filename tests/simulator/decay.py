@@ -1,4 +1,4 @@
-"""Bytes of a log that are not what was written, where it costs most: what a start must read, and others built on."""
+"""Corrupt the log where it does most harm: in records that recovery must read and that other nodes rely on."""
 
 from random import Random
 
@@ -11,25 +11,26 @@ from tallymq.raftlog.wal.segments import Segments, segment_name
 from tests.simulator.disk import SimulatedContent, SimulatedDisk, SimulatedStore
 
 ROUNDS_SHARE = 0.2
-"""How often it is a round's first record, without which all of its records are lost."""
+"""How often a group commit's header record may be chosen. Losing it loses all records of the group commit."""
 
 
 def decay(disk: SimulatedDisk, store: SimulatedStore, stated: Position, chance: Random) -> Position:
-    """Spoil a record above the store's mark and below `stated`; return where, NOWHERE if there is none."""
+    """Corrupt a record between the store's flush mark and `stated`. Return its position, or NOWHERE if there is none.
+    """
     value = store.get(checkpoint_key())
     mark = BEGINNING if value is None else decode_checkpoint(value)
     segments = Segments(disk, 4)
     reader = DamagedLogReader(segments, mark, stated)
     found = [(item.segment, item.record) for item in reader.records()]
     found = [(number, record) for number, record in found if Position(number, record.end) <= stated]
-    # The file's first record is not among them: without it nothing can be told, and there is nothing to see.
+    # Spare the segment header: without it the file is unreadable, and there is no recovery to test.
     found = [item for item in found if item[1].kind != Kind.SEGMENT]
     if chance.random() > ROUNDS_SHARE:
         found = [item for item in found if item[1].kind != Kind.GROUP_COMMIT] or found
     if not found:
         segments.close()
         return NOWHERE
-    # The newest matter most.
+    # The newest records matter most.
     number, record = found[chance.randrange(max(0, len(found) - 30), len(found))]
     content = disk.files[segment_name(number, segments.salt(number))]
     segments.close()

@@ -1,8 +1,8 @@
-"""A disk and a store that fail as real ones do.
+"""A disk and a store with realistic failures.
 
-A power cut keeps, drops or tears (at sectors of 512 bytes) each write that was not synced; a killed process leaves all
-it wrote in the page cache, where a later power cut may still take it. A failed sync may throw pages away that reads go
-on showing. The store keeps a prefix of its batches, at least up to its last completed flush, as RocksDB does.
+A power cut keeps, drops or tears (at 512-byte sectors) each unsynced write. A killed process leaves its writes in the
+page cache, where a later power cut may still lose them. A failed sync may discard pages that reads continue to return.
+Like RocksDB, the store keeps a prefix of its batches that includes its last completed flush.
 """
 
 import errno
@@ -16,11 +16,11 @@ from tests.support.memory_disk import Content, MemoryDisk, MemoryFile, overwrite
 from tests.support.memory_store import MemoryStore
 
 Point = Callable[[str], None]
-"""Called before and after whatever becomes durable or leaves the node; may end the process there."""
+"""A crash point, called before and after data becomes durable or leaves the node."""
 
 
 class SimulatedContent(Content):
-    """Bytes of which a sync writes what is pending, and not what a failed sync made the kernel forget."""
+    """File contents for which a sync persists pending writes, except those that a failed sync discarded."""
 
     def __init__(self, data: bytes = b"") -> None:
         super().__init__(data)
@@ -42,7 +42,7 @@ class SimulatedContent(Content):
         self.pending = [write for write in self.pending if chance.random() < 0.5]
 
     def damage(self, change: Callable[[bytearray], None]) -> None:
-        """Change what is on stable storage behind the back of whoever wrote it."""
+        """Corrupt the durable bytes without the writer's knowledge."""
         change(self.synced)
         self.data = bytearray(self.synced)
         self.pending.clear()
@@ -74,7 +74,7 @@ class SimulatedFile(MemoryFile):
 
 
 class SimulatedDisk(MemoryDisk):
-    """A `Disk` of one node. What survives the node's process is here; `point` is of the process."""
+    """A node's `Disk`. It outlives the node's process, whereas `point` belongs to the current process."""
 
     def __init__(self, chance: Random) -> None:
         super().__init__()
@@ -99,7 +99,7 @@ class SimulatedDisk(MemoryDisk):
         self.after("synchronize_names")
 
     def lose_power(self) -> None:
-        """Become what is found when the power is back."""
+        """Replace the contents with what survives a power cut."""
         self._become(self.power_cut(self.chance))
 
     def wipe(self) -> None:
@@ -112,7 +112,7 @@ class SimulatedDisk(MemoryDisk):
 
 
 class SimulatedStore(MemoryStore):
-    """A store that survives its process; `undone` after a crash it is what a prefix of its batches left."""
+    """A store that outlives its process. A crash leaves a prefix of its batches."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -123,7 +123,7 @@ class SimulatedStore(MemoryStore):
         self._undo: list[list[Pair]] = []
 
     def write(self, pairs: Iterable[Pair]) -> bool:
-        # RocksDB takes writes into memory on a full disk too, until a flush fails; then none until there is room.
+        # On a full disk RocksDB accepts writes into memory until a flush fails, then rejects them until space is freed.
         if self.stalled or (self.is_full and self._took_no_flush):
             return False
         self.point("before store write")
@@ -135,11 +135,11 @@ class SimulatedStore(MemoryStore):
 
     @property
     def unflushed(self) -> int:
-        """How many batches a crash may take back."""
+        """The number of batches that a crash may lose."""
         return len(self._undo)
 
     def flushed(self, batches: int) -> None:
-        """A flush of so many of the oldest unflushed batches is complete. Raises StoreFull: there was no room."""
+        """Complete a flush of the oldest `batches` unflushed batches. Raises StoreFull if the disk is full."""
         self.point("before flush")
         self._took_no_flush = self.is_full
         if self.is_full:
@@ -148,11 +148,11 @@ class SimulatedStore(MemoryStore):
         self.point("after flush")
 
     def crash(self, chance: Random) -> None:
-        """Become what a crash leaves: some of the newest batches are gone."""
+        """Undo a random number of the newest unflushed batches."""
         kept = chance.randint(0, len(self._undo))
         for before in reversed(self._undo[kept:]):
             super().write(reversed(before))
-        # What survived is in the files of the store now.
+        # The surviving batches are now durable.
         self._undo.clear()
         self._took_no_flush = False
 

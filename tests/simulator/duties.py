@@ -1,7 +1,7 @@
-"""What a node does by itself beside its rounds: flushes, due timers and checks, and what its service does.
+"""A simulated node's background work: flushes, timers, transaction checks and its service.
 
-In a real node the host's upkeep and the service's loops do the first three; here they propose the same commands at the
-same occasions, so that the log sees them.
+In a real node, the host's upkeep and the service's loops do the first three. This module proposes the same commands at
+the same points, so that they appear in the log.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ CHECKS_AT_ONCE = 10
 
 
 class Duties:
-    """Of one process."""
+    """The background work of one node process."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
@@ -49,13 +49,13 @@ class Duties:
         self._after(self._node.chance.randrange(low, high), self._flush_sometimes)
 
     def request(self) -> int:
-        """Ask for a flush that begins after this call; returns the ticket to ask `done` with."""
+        """Request a flush that starts after this call. Return a ticket for `done`."""
         self._requested = self._begun + 1
         self._after(10_000, self._flush_wanted)
         return self._requested
 
     def done(self, ticket: int) -> bool:
-        """Whether the flush that was asked for is over."""
+        """Return whether the requested flush has completed."""
         return self._completed >= ticket
 
     def _flush_wanted(self) -> None:
@@ -68,9 +68,9 @@ class Duties:
         self._flush()
 
     def _flush(self) -> None:
-        """As the host's upkeep does: retry what the store did not take, write the mark, flush what is there now."""
+        """Retry stalled writes, write the flush mark and start a flush, as the host's upkeep does."""
         node = self._node
-        # Each of them, whatever the ones before it could do.
+        # Retry every replica, even if an earlier one is still stalled.
         stalled = [shard for shard, replica in node.replicas.items() if not replica.flush_writes()]
         if stalled or self._flushing:
             return
@@ -94,7 +94,7 @@ class Duties:
         self._completed = begun
         self._node.log.flushes.completed()
 
-    # What led shards want
+    # Timers and checks of the shards that this node leads
 
     def notices(self, shard: int, effects: Sequence[Effect]) -> None:
         """Note when something becomes due."""
