@@ -1,4 +1,4 @@
-"""Makes faults happen, and takes them back. A minority of the nodes may be lost for good, not more."""
+"""Inject and heal faults. At most a minority of the nodes may be lost permanently."""
 
 from collections.abc import Callable
 from random import Random
@@ -55,13 +55,13 @@ class Faults:
             self._makers[kind] = self._cut
 
     def happen(self, fault: Fault) -> None:
-        """Let it go wrong."""
+        """Inject a fault."""
         self.happened += 1
         self._world.note("fault", fault.kind, " ".join(fault.nodes), fault.for_us, fault.size)
         self._makers[fault.kind](fault, self._world.nodes[fault.nodes[0]])
 
     def heal(self) -> None:
-        """Take everything back that can be."""
+        """Undo every fault that can be undone."""
         world = self._world
         for block in list(self._blocks):
             self._unblock(block)
@@ -84,7 +84,7 @@ class Faults:
         node.store.stalled = False
         node.set_rate(1.0)
         if node.damaged:
-            # What is damaged, and was not noticed at a start, is replaced by its operators.
+            # Operators replace a damaged node even if it did not detect the damage at startup.
             node.is_lost = True
         if node.paused:
             node.resume()
@@ -110,9 +110,9 @@ class Faults:
         node.crash_after_vote = True
 
     def second_candidate(self, voter: "Node", candidate: str) -> None:
-        """The voter loses its power right after its vote left; whoever got it is cut off, so that another one asks.
+        """Cut the voter's power just after it sends a vote, and isolate the candidate so that another one campaigns.
 
-        The candidate's request for votes must not have reached the others, or they know of the term.
+        The candidate's vote request must not have reached the other nodes, or they would know of the term.
         """
         names = self._world.names
         candidate = node_of(candidate)
@@ -131,7 +131,7 @@ class Faults:
             node.resume()
 
     def _term_ends(self, fault: Fault, node: "Node") -> None:
-        """Cut off whoever leads some shard."""
+        """Isolate the leader of some shard."""
         leaders = [one for one in self._world.nodes.values() if any(m.is_leader for m in one.members.values())]
         leaders = [one for one in leaders if one.alive]
         if leaders:
@@ -140,7 +140,7 @@ class Faults:
             self._block([(chosen, name) for name in others] + [(name, chosen) for name in others], fault.for_us)
 
     def _transfer(self, fault: Fault, node: "Node") -> None:
-        """Somebody asks whoever leads to hand over."""
+        """Ask a shard's leader to transfer leadership."""
         world = self._world
         shard = fault.size % world.shape.shards
         leader = world.leader(shard)
@@ -152,10 +152,10 @@ class Faults:
             leader.do(leader.life, transfer, leader, shard, fault.seed, told)
 
     def _members(self, fault: Fault, node: "Node") -> None:
-        """The members shall be on other machines than before."""
+        """Change the set of machines that should be members."""
         count = (2, 3, 3, 4, 5)[fault.size % 5]
         if self._world.shape.nodes > VOTERS_MAX:
-            # Enough that most changes move votes between nodes that stay.
+            # Keep enough nodes that most changes move votes between nodes that stay.
             count = len(fault.nodes) - (0, 1, 1, 2, 3)[fault.size % 5]
         self._world.steward.wanted = frozenset(fault.nodes[:count])
 
@@ -174,12 +174,12 @@ class Faults:
         order = list(fault.nodes)
         inside = order[:1] if fault.kind in ("isolate", "one way") else order[: len(order) // 2]
         if fault.kind == "bridge":
-            # Two halves that see one node in the middle, and not each other.
+            # Two halves that both reach one middle node, but not each other.
             rest = order[1:]
             left, right = rest[: len(rest) // 2], rest[len(rest) // 2 :]
             block = [(a, b) for a in left for b in right] + [(b, a) for a in left for b in right]
         elif fault.kind == "ring":
-            # Each sees the next one only.
+            # Each node reaches only the next one.
             block = [(a, b) for a in order for b in order if a != b and order[(order.index(a) + 1) % len(order)] != b]
         else:
             outside = [name for name in order if name not in inside]
@@ -224,7 +224,7 @@ class Faults:
 
     def _full_disk(self, fault: Fault, node: "Node") -> None:
         node.disk.capacity = node.disk.used_bytes() + 4096 * (fault.size % 4)
-        # What the log has kept for itself may suffice where the store has nothing left, and the other way round.
+        # The store may or may not be full as well: the log's preallocated space and the store's run out separately.
         node.store.is_full = bool(fault.size & 4)
         self._later(fault, self._free_disk, node)
 
@@ -238,7 +238,7 @@ class Faults:
         self._later(fault, setattr, node.store, "stalled", False)
 
     def _may_lose(self, node: "Node") -> bool:
-        """Return whether this node may be lost for good with all that are lost already."""
+        """Return whether this node may be lost permanently, in addition to those already lost."""
         return self._world.roster.may_lose(node)
 
     def _lost_disk(self, fault: Fault, node: "Node") -> None:
@@ -250,7 +250,7 @@ class Faults:
             node.store.wipe()
 
     def _damage(self, fault: Fault, node: "Node") -> None:
-        """Damage what had been synced, and is stated to be, while the node is down."""
+        """While the node is down, damage data that was synced and is recorded as synced."""
         if not self._may_lose(node) or node.is_lost:
             return
         if node.alive:
@@ -258,7 +258,7 @@ class Faults:
         chance = Random(fault.seed)
         stated = node.shadow.stated
         files = []
-        # Nothing can tell that the newest file lost its end, with all that said there was more.
+        # Truncation of the newest file is undetectable: it also removes the evidence that there was more.
         last = stated.segment - (fault.kind == "truncated file")
         for name, content in sorted(node.disk.files.items()):
             parsed = parse_segment_name(name)
@@ -271,9 +271,9 @@ class Faults:
         content.damage(lambda data: _damaged(data, fault.kind, end, chance))
 
     def _decay(self, fault: Fault, node: "Node") -> None:
-        """Let bytes decay that the next start must read: a bit, a block, or a block that cannot be read any more.
+        """Corrupt data that the next start must read: flip a bit, zero a block or make a block unreadable.
 
-        Also of a node that is just being rebuilt from an earlier time; never of so many that a majority forgets.
+        This may hit a node that is still being rebuilt after earlier damage, but never a majority.
         """
         if not self._may_lose(node) or node.is_lost or node.damaged:
             return

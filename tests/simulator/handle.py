@@ -1,4 +1,4 @@
-"""One shard as its callers hold it: the real one, but for the futures, which need a loop."""
+"""The real shard handle, with callbacks in place of futures, which need an event loop."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -12,7 +12,7 @@ from tallymq.txn.model.outcomes import Result
 
 
 class Caller:
-    """What the shard takes for its caller's future."""
+    """Stands in for the caller's future."""
 
     def __init__(self, answered: Callable[[Result | None, Exception | None], None]) -> None:
         self._answered = answered
@@ -31,14 +31,14 @@ class Caller:
 
 
 class Handle(ShardHandle):
-    """The real shard, but for making a future."""
+    """A `ShardHandle` that reports results through callbacks."""
 
     def gather(self) -> bool:
-        """Do as the host does, which asks a shard for entries only while its callers wait."""
+        """Gather entries only while callers are waiting, as the host does."""
         return self.callers[0] > 0 and super().gather()
 
     def propose_for(self, caller: Caller, command: Command, bodies: Sequence[Body] = ()) -> None:
-        """Do as `propose` does."""
+        """Like `propose`, but report the result to `caller`."""
         refusal = self._refusal()
         if isinstance(refusal, DiskFull) and is_admitted(command, refusal.taken):
             refusal = None
@@ -48,7 +48,7 @@ class Handle(ShardHandle):
             caller.set_exception(refusal)
 
     def read_for(self, then: Callable[[], Any], answered: Callable[[Any, Exception | None], None]) -> None:
-        """Do as `read_barrier` does, then look."""
+        """Like `read_barrier`, but then call `then` and pass its result to `answered`."""
         refusal = self._refusal()
         if refusal is not None and not isinstance(refusal, DiskFull):
             answered(None, refusal)

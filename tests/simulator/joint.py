@@ -1,9 +1,8 @@
-"""Transactions over several shards under kills at every step: the service's own carriers under virtual time.
+"""Simulate a cross-shard transaction with crashes at any step, using the service's real code under virtual time.
 
-Three nodes, three shards, each led by a node of its own. What a shard applied stays, as Raft keeps it; what a node had
-in hand, asked or was about to answer is lost with it, and another node leads its shards a moment later. The steps are
-the commands that shards apply, numbered as they come; a plan says at which of them who dies, before it is applied or
-behind.
+There are three nodes, each leading one of three shards. Applied commands survive a crash, as Raft guarantees. The
+node's in-flight work is lost, and another node takes over its shards shortly afterwards. Each command that a shard
+applies is a numbered step; a plan says which process is killed at which step, before or after the command is applied.
 """
 
 import asyncio
@@ -47,21 +46,21 @@ CHECK_S = 1.0
 INSTANCE = 77
 OWNER = ("bank", "lilei")
 QUIET_LOOKS = 120
-"""One every ten seconds: a frame may be late, a fence stand, and a question wait, for less than all of them."""
+"""Polls, ten seconds apart. Together they outlast frame deadlines, fences and pending inquiries."""
 
 When = Literal["before", "behind", "producer"]
 
 
 @dataclass(frozen=True)
 class Kill:
-    """Who dies at a step: the node that leads the shard of that step, or the producer."""
+    """A crash at a step, of either the leader of that step's shard or the producer."""
 
     step: int
     when: When
 
 
 class Copy:
-    """A shard as one node holds it: as much of it as is asked for here."""
+    """A node's replica of a shard, reduced to what this simulation needs."""
 
     learners = ()
     voters = NODES
@@ -93,7 +92,7 @@ class Copy:
 
 @dataclass
 class Node:
-    """One process: what it leads for, until it is killed."""
+    """The cross-shard components of one node process."""
 
     cluster: Cluster
     rpc: ResolutionRpc
@@ -102,7 +101,7 @@ class Node:
 
 
 class Host:
-    """What a node's service is given."""
+    """The host interface that a node's service uses."""
 
     def __init__(self, world: "World", name: str) -> None:
         self.shards = {number: Copy(world, name, number) for number in SHARDS}
@@ -122,7 +121,7 @@ class Host:
 
 @dataclass
 class Database:
-    """What the producer's database knows of the transaction: the first row decides."""
+    """The transaction's marker row in the producer's database. The first writer decides the outcome."""
 
     row: str = ""
 
@@ -136,7 +135,7 @@ class Database:
 
 
 class World:
-    """One transaction, and who dies meanwhile."""
+    """One transaction and its crash plan."""
 
     def __init__(self, seed: int, kills: tuple[Kill, ...], *, loss: float = 0.0, rolls_back: bool = False) -> None:
         self.random = random.Random(seed)
@@ -154,7 +153,7 @@ class World:
         self.producer: asyncio.Task[None] | None = None
         self.is_over = False
         self.broken: list[str] = []
-        """What was raised where nobody waits for it, and is told to the loop or to the service's log alone."""
+        """Exceptions that no caller awaited, reported only to the event loop or the service's log."""
         for number, shard in self.shards.items():
             for queue in range(2):
                 shard.do(EnsureQueue("pay", 1, queue, 2, 0, 0, ordered_by_key=number == 2))
@@ -163,10 +162,10 @@ class World:
     def now_ms(self) -> int:
         return START_MS + int(self.loop.time() * 1_000)
 
-    # What goes on
+    # Simulation
 
     def run(self) -> None:
-        """Until all is quiet."""
+        """Run until no work is left."""
         asyncio.set_event_loop(self.loop)
         self.loop.set_exception_handler(self._note_broken)
         try:
@@ -197,7 +196,7 @@ class World:
         await asyncio.sleep(1)
 
     def _is_quiet(self) -> bool:
-        """Whether nothing is left to be done by anybody."""
+        """Return whether the producer and all shards have finished their work."""
         views = [shard.view for shard in self.shards.values()]
         waits = [lookup.queue(view, "pay", queue) for view in views for queue in range(2)]
         return (
@@ -237,7 +236,7 @@ class World:
         self.nodes[self.leaders[number]].joint.began_to_lead(number)
 
     def say(self, node: str, peer: str, payload: bytes) -> None:
-        """Whatever one node's service tells another's: late, or not at all."""
+        """Deliver a message between two nodes' services after a delay, or lose it."""
         if self.random.random() >= self.loss:
             self.loop.call_later(self.random.uniform(0.001, 0.02), self._hear, node, peer, payload)
 
@@ -285,10 +284,10 @@ class World:
         if not future.done():
             future.set_result(result)
 
-    # The producer, and who looks after shards
+    # The producer and shard upkeep
 
     async def _ask(self, number: int, command: Command) -> Result:
-        """As a client: again and again, wherever the leader is."""
+        """Propose as a client would, retrying on the current leader."""
         while True:
             leader = self.leaders.get(number)
             if leader is not None:
@@ -329,7 +328,7 @@ class World:
             await self._ask(0, Decide(*OWNER, "call", (decision,)))
 
     async def _upkeep(self) -> None:
-        """Timers and checks, as the service has them done; a check is answered from the database."""
+        """Run timers and checks as the service does, answering checks from the database."""
         while True:
             await asyncio.sleep(CHECK_S)
             for number in SHARDS:
@@ -349,10 +348,10 @@ class World:
         task = self.loop.create_task(work)
         task.add_done_callback(_look)
 
-    # What is to be
+    # Invariants
 
     def judge(self) -> None:
-        """All messages or none, as the database has it; nothing in doubt, and in the end nothing kept."""
+        """Assert that all messages or none are visible, as the database says, and no transaction state remains."""
         assert self.broken == [], self.broken
         seen = {number: self._visible(number) for number in SHARDS}
         wanted = 3 if self.database.row == "committed" else 0
@@ -384,7 +383,7 @@ class World:
 
 
 class AbandonedError(Exception):
-    """A frame was refused: the producer's database transaction rolls back."""
+    """A frame was rejected, so the producer's database transaction rolls back."""
 
 
 def _look(task: "asyncio.Task[Result]") -> None:

@@ -1,4 +1,4 @@
-"""Whether what the clients of a run were told could have happened in some order of instants: the models (Go) say so."""
+"""Check a run's client history for linearizability with the Go models."""
 
 import subprocess
 from collections.abc import Sequence
@@ -11,7 +11,7 @@ JUDGED_S_MAX = 900
 
 
 def judge(models: Path, events: Sequence[History]) -> str:
-    """Return what is wrong, "" if every model has an order; `models` is the program that `build_models` made."""
+    """Return the violation, or "" if the history is linearizable. `models` is the program from `build_models`."""
     with TemporaryDirectory() as folder:
         path = Path(folder) / "history.jsonl"
         write(path, events)

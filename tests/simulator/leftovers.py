@@ -1,6 +1,7 @@
-"""What deletions must not leave behind: looked for on every shard, in its very keys, when nobody deletes any more.
+"""Find state that deletions left in any shard's keys, and replicas that nodes kept after a shard moved away.
 
-And what nodes must not keep of shards that moved away from them."""
+Call these functions only after all deletions have stopped.
+"""
 
 from collections.abc import Iterator, Sequence
 
@@ -24,7 +25,7 @@ AT_A_SEAT = (keys.IN_FLIGHT, keys.CURSORS, keys.DEAD_LETTERS, keys.KEY_LOCKS, ke
 
 
 def leftovers(shards: Sequence[Handle]) -> Iterator[str]:
-    """Yield what is left, or missing, on the shards of a cluster; `shards`: all of them, by number, where they lead."""
+    """Yield a description of each leftover or missing item. `shards` holds each shard's leader, in shard order."""
     topics = {topic.topic_id: topic for topic in lookup.topics(shards[METADATA_SHARD].view, "", PLENTY)}
     yield from (f"{topic.name} is still being deleted" for topic in topics.values() if topic.deleting)
     groups = lookup.group_copies(shards[METADATA_SHARD].view, "", PLENTY)
@@ -39,7 +40,7 @@ def leftovers(shards: Sequence[Handle]) -> Iterator[str]:
 
 
 def copies_left(leaders: Sequence[Node]) -> Iterator[str]:
-    """Yield of which shards a node of the cluster keeps something and is no member; `leaders`: of all, by number."""
+    """Yield each shard that a node keeps data of without being a member. `leaders` is in shard order."""
     cluster = leaders[METADATA_SHARD].members[METADATA_SHARD].configuration
     for node in leaders[METADATA_SHARD].world.nodes.values():
         if not node.alive or cluster.place_on(node.name) is None:

@@ -1,4 +1,4 @@
-"""What the service's tasks of one simulated process take for their loop: its turns are turns of the node."""
+"""The event loop of a simulated process's service tasks. Each iteration runs as a simulated event of the node."""
 
 import asyncio
 from collections import deque
@@ -11,17 +11,17 @@ if TYPE_CHECKING:
     from tests.simulator.node import Node
 
 TURN_US = 1
-"""Until the next turn, so that tasks that only give way to each other do not hold the time."""
+"""The delay between iterations, so that tasks that only yield to each other cannot stop virtual time."""
 
 Work = Callable[[], object]
 
 
 class Crash(BaseException):
-    """The process ends right here. Not an Exception: nothing in the product may go on."""
+    """The process crashes at this point. Not an Exception, so that product code cannot catch it and continue."""
 
 
 class ProcessLoop(asyncio.AbstractEventLoop):
-    """Goes at the pace of its machine's clock, until `end`. What a callback raises ends the node's turn."""
+    """Runs on its machine's clock until `end`. An exception from a callback aborts the node's current event."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
@@ -31,7 +31,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self.is_over = False
 
     def run(self, work: Callable[..., object], *arguments: object) -> None:
-        """Do something that expects a running loop."""
+        """Call `work` with this loop set as the running loop."""
         before = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
         try:
@@ -40,7 +40,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             asyncio._set_running_loop(before)
 
     def end(self) -> None:
-        """Cancel what is under way: the process is over, and nobody hears of it any more."""
+        """Cancel all tasks silently, because the process has ended."""
         self.is_over = True
         for task in asyncio.all_tasks(self):
             task.cancel()
@@ -55,7 +55,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     def _turn(self) -> None:
         self._is_planned = False
-        # Who proposes or asks something tells the node, which then looks at its shards.
+        # A task that proposes or reads wakes the node, which then polls its shards.
         self._node.touched = ()
         self._do_ready()
 
@@ -66,7 +66,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
     def _plan(self, wait_us: int, action: Callable[..., None], *arguments: object) -> None:
         self._node.world.after(max(wait_us, TURN_US), self._node.do, self._life, action, *arguments)
 
-    # What asyncio asks of a loop
+    # The asyncio event loop interface
 
     def time(self) -> float:
         return self._node.local_us() / 1e6
@@ -83,7 +83,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         return task
 
     def _look_at_end(self, task: asyncio.Task[Any]) -> None:
-        """A task keeps to itself that the process ended in it."""
+        """Re-raise a Crash that a task captured as its exception."""
         if not self.is_over and not task.cancelled() and isinstance(crash := task.exception(), Crash):
             raise crash
 
@@ -109,9 +109,9 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """It is looked at when its time comes."""
+        """Do nothing: a cancelled timer is skipped when it becomes due."""
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Note what was raised where nobody waits for it."""
+        """Record an exception that no caller awaited."""
         if not self.is_over:
             self._node.world.broken.append(f"{context['message']}: {context.get('exception')!r}")

@@ -1,4 +1,4 @@
-"""A machine's clocks, and the disks that it had."""
+"""A simulated machine's clocks and disk identity."""
 
 from typing import TYPE_CHECKING
 
@@ -12,7 +12,7 @@ EPOCH_MS = 1_800_000_000_000
 
 
 class Machine:
-    """`disk_life` counts the disks."""
+    """A machine. `disk_life` counts how often its disk was replaced."""
 
     def __init__(self, world: "World", name: str) -> None:
         self.world = world
@@ -29,11 +29,11 @@ class Machine:
 
     @property
     def is_founder(self) -> bool:
-        """Whether it has the disk on which it founded the cluster."""
+        """Whether the machine still has the disk with which it bootstrapped the cluster."""
         return self.disk_life == 0 and self.name in self.world.founders
 
     def local_us(self) -> int:
-        """Return this machine's clock that never goes back."""
+        """Return this machine's monotonic clock."""
         world_us, local_us = self._clock
         return local_us + int((self.world.now_us - world_us) * self.rate)
 

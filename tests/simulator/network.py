@@ -1,8 +1,8 @@
-"""What lies between the nodes: one link for each pair, in both directions.
+"""The simulated network, with one link per direction between each pair of nodes.
 
-As datagrams, messages are delayed, lost, doubled and overtake each other, and outlive the connection they were sent
-on. As streams (FIFO), they arrive in order or not at all: what is sent into a cut is held until it heals, or gone with
-the connection. A cut lasts some time before anyone notices that the connection is gone, if it lasts that long.
+In datagram mode, messages are delayed, lost, duplicated and reordered, and can outlive their connection. In stream
+(FIFO) mode they arrive in order or not at all: messages sent into a partition are held until it heals, or lost with the
+connection. Nodes notice a partition as a disconnect only after a delay, if it lasts that long.
 """
 
 from collections import Counter
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
     from tests.simulator.world import World
 
 Packet = tuple[int, Message | bytes, str, str]
-"""Shard, message, and the ids of the members it is from and for; bytes are a frame of a snapshot."""
+"""Shard, message, sender's member ID and recipient's member ID. A bytes message is a snapshot frame."""
 
 SERVICE = -1
-"""In place of a shard: what one node's service says to another's, always as in a stream."""
+"""The pseudo-shard for messages between nodes' services, which always use stream mode."""
 
 DIAL_US = 1_000_000
-"""Between two tries of a node that is turned away."""
+"""The interval between connection attempts of a rejected node."""
 
 HELD_MAX = 256
-"""Messages in a stream that is cut: then the sender's buffers are full, and it drops."""
+"""The messages that a partitioned stream buffers before the sender drops further ones."""
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ class Link:
 
 
 class Network:
-    """All links. `blocked` counts the reasons why a direction passes nothing."""
+    """All links. `blocked` counts the active faults that block each direction."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -62,7 +62,7 @@ class Network:
     def send(
         self, source: str, target: str, shard: int, message: Message | bytes, member: str = "", to_member: str = ""
     ) -> bool:
-        """Carry a message between two machines, or lose it; False if its sender sees that it cannot leave."""
+        """Deliver or lose a message between two machines. Return False if the sender can tell that it was not sent."""
         link = self.links[source, target]
         if _pair(source, target) not in self.up:
             return False
@@ -94,8 +94,8 @@ class Network:
         if self.is_fifo:
             arrival_us = link.arrival_us = max(arrival_us, link.arrival_us + 1)
         elif isinstance(packet[1], bytes):
-            # A snapshot is sent as over a connection. What comes out of its order is sent again, and a body of many
-            # pieces would hardly ever arrive.
+            # Keep snapshot frames in order, as a connection does. Reordered frames are resent, so a body of many frames
+            # would almost never arrive.
             arrival_us = link.arrival_us = max(arrival_us, link.arrival_us + 1)
         self.carried += 1
         self._world.at(arrival_us, self._arrive, link, link.epoch, packet)
@@ -118,12 +118,12 @@ class Network:
     # Connections
 
     def block(self, directions: list[tuple[str, str]]) -> None:
-        """Let nothing pass in these directions."""
+        """Block all traffic in these directions."""
         self.blocked.update(directions)
         self.refresh()
 
     def unblock(self, directions: list[tuple[str, str]]) -> None:
-        """Take a block back."""
+        """Remove a block."""
         self.blocked.subtract(directions)
         for direction in directions:
             link = self.links[direction]
@@ -135,15 +135,15 @@ class Network:
         self.refresh()
 
     def connected(self, name: str) -> frozenset[str]:
-        """Return with whom a node is connected, as far as it knows."""
+        """Return the peers that a node believes it is connected to."""
         return frozenset(peer for told, peer in self._told if told == name)
 
     def is_believed(self, name: str) -> bool:
-        """Return whether anybody still takes a node for connected."""
+        """Return whether any peer still believes that it is connected to this node."""
         return any(peer == name for _, peer in self._told)
 
     def refresh(self) -> None:
-        """Let connections come and go as the world now allows, each after a while."""
+        """Schedule delayed connects and disconnects to match the current faults."""
         for a, b in self._pairs:
             wanted = self._wanted(a, b)
             if wanted and (a, b) not in self.up:
@@ -176,7 +176,7 @@ class Network:
             self.drop(a, b)
 
     def drop(self, a: str, b: str) -> None:
-        """End a connection; what was on its way in a stream is gone."""
+        """Close a connection, losing the stream messages in flight."""
         pair = _pair(a, b)
         if pair not in self.up:
             return
@@ -189,7 +189,7 @@ class Network:
         self.refresh()
 
     def gone(self, name: str, *, noticed: bool) -> None:
-        """A process ended: its peers notice at once, or (power cut) when nothing comes for long."""
+        """Disconnect an ended process. Its peers notice at once or, after a power cut, only after a timeout."""
         for peer in self._world.names:
             if peer == name:
                 continue

@@ -1,6 +1,6 @@
-"""One node: the real log, replica, consensus and queue of proposals, put together as the host does, without a loop.
+"""A simulated node: the real log, replicas, Raft and proposal queues, assembled as in the host.
 
-What the host's loop, threads and timers do there, events of the world do here: `do` is a turn of the loop.
+World events replace the host's event loop, threads and timers: `do` corresponds to one loop iteration.
 """
 
 from collections.abc import Callable, Collection
@@ -43,14 +43,14 @@ if TYPE_CHECKING:
 FULL_RETRY_US = 250_000
 SEAL_IDLE_US = 100_000
 START_AGAIN_US = 500_000
-"""Between two starts that fail, as whoever watches over a process leaves it."""
+"""The supervisor's delay after a failed start."""
 QUEUE_BYTES_MAX = 1 << 20
 ENTRY_BYTES_MAX = 64 << 10
 TIMER_US_MIN = 500
 
 
 class Node(Machine):
-    """A machine: its disk survives, its process may not. `life` counts processes, `disk_life` disks."""
+    """A machine whose disk outlives its process. `life` counts process starts and `disk_life` disk replacements."""
 
     def __init__(self, world: "World", name: str) -> None:
         super().__init__(world, name)
@@ -77,16 +77,16 @@ class Node(Machine):
 
     @property
     def shadow(self) -> Shadow:
-        """What the present disk must hold."""
+        """The model of what the current disk must hold."""
         return self.shadows[-1]
 
     @property
     def is_decayed(self) -> bool:
-        """Whether the next start may still have to read what decayed above the flushed mark."""
+        """Whether the next start may still read a corrupted record above the flush mark."""
         return self.decayed_at > NOWHERE
 
     def replace(self) -> None:
-        """Be an empty machine from now on, which is no member of anything."""
+        """Restart as an empty machine that is not a member of any shard."""
         self.disk.wipe()
         self.store.wipe()
         self.disk_life += 1
@@ -98,12 +98,12 @@ class Node(Machine):
     # The process
 
     def start(self) -> None:
-        """Start a process on what the disk holds."""
+        """Start a process from the disk's contents."""
         self.life += 1
         self.alive, self.paused = True, False
         self.syncing: int | None = None
         self.full_since_us = self.timer_due_us = -1
-        # A node starts on a full disk, and knows of it.
+        # A node can start on a full disk, and knows that it is full.
         self.is_store_full = self.store.is_full
         consensus = self.world.shape.consensus
         self._room, self._space = SpaceStatus(consensus.election_ms_max, consensus.heartbeat_ms), Space.ENOUGH
@@ -194,7 +194,7 @@ class Node(Machine):
         self.members[shard], self.replicas[shard], self.handles[shard] = consensus, replica, handle
 
     def do(self, life: int, action: Callable[..., None], *arguments: Any) -> None:
-        """One turn of the loop: something happens, and all that follows from it."""
+        """Run one loop iteration: `action` and everything that it triggers."""
         if life != self.life or not self.alive:
             return
         if self.paused:
@@ -210,7 +210,7 @@ class Node(Machine):
             raise Violation(f"{self.name}: {type(error).__name__}: {error}") from error
 
     def exit(self, reason: str) -> None:
-        """Stop as the host does when it cannot go on: callers do not know, peers see the connection go."""
+        """Exit as the host does on a fatal error: callers get an unknown outcome and peers see a disconnect."""
         refusal = ShardStopped(reason)
         for handle in self.handles.values():
             handle.abandon(str(refusal))
@@ -223,42 +223,42 @@ class Node(Machine):
             self.snapshots = None
 
     def resume(self) -> None:
-        """Go on after a pause with all that came meanwhile."""
+        """Resume after a pause and process the events queued in the meantime."""
         self.paused = False
         backlog, self.backlog = self.backlog, []
         for life, action, arguments in backlog:
             self.do(life, action, *arguments)
 
     def point(self, what: str) -> None:
-        """One of the places where a process may end; `crash_at` is the number or the name of the next, 0 for none."""
+        """Pass a crash point. `crash_at` is the number or name of the point to crash at, or 0 for none."""
         self.points += 1
         if self.crash_at in (self.points, what):
             self.crash_at = 0
             raise Crash(what)
 
-    # What the host gives to its shards
+    # The host interface that shards use
 
     @property
     def refusal(self) -> RaftLogError | None:
-        """Why nothing is accepted now."""
+        """The error with which proposals are currently rejected, if any."""
         return DiskFull("the disk is full") if self.full_since_us >= 0 or self.is_store_full else None
 
     def wake(self, _shard: int = 0) -> None:
-        """Look at every shard in this turn."""
+        """Poll every shard in this iteration."""
         self.touched = None
 
     proposed = wake
 
     def configured(self, _shard: int) -> None:
-        """Who the members of a shard are may have changed."""
+        """Handle a possible change of a shard's members."""
         self.peers.wake()
 
     def directory_of(self, shard: int, node: str) -> bytes:
-        """Return by which data directory a shard may know a connected node."""
+        """Return the data directory ID by which a shard may identify a connected node."""
         return self.peers.directory_of(shard, node)
 
     def send(self, shard: int, peer: str, message: Message) -> None:
-        """Let a message to another member leave."""
+        """Send a message to another member."""
         world, member = self.world, self.members[shard].member
         if not self.peers.may_send_to(shard, peer):
             return
@@ -304,10 +304,10 @@ class Node(Machine):
             self.world.roster.applied(shard, index, payload)
         return results
 
-    # Rounds
+    # Group commits
 
     def _turn(self, action: Callable[..., None], *arguments: Any) -> None:
-        """See to the shards of which something may have changed: a message is of one, most else may be of all."""
+        """Run `action`, then poll the shards it may have affected: one for a Raft message, otherwise usually all."""
         self.touched: tuple[int, ...] | None = None
         action(*arguments)
         touched: Collection[int] = self.members if self.touched is None else self.touched
@@ -357,7 +357,7 @@ class Node(Machine):
             self._refuse_waiting()
 
     def store_full(self) -> None:
-        """A flush of the store found no room: no writes are taken until one does."""
+        """Reject writes after a store flush ran out of space, until a flush succeeds."""
         if not self.is_store_full:
             self.is_store_full = True
             self.world.note("store full", self.name)
@@ -386,7 +386,7 @@ class Node(Machine):
         wait_ms = min(self._deadlines_ms.values()) - now_ms
         grid_ms = world.shape.consensus.heartbeat_ms // 5
         if wait_ms > grid_ms:
-            # On a grid, as the host does, so that the heartbeats of all shards leave together.
+            # Align to a grid, as the host does, so that the heartbeats of all shards are sent together.
             wait_ms += -(now_ms + wait_ms) % grid_ms
         wait_us = max(int(min(wait_ms, 60_000) * 1000 / self.rate), TIMER_US_MIN)
         due_us = world.now_us + wait_us

@@ -1,4 +1,4 @@
-"""Whom a node talks to, and as whom it knows them: the host's own rules, over what the simulated network connects."""
+"""A node's peers and their identities: the host's real membership logic on top of the simulated network."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Peers:
-    """Of one process."""
+    """The peers of one node process."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
@@ -42,42 +42,42 @@ class Peers:
         self.wake, self.may_send_to = self._members.wake, self._members.may_send_to
 
     def start(self) -> None:
-        """All shards are there."""
+        """Start tracking membership, once all shards exist."""
         self._node.loop.run(self._members.start, self._node.members)
 
     def hello(self) -> Greeting:
-        """Return by which disk this node shows itself, and as whom."""
+        """Return this node's handshake, with its data directory ID and member ID."""
         return Greeting(self._node.name, self._node.directory, member=self.roster.member)
 
     def turns_away(self, greeting: Greeting) -> bool:
-        """Return whether this node knows another one under that name."""
+        """Return whether this node knows the peer's name under a different data directory."""
         return self.roster.has_wrong_directory(greeting)
 
     def connected(self, peer: str) -> None:
-        """Note as whom a node shows itself."""
+        """Record a peer's handshake."""
         self._greetings[peer] = self._node.world.nodes[peer].peers.hello()
         self.wake()
 
     def disconnected(self, peer: str) -> None:
-        """Forget it: it may come back with another one."""
+        """Forget a peer's handshake, which may differ when it reconnects."""
         self._greetings.pop(peer, None)
 
     def directory_of(self, shard: int, node: str) -> bytes:
-        """Return by which data directory a shard may know a node, b"" where none is known."""
+        """Return the data directory ID by which a shard may identify a node, or b"" if it is unknown."""
         return self._node.directory if node == self._node.name else self._members.directory_of(shard, node)
 
-    # What the host's members ask of the links
+    # The links interface that HostMembers uses
 
     def greeting(self, peer: str) -> Greeting | None:
         return self._greetings.get(peer)
 
     def set_peers(self, peers: Addresses) -> None:
-        """Everybody is connected here whom the network lets through, but for who shows another disk than is known."""
+        """Drop peers with the wrong data directory. All other reachable nodes are connected regardless of `peers`."""
         world = self._node.world
         for peer in [peer for peer, greeting in self._greetings.items() if self.turns_away(greeting)]:
             world.after(1, world.network.drop, self._node.name, peer)
 
-    # What they tell the host
+    # Callbacks from HostMembers
 
     def _changed(self, shards: Sequence[int]) -> None:
         if self._node.snapshots is not None:

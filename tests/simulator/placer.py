@@ -1,6 +1,6 @@
-"""Where the shards of a cluster are that has each on some of its nodes: as the service brings them there.
+"""Replica placement for clusters in which each shard lives on only some of the nodes.
 
-The next change is found by whoever leads the shard, with the service's own functions, by what that node knows.
+A shard's leader computes the next membership change with the service's real functions, from its own knowledge.
 """
 
 from typing import TYPE_CHECKING
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Placer(Steward):
-    """Has each shard brought to where it is wished; `wanted` says which machines are the cluster's."""
+    """Moves each shard to its desired placement. `wanted` holds the machines of the cluster."""
 
     def _is_done(self, shard: int, found: Configuration) -> bool:
         return is_as_desired(found, self._wished(shard))
@@ -37,13 +37,13 @@ class Placer(Steward):
         return desired_members([NodePlace(name) for name in sorted(self.wanted)], shard, self.world.shape.copies)
 
     def _present(self, shard: int) -> DesiredMembers:
-        """Return the wished ones that are there: the place of one that lost its disk stays free until it is back."""
+        """Return the desired members that are available. A node that lost its disk is left out until it returns."""
         lost = {name for name in self.wanted if self.world.nodes[name].is_lost}
         voters, learners = self._wished(shard)
         return DesiredMembers(voters - lost, learners - lost)
 
     def _place(self, node: "Node", shard: int, answered: Answered) -> None:
-        """Have the leader of a shard take the next step: answer with a Refusal, or None once it is done."""
+        """Make a shard's leader take the next step. Answer with a Refusal, or with None once the step is done."""
         handle, member = node.handles[shard], node.members[shard]
         if not handle.is_leader:
             answered(None, NotLeader(handle.leader))
@@ -52,7 +52,7 @@ class Placer(Steward):
         if wanted is None or not self._may(shard, handle.configuration, wanted):
             answered(NOTHING_YET, None)
         elif isinstance(wanted, Remove | Demote) and wanted.member == member.member:
-            # Whoever leads next takes it out, or its vote.
+            # Transfer leadership; the next leader removes or demotes this member.
             member.transfer(member.best_successor, lambda refusal: answered(refusal, None))
         else:
             self._check_kept(shard, handle.configuration, wanted)
@@ -68,9 +68,9 @@ class Placer(Steward):
         return next_change(handle.configuration, joined, wished, node.name, handle.has_caught_up, heard, awaited, full)
 
     def _check_kept(self, shard: int, now: Configuration, wanted: Change) -> None:
-        """A node that stays loses a copy that counted, or was promised to again, only to one that counts already.
+        """Raise Violation if a remaining node's voting or returning replica is dropped before its replacement votes.
 
-        Or to one for which there is no room. Raises Violation.
+        This is allowed if the shard already has the maximum number of voters.
         """
         leaving = now.place(wanted.member) if isinstance(wanted, Remove | Demote) else None
         if leaving is None or leaving.node not in self.wanted or self.world.nodes[leaving.node].is_lost:
@@ -82,7 +82,7 @@ class Placer(Steward):
             raise Violation(f"placing: {wanted} in shard {shard}, where only {len(others)} others count")
 
     def _may(self, shard: int, now: Configuration, wanted: Change) -> bool:
-        """Return whether a majority is sound afterwards: of damage that nobody has noticed yet no operator knows."""
+        """Return whether a healthy majority remains after the change, counting damage that is not yet detected."""
         roster = self.world.roster
         if isinstance(wanted, Remove | Demote):
             leaving = now.place(wanted.member)

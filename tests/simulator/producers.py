@@ -1,7 +1,7 @@
-"""Producers: they publish, prepare and decide, late and against each other, retry, and answer checks.
+"""Simulated producers that publish, prepare, decide (also late and in conflict), retry and answer checks.
 
-Each record says which message it is, so whoever reads the bytes back knows what was sent. A transaction is a whole
-frame, or each record of it; its producer's bank decides once, and whoever is asked looks there.
+Each record contains its message ID, so a reader can tell what was sent. A transaction is either a whole frame or a
+single record. The producers' shared `Bank` decides each transaction once, and checks are answered from it.
 """
 
 from collections.abc import Generator
@@ -32,7 +32,7 @@ DELAY_MS_MAX = 8_000
 
 @dataclass(frozen=True)
 class Place:
-    """Where a frame goes: queues of a topic on one shard, of as many as it has."""
+    """A frame's destination: a topic's queues on one shard, and the topic's total queue count."""
 
     topic: str
     shard: int
@@ -42,7 +42,7 @@ class Place:
 
 @dataclass
 class Frame:
-    """A frame on its way, and the messages in it."""
+    """A frame in flight and its messages."""
 
     identity: Identity
     shard: int
@@ -54,7 +54,7 @@ class Frame:
 
 @dataclass
 class Open:
-    """A stored frame whose transactions wait for their decisions; `parts`: transaction, handle and bits."""
+    """A stored frame with undecided transactions. `parts` pairs each transaction with its handles and bit sets."""
 
     shard: int
     parts: list[tuple[str, list[Decision]]] = field(default_factory=list)
@@ -66,18 +66,18 @@ def record_name(instance: int, sequence: int, position: int) -> str:
 
 
 def digest_of(record: bytes) -> str:
-    """Return what stands for a record's bytes."""
+    """Return a digest of a record's bytes."""
     return f"{crc32(record):08x}"
 
 
 def split_records(data: bytes, count: int) -> list[bytes]:
-    """Cut a batch of equal records."""
+    """Split a batch into records of equal length."""
     length = len(data) // count
     return [data[start : start + length] for start in range(0, length * count, length)]
 
 
 class Producer(Client):
-    """One of them."""
+    """A client that publishes messages and runs transactions."""
 
     def run(self) -> Script:
         """Work until the world winds down."""
@@ -127,12 +127,12 @@ class Producer(Client):
             return answer.outcome, None
         if isinstance(answer.value, Rejection):
             self._learn(frame.shard, answer.value)
-            # Refused now; an earlier try of it may be stored all the same.
+            # This attempt was rejected, but an earlier one may have been stored.
             return Outcome.REFUSED if answer.is_first else Outcome.UNKNOWN, None
         return Outcome.OK, answer.value
 
     def _learn(self, shard: int, refusal: Rejection) -> None:
-        """Each shard has a time of its own: where one got it from clocks that were ahead, it stays ahead."""
+        """Correct the clock estimate after a deadline error. A shard's clock stays ahead once it has run ahead."""
         wrong_ms = {Rejection.DEADLINE_PASSED: DEADLINE_MS, Rejection.DEADLINE_TOO_FAR: -DEADLINE_MS}.get(refusal, 0)
         self.clocks_ahead_ms[shard] = self.clocks_ahead_ms.get(shard, 0) + wrong_ms
 
@@ -153,14 +153,15 @@ class Producer(Client):
 
     def _transact(self) -> Generator[Sleep | Call, Answer | None, None]:
         frame = self._frame()
-        # To the rules each record is a transaction of its own. One decision for one half batch is applied as one, so
-        # a frame of one batch is decided whole whoever decides; over two batches only if nobody contradicts.
+        # The state machine treats each record as its own transaction. A decision on one half batch is atomic, so a
+        # frame of one batch is always decided as a whole; a frame of two batches only if no other client contradicts
+        # it.
         is_one = self.chance.random() < 0.6
         names = [self._transaction(message.id, frame, is_one) for message in frame.messages]
         began_us = self.world.now_us
         check_ms = self.chance.choice((1_000, 5_000))
         command = Prepare(frame.identity, PRODUCER_GROUP, PRINCIPAL, frame.batches, check_ms)
-        # Whoever is asked must know which messages are one transaction, whatever becomes of the answer.
+        # Check handlers must know which messages form a transaction, even if the response is lost.
         self.world.bank.note(names, frame.messages)
         outcome, stored = yield from self._send(frame, command)
         for name in dict.fromkeys(names):
@@ -244,7 +245,7 @@ class Producer(Client):
                 elif one.already_rolled_back:
                     outcome, found = Outcome.REFUSED, history.Decision.ROLLED_BACK
         if found is not None:
-            # Refused as asked for the last time; an earlier try may have been the one that decided, had it been so.
+            # A conflicting decision exists, so none of the attempts of this call can have taken effect.
             outcome = Outcome.REFUSED
         self.world.record(history.Decide(self.name, began_us, self.world.now_us, outcome, name, wanted, found, part))
 
@@ -253,9 +254,9 @@ class Answerer(Producer):
     """Answers one check, then is done."""
 
     def answer(self, shard: int, half: HalfInfo) -> Script:
-        """Ask the bank about everything in doubt of a half batch, and say so.
+        """Look up each in-doubt transaction of a half batch in the bank, and send the decision.
 
-        A transaction over two batches is asked about twice, and each answer decides the messages of its batch alone.
+        A transaction that spans two batches is checked twice, and each answer decides only the messages of its batch.
         """
         names: dict[str, int] = {}
         parts: dict[str, tuple[str, ...]] = {}
@@ -273,7 +274,7 @@ class Answerer(Producer):
 
 
 class Bank:
-    """The database of the producers: which messages are one transaction, and what became of it, once and for all."""
+    """The producers' database: the messages of each transaction, and its final outcome."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -284,6 +285,6 @@ class Bank:
         self.transaction_of.update({m.id: name for m, name in zip(messages, names, strict=True)})
 
     def decide(self, name: str, *, commit: bool) -> history.Decision:
-        """Return the decision; the first one that asks makes it."""
+        """Return the transaction's outcome, which the first caller determines."""
         wanted = history.Decision.COMMITTED if commit else history.Decision.ROLLED_BACK
         return self._decided.setdefault(name, wanted)

@@ -1,7 +1,7 @@
-"""From a run that broke a promise to the shortest schedule that still breaks it: fewer faults, a shorter time.
+"""Minimize a failing run to a schedule with fewer faults and a shorter duration that still fails.
 
-A run with a fault less is another run, for all that follows is drawn anew from where it differs; so a reduction is a
-search, bounded in runs and in time, and what it finds is a schedule that fails by itself.
+Removing a fault changes every random choice after it, so this is a search, bounded in runs and time. Its result is a
+schedule that reproduces the failure by itself.
 """
 
 import time
@@ -17,7 +17,7 @@ SECONDS_MAX = 90.0
 
 
 class Reduction:
-    """The search for one failing run. `shape`, `faults` and `report` are the shortest so far."""
+    """The minimization of one failing run. `shape`, `faults` and `report` describe the smallest run so far."""
 
     def __init__(self, report: Report, shape: Shape, faults: Sequence[Fault], models: Path | None = None) -> None:
         self.report = report
@@ -28,7 +28,7 @@ class Reduction:
         self._end_s = time.monotonic() + SECONDS_MAX
 
     def reduce(self) -> None:
-        """Search until nothing more can go, or the bounds are met."""
+        """Search until no fault can be removed or a bound is reached."""
         self._shorten()
         pieces = 2
         while len(self.faults) > 1 and self._may_run():
@@ -50,7 +50,7 @@ class Reduction:
         return False
 
     def _shorten(self) -> None:
-        """End the chaos where it broke, or sooner."""
+        """Try ending the fault phase at the time of the violation, or earlier."""
         ends: list[Callable[[], int]] = [
             lambda: self.report.figures.simulated_us + SECOND_US // 10,
             lambda: self.shape.chaos_us // 2,

@@ -1,7 +1,7 @@
-"""Who the members of each shard are, by what nodes appended and applied; and which of them can come back no more.
+"""Track each shard's members from appended and applied entries, and which members are permanently lost.
 
-A member id belongs to one disk: the one its machine had when the entry that adds it was appended. A machine that lost
-that disk, or whose disk is damaged, may carry another member later, but never this one.
+A member ID belongs to the disk that its machine had when the entry adding it was appended. If that disk is lost or
+damaged, the machine may later host another member, but never the same one.
 """
 
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Roster:
-    """The configurations of one world. Index 0 is the founding one."""
+    """The configurations of one world. Index 0 is the bootstrap configuration."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -36,50 +36,50 @@ class Roster:
         self._disks: dict[tuple[int, str], int] = {}
         self.changes = 0
 
-    # What happens
+    # Events
 
     def appended(self, shard: int, index: int, term: int, payload: "Payload") -> None:
-        """An entry that says who the members are is in some log."""
+        """Record that a node appended a configuration entry."""
         configuration = decode_configuration(payload)
         self._said[shard][index, term, crc32(payload)] = configuration
         for place in configuration.places:
             self._disks.setdefault((shard, place.member), self._disk_now(place.member))
 
     def _disk_now(self, member: str) -> int:
-        # A founding member lives on the first disk its machine had, whenever it is first named.
+        # A bootstrap member always belongs to its machine's first disk.
         name = node_of(member)
         return 0 if member == name else self._world.nodes[name].disk_life
 
     def applied(self, shard: int, index: int, payload: "Payload") -> None:
-        """Some node applied an entry."""
+        """Record that a node applied an entry."""
         applied = self._applied[shard]
         if is_configuration(payload) and index > applied[-1][0]:
             applied.append((index, decode_configuration(payload)))
             self.changes += 1
 
-    # What is asked
+    # Queries
 
     def newest(self, shard: int) -> Configuration:
-        """Return the one that was applied last."""
+        """Return the most recently applied configuration."""
         return self._applied[shard][-1][1]
 
     def counting(self, shard: int, index: int, term: int) -> list[Configuration]:
-        """Return all by which a leader may have counted an entry: the one it was appended under, and later ones."""
+        """Return the configurations that may have committed an entry: the one it was appended under, and later ones."""
         own = [found for (at, of, _), found in self._said[shard].items() if (at, of) == (index, term)]
         before = own or [next(found for at, found in reversed(self._applied[shard]) if at <= index)]
         return [*before, *[found for (at, of, _), found in self._said[shard].items() if at > index and of >= term]]
 
     def is_gone(self, shard: int, place: Place) -> bool:
-        """Whether what a member knew is lost, so that it must be taken out."""
+        """Return whether a member's disk is lost, so that the member must be removed."""
         node = self._world.nodes[place.node]
         return node.is_lost or node.disk_life != self.disk_of(shard, place.member)
 
     def has_forgotten(self, shard: int, place: Place) -> bool:
-        """Whether a member's node lost what it had said as that member: it comes back as another, by itself."""
+        """Return whether a member's node lost its state. Such a node rejoins by itself as a new member."""
         return self._world.nodes[place.node].shadow.durable[shard].storage_id != place.storage_id
 
     def is_rebuilt(self, shard: int) -> bool:
-        """Whether every node of a shard that is there is the member it remembers to be, and votes if it did."""
+        """Return whether every live member of a shard has its current storage ID and has regained any vote it had."""
         return not any(
             self._world.nodes[place.node].alive and (place.returning or self.has_forgotten(shard, place))
             for place in self.newest(shard).places
@@ -90,7 +90,7 @@ class Roster:
         return self._disks.get((shard, member), 0)
 
     def may_lose(self, node: "Node") -> bool:
-        """Return whether a minority is lost at most, once this node is: by whatever configuration may count."""
+        """Return whether losing this node leaves a majority in every configuration that may be in effect."""
         return all(
             2 * sum(self._is_lost_with(node, shard, place) for place in found.voters) < len(found.voters)
             for shard, applied in enumerate(self._applied)
@@ -98,11 +98,11 @@ class Roster:
         )
 
     def may_leave(self, shard: int, found: Configuration, leaving: Place) -> bool:
-        """Return whether of those who stay a minority is lost at most, damage that nobody has noticed yet included."""
+        """Return whether a majority of the remaining voters is intact, counting undetected damage as a loss."""
         return self._is_minority_lost(shard, [place for place in found.voters if place != leaving])
 
     def may_count(self, shard: int, found: Configuration, coming: Place) -> bool:
-        """Return whether a minority is lost at most once this learner counts, too."""
+        """Return whether a majority of the voters is intact once this learner is promoted."""
         return self._is_minority_lost(shard, [*found.voters, coming])
 
     def _is_minority_lost(self, shard: int, voters: Sequence[Place]) -> bool:

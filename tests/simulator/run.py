@@ -1,4 +1,4 @@
-"""One run of one seed, and what is told of it."""
+"""Run one seed and report the result."""
 
 import logging
 from collections.abc import Sequence
@@ -10,13 +10,13 @@ from tests.simulator.shape import Fault, Shape, draw_faults, draw_shape
 from tests.simulator.watch import Violation
 from tests.simulator.world import Figures, World
 
-# Damage is part of the plan here, and that it was repaired no news.
+# Damage is injected on purpose, so silence the log lines about repairs.
 logging.getLogger("tallymq").addHandler(logging.NullHandler())
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """How a run ended; `violation` is empty if every promise was kept."""
+    """The result of a run. `violation` is empty if every invariant held."""
 
     seed: int
     figures: Figures
@@ -25,12 +25,12 @@ class Report:
 
     @property
     def kind(self) -> str:
-        """What kind of promise was broken: the beginning of the sentence."""
+        """The kind of violation: the message's text before the first colon."""
         return self.violation.split(":")[0]
 
 
 def run(seed: int, models: Path | None = None) -> Report:
-    """Run the history of a seed; `models`: the program that judges whether it is linearizable, None to leave it out."""
+    """Run a seed. `models` is the linearizability checker, or None to skip that check."""
     shape = draw_shape(seed)
     return run_with(seed, shape, draw_faults(seed, shape), models)
 

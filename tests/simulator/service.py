@@ -1,6 +1,6 @@
-"""The service on a simulated node, as far as it runs there: topics and groups, which it makes and removes for others.
+"""The part of the service that runs on a simulated node: creating and deleting topics and groups.
 
-The parts are the real ones, on a loop of the process's own; gRPC alone is left out.
+The components are the real ones, without gRPC, on the process's own event loop.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ SETTINGS = load(None, {}, {})
 
 
 class Host:
-    """What topics and groups need of a host."""
+    """The host interface that topic and group management uses."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
@@ -48,14 +48,14 @@ class Host:
         return self._node.world.network.send(self._node.name, peer, SERVICE, payload)
 
     def set_peers(self, members: Sequence[Member]) -> None:
-        """The registry is empty here, and everybody connected whom the network lets through."""
+        """Do nothing: the node registry is empty here, and all reachable nodes are connected."""
 
     def rules_version_of(self, node: str) -> int:
         return STATE_MACHINE_VERSION
 
 
 class Service:
-    """Of one process."""
+    """The service of one node process."""
 
     def __init__(self, node: "Node") -> None:
         self._loop = node.loop
@@ -80,31 +80,31 @@ class Service:
         self._reconcile = parts.reconcile
 
     def metadata_changed(self) -> None:
-        """Look what is to be made or removed."""
+        """Reconcile the shards with the changed metadata."""
         self._cluster.metadata_changed()
         self._reconcile.metadata_changed()
 
     def leadership(self, shard: int, is_leader: bool) -> None:
-        """Look what is to be made or removed on a shard that this node leads from now on, and tell who has no copy."""
+        """Reconcile a shard that this node now leads, and notify the nodes that have no replica of it."""
         self._parts.leadership(shard, is_leader)
 
     def peer_connected(self, peer: str) -> None:
-        """Tell a node what this one leads."""
+        """Tell a peer which shards this node leads."""
         self._parts.peer_connected(peer)
 
     def peer_disconnected(self, peer: str) -> None:
-        """Go by nothing any more that it told."""
+        """Discard what the peer reported."""
         self._parts.peer_disconnected(peer)
 
     def told(self, peer: str, payload: bytes) -> None:
-        """Take what the service of another node says of its shards, or asks about them."""
+        """Handle a report or query about shards from a peer's service."""
         self._parts.peer_message(peer, payload)
 
     def ask(self, call: Callable[["Service"], Coroutine[Any, Any, object]], answered: "Answered") -> None:
-        """Answer a call: with the reply, or the refusal where that is certain and not of who leads."""
+        """Run a call and answer with its reply. A definite error other than NOT_LEADER also counts as a reply."""
         task = self._loop.create_task(call(self))
         self._asked.add(task)
-        # Not within the task, which would keep to itself that the process ends.
+        # Answer outside the task, which would otherwise capture a Crash.
         task.add_done_callback(partial(self._answer, answered))
 
     def _answer(self, answered: "Answered", task: asyncio.Task[object]) -> None:

@@ -1,4 +1,4 @@
-"""What a run is made of: its sizes and settings, and the faults that happen in it. All drawn from the seed, first."""
+"""A run's sizes, settings and fault schedule, all drawn from the seed before the run starts."""
 
 from dataclasses import dataclass, replace
 from random import Random
@@ -21,14 +21,14 @@ class Shape:
     """Sizes and settings of one run."""
 
     nodes: int = 3
-    """Founding members."""
+    """The number of bootstrap members."""
     spares: int = 0
-    """Machines that run and are no members yet."""
+    """The number of running machines that are not yet members."""
     is_tended: bool = False
-    """Whether somebody changes the members as they are wanted, and replaces machines that are lost."""
+    """Whether a steward changes the membership and replaces lost machines."""
     shards: int = 2
     copies: int = VOTERS_MAX
-    """How many nodes have each shard but the first, which all members have."""
+    """The replication factor of every shard except the metadata shard, which is on all members."""
     chaos_us: int = 60 * SECOND_US
     is_fifo: bool = False
     is_encoded: bool = False
@@ -43,24 +43,24 @@ class Shape:
     think_us: int = 1_500_000
     topics: int = 2
     gives_up: bool = False
-    """Whether what the clerks fetch becomes dead letters, which are deleted now and then."""
+    """Whether the clerks dead-letter the messages they fetch, and sometimes delete the dead letters."""
     is_contended: bool = False
-    """Whether leaders spare the followers that a majority does without."""
+    """Whether nodes are CPU-contended, so that leaders defer followers that the quorum does not need."""
     lies: bool = False
     """A negative control: syncs do nothing."""
 
     @property
     def is_light(self) -> bool:
-        """Whether it has three founders and two shards, and neither the quickest clients nor heartbeats.
+        """Whether the run has three bootstrap members, two shards, and neither the fastest clients nor heartbeats.
 
-        Such a run has as many faults as others, for less of the processor's time.
+        Such a run has as many faults as the others but takes less CPU time.
         """
         is_unhurried = self.think_us > min(THINK_US) and self.consensus.heartbeat_ms > min(HEARTBEAT_MS)
         return (self.nodes, self.shards) == (3, 2) and is_unhurried
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """Something goes wrong at `at_us` for `for_us`, to `nodes`; `size` and `seed` mean what the kind makes of them."""
+    """A fault on `nodes` that starts at `at_us` and lasts `for_us`. `size` and `seed` depend on the kind."""
 
     at_us: int
     kind: str
@@ -70,7 +70,7 @@ class Fault(msgspec.Struct, frozen=True):
     seed: int = 0
 
     def line(self) -> str:
-        """Return it for a reader."""
+        """Format the fault as one line."""
         lasting = f" for {self.for_us / SECOND_US:.3f} s" if self.for_us else ""
         return f"{self.at_us / SECOND_US:9.3f} s  {self.kind} {' '.join(self.nodes)}{lasting} (size {self.size})"
 
@@ -105,17 +105,17 @@ KINDS: dict[str, int] = {
     "term ends": 3,
     "transfer": 4,
 }
-"""Kinds of faults and how often each is drawn, of those that a run has."""
+"""The kinds of faults and their weights. Each run enables a subset."""
 
 
 DECAY = "decay"
-"""Bytes above what the store had flushed, and below what is stated to be synced, are not what was written any more."""
+"""Corruption of log bytes above the store's flush mark and below the position recorded as synced."""
 
 TENDED: dict[str, int] = {"members": 6, "lost disk": 2}
-"""Kinds that a run has besides if its members are tended."""
+"""Additional kinds for runs with a steward."""
 
 SPREAD: dict[str, int] = {"members": 24, "lost disk": 2}
-"""The same where shards are on some of the nodes: each change moves copies between those that stay."""
+"""The same for runs with shards on only some nodes, where each change moves replicas between the remaining nodes."""
 
 
 def names_of(count: int) -> list[str]:
@@ -135,7 +135,7 @@ def draw_shape(seed: int) -> Shape:
         append_bytes_max=chance.choice((1, 2_000, 1 << 20)),
         in_flight_bytes_max=chance.choice((2_000, 8 << 20)),
         apply_entries_max=(at_once := chance.choice((1, 8, 256))),
-        # Few entries come about here, so few are a backlog.
+        # Runs produce few entries, so a few must count as a backlog.
         backlog_entries_max=min(4 * at_once, 64),
     )
     shape = Shape(
@@ -153,13 +153,13 @@ def draw_shape(seed: int) -> Shape:
         spares=chance.choice((0, 1, 2)),
         is_tended=chance.random() < 0.6,
     )
-    # Of a stream of its own, too.
+    # Use a separate random stream, so that the other draws are unaffected.
     gives_up = Random(f"dead letters {seed}").random() < 0.25
     return _draw_listeners(seed, _draw_copies(seed, _draw_crowded(seed, replace(shape, gives_up=gives_up))))
 
 
 def _draw_crowded(seed: int, shape: Shape) -> Shape:
-    """Let one run in three spare followers, and for long: few entries come about here. Of a stream of its own."""
+    """Make one run in three defer followers, using a separate random stream. Entries are rare, so delays are long."""
     chance = Random(f"crowded {seed}")
     if chance.random() >= 1 / 3:
         return shape
@@ -171,9 +171,9 @@ def _draw_crowded(seed: int, shape: Shape) -> Shape:
 
 
 def _draw_copies(seed: int, shape: Shape) -> Shape:
-    """Let one run in three have its shards on some of the nodes: of a stream of its own, so that other runs stay.
+    """Make one run in three place shards on only some nodes, using a separate random stream.
 
-    Three copies at least, as the settings have it: with fewer a copy too many never goes.
+    There are at least three replicas, as the settings require: with fewer, a surplus replica is never removed.
     """
     chance = Random(f"copies {seed}")
     if chance.random() >= 1 / 3:
@@ -189,7 +189,7 @@ def _draw_copies(seed: int, shape: Shape) -> Shape:
 
 
 def _draw_listeners(seed: int, shape: Shape) -> Shape:
-    """Let one in three of those have more founders than vote on the metadata: the others have it without a vote."""
+    """Give a third of those runs more bootstrap members than the metadata shard has voters; the rest are learners."""
     chance = Random(f"listeners {seed}")
     if shape.copies == VOTERS_MAX or chance.random() >= 1 / 3:
         return shape
@@ -197,7 +197,7 @@ def _draw_listeners(seed: int, shape: Shape) -> Shape:
 
 
 def draw_faults(seed: int, shape: Shape) -> list[Fault]:
-    """Return the faults of a run: of some of the kinds, as often as the run draws."""
+    """Draw a run's faults, from a random subset of the kinds and at a random rate."""
     chance = Random(f"faults {seed}")
     enabled = {kind: weight for kind, weight in KINDS.items() if chance.random() < 0.5} or dict(KINDS)
     if shape.is_tended:
@@ -216,7 +216,7 @@ def draw_faults(seed: int, shape: Shape) -> list[Fault]:
 
 
 def _draw_decay(seed: int, shape: Shape, names: list[str]) -> list[Fault]:
-    """Return, for one run in two, when bytes of a log decay: of a stream of its own, so that other runs stay."""
+    """Draw log corruption faults for one run in two, using a separate random stream."""
     chance = Random(f"decay {seed}")
     if chance.random() < 0.5:
         return []

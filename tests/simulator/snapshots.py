@@ -1,4 +1,4 @@
-"""Snapshots and the log's oldest files on one node: what the host gives them time, messages and flushes for."""
+"""Drive one node's snapshots and log reclamation, supplying the timers, messages and flushes that the host would."""
 
 from collections.abc import Callable
 from functools import partial
@@ -34,13 +34,13 @@ SHORT_US = 10_000_000
 
 
 class NodeSnapshots:
-    """Of one process."""
+    """The snapshots and reclamation of one node process."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._world = node.world
         self._due_us = -1
-        # What a disk that is short of room takes all the same; some are so for ten seconds of each twenty.
+        # Choose what a disk that is low on space still accepts. Some nodes are low for ten seconds in every twenty.
         chance = node.world.random(f"space {node.name} {node.life}")
         self._short, self._is_short_often = chance.choice(list(Accepts)), chance.random() < 0.5
         self._intake = ReplicaAdmission(self._taken, node.disk.free_bytes, 0, node.now_ms)
@@ -76,16 +76,16 @@ class NodeSnapshots:
         )
 
     def start(self) -> None:
-        """Look after what an earlier process left."""
+        """Resume the work that an earlier process left."""
         self.look()
         self._plan_reclaim()
 
     def stop(self) -> None:
-        """Close readers of the store: the process is over."""
+        """Close the store's readers when the process ends."""
         for shard in self.shards.values():
             shard.stop()
 
-    # What happens
+    # Events
 
     def behind(self, shard: int, peer: str) -> None:
         self._world.note("behind", self._node.name, peer, shard)
@@ -105,13 +105,13 @@ class NodeSnapshots:
             shard.connected(peer)
 
     def members_changed(self, shard: int) -> None:
-        """This node may be out of a shard."""
+        """Handle a membership change, which may have removed this node from the shard."""
         self.shards[shard].tick()
         self.look()
 
     def received(self, peer: str, shard: int, frame: bytes) -> None:
         envelope = decode_snapshot(frame)
-        # As the host does: a machine speaks for the member that lives on it, and for no other.
+        # As in the host, a machine may send only on behalf of its own member.
         member = envelope.from_member if node_of(envelope.from_member) == peer else peer
         self.shards[shard].received(member, envelope)
         self.look()
@@ -135,7 +135,7 @@ class NodeSnapshots:
     # Time
 
     def look(self) -> None:
-        """See to it that there is a turn when one is due."""
+        """Schedule a tick for the next deadline."""
         node, world = self._node, self._world
         wait_ms = min([shard.next_deadline_ms for shard in self.shards.values()]) - node.now_ms()
         due_us = world.now_us + min(max(int(wait_ms * 1_000 / node.rate), TURN_US_MIN), IDLE_US_MAX)
@@ -163,7 +163,7 @@ class NodeSnapshots:
         self._world.after(delay_us, self._node.do, self._node.life, action)
 
     def _reclaim(self) -> None:
-        """One slice; more at once, after a round, or with the next pass."""
+        """Run one reclamation step, then schedule the next: at once, after a group commit, or with the next pass."""
         node = self._node
         node.touched = ()
         more = self._reclaiming.step()
@@ -174,7 +174,7 @@ class NodeSnapshots:
             self._after(1_000 if more else 50_000, self._reclaim)
 
     def _drop_prefix(self, shard: int, index: int) -> None:
-        """As the host does: what a snapshot under way will be followed by stays."""
+        """Drop a log prefix as the host does, keeping the entries that must follow a snapshot in progress."""
         log, floor = self._node.log, self.shards[shard].sender.floor(is_short=self._taken() is not None)
         index = min(index, floor) if floor else index
         term = log.term_at(shard, index)

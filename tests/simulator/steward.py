@@ -1,7 +1,7 @@
-"""Who changes the members, one step at a time, as an operator's program does: look, do the next step, look again.
+"""Reconcile shard membership one step at a time, as an operator's tool would.
 
-What is wanted may change in the middle of it. A machine whose disk is lost, or found damaged, is taken out of every
-shard; only then an empty one takes its name, to be added as another member.
+The desired state may change midway. A machine whose disk is lost or damaged is first removed from every shard; only
+then does an empty machine take its name and join as a new member.
 """
 
 from collections.abc import Callable, Generator
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
 PAUSE_US = (20_000, 400_000)
 PATIENCE_US = (500_000, 3_000_000)
 NOTHING_YET = "nothing yet"
-"""What a step comes to where something is awaited, as a machine whose disk was lost: the members stay who they are."""
+"""The result of a step that must wait, for example for a machine that lost its disk. The members are unchanged."""
 
 
 def look(node: "Node", shard: int, answered: Answered) -> None:
-    """Answer with the configuration, and whether it is applied, as of a moment after the question."""
+    """Answer with a linearizable read of the configuration and whether it is applied."""
     member = node.members[shard]
 
     def then() -> tuple[Configuration, bool]:
@@ -44,7 +44,7 @@ def look(node: "Node", shard: int, answered: Answered) -> None:
 
 
 def change(wanted: Change, node: "Node", shard: int, answered: Answered) -> None:
-    """Ask for one change; answer with a Refusal, or None once it is done."""
+    """Request one membership change. Answer with a Refusal, or with None once it is done."""
 
     def done(outcome: ProposalOutcome) -> None:
         if outcome.kind is ProposalKind.UNKNOWN:
@@ -55,18 +55,18 @@ def change(wanted: Change, node: "Node", shard: int, answered: Answered) -> None
             answered(outcome.result if outcome.kind is ProposalKind.REFUSED else None, None)
 
     if isinstance(wanted, AddLearner):
-        # So that nobody else who has its name is ever taken for it.
+        # Bind the member to its data directory, so that another node of the same name is never mistaken for it.
         wanted = replace(wanted, directory=node.peers.directory_of(shard, wanted.node))
     node.handles[shard].changes.ask(wanted, done)
 
 
 class Steward(Client):
-    """The one of a world; `wanted` is on which machines the members shall be."""
+    """The world's membership controller. `wanted` holds the machines that should be members."""
 
     wanted: frozenset[str]
 
     def run(self) -> Script:
-        """Work until the end, when everything is as wanted."""
+        """Reconcile until the world winds down and the membership is as desired."""
         world = self.world
         while True:
             began = self.wanted
@@ -87,7 +87,7 @@ class Steward(Client):
         return not found.learners and self._next(shard, found) is None and {p.node for p in found.voters} == self.wanted
 
     def _step(self, shard: int) -> Generator[Sleep | Call, Answer | None, Configuration | None]:
-        """Do one step in a shard; return who its members are, None if that is not known for certain."""
+        """Take one step in a shard. Return its configuration, or None if that is uncertain."""
         answer = yield from self.submit(shard, None, tries=3, ask=look)
         if answer.outcome is not Outcome.OK:
             return None
@@ -103,12 +103,12 @@ class Steward(Client):
         return configuration if done.value is NOTHING_YET else None
 
     def _work(self, shard: int, now: Configuration) -> Ask | None:
-        """Return what to ask of the leader next, None if there is nothing to do or something to wait for."""
+        """Return the next request for the leader, or None if there is nothing to do yet."""
         wanted = self._next(shard, now)
         return None if wanted is None else partial(change, wanted)
 
     def _next(self, shard: int, now: Configuration) -> Change | None:
-        """Return the next step from here to what is wanted."""
+        """Return the next change towards the desired membership."""
         world = self.world
         gone = [place.member for place in now.places if world.roster.is_gone(shard, place)]
         if gone:
@@ -133,9 +133,9 @@ class Steward(Client):
         return None
 
     def _replace(self, found: list[Configuration]) -> None:
-        """Set up an empty machine in the place of each that no shard counts on any more.
+        """Replace each lost machine that no shard lists any more with an empty one.
 
-        Not before all have noticed that the former one is gone: a member is known by the disk that its node shows.
+        Wait until all peers have noticed the disconnect, because a member is identified by its node's data directory.
         """
         for node in self.world.nodes.values():
             is_gone = node.is_lost and not self.world.network.is_believed(node.name)
@@ -145,7 +145,7 @@ class Steward(Client):
 
 
 def transfer(node: "Node", shard: int, number: int, told: Callable[[Refusal | None], None]) -> None:
-    """Let a leader hand over to one of the other voters."""
+    """Make a leader transfer leadership to one of the other voters."""
     member = node.members[shard]
     others = sorted(member.configuration.voter_names - {member.member})
     if others:

@@ -1,4 +1,4 @@
-"""A command line with which no seed would run is refused: it must not pass for a run that found nothing."""
+"""Arguments that would run no seed are rejected, so that they cannot look like a successful run."""
 
 import sys
 

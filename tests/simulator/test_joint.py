@@ -1,4 +1,4 @@
-"""A transaction over three shards, and a kill at every step of it: its messages are all visible, or none ever is."""
+"""A transaction over three shards is atomic, whichever step a process is killed at."""
 
 import random
 from collections import Counter
@@ -32,14 +32,14 @@ def play(seed: int, kills: tuple[Kill, ...], **how: float | bool) -> World:
 @pytest.mark.parametrize("rolls_back", [False, True])
 def test_it_is_all_or_none_whoever_dies_at_whatever_step(rolls_back: bool) -> None:
     steps = play(1, (), rolls_back=rolls_back).step
-    # Three shards note what their members know; two participants, the coordinator, the decision; two that are told,
-    # and two that confirm.
+    # Three state machine version updates; two participant prepares, the coordinator's prepare and the decision; two
+    # deliveries of the decision and two confirmations.
     assert steps == 11
     killed = Counter[tuple[str, int]]()
     for step in range(1, steps + 1):
         for when in WHENS:
             for seed in (step, step + 100):
-                # Which of two shards comes first at a step is the seed's.
+                # The seed determines which of two shards goes first at a step.
                 killed.update(play(seed, (Kill(step, when),), rolls_back=rolls_back).killed)  # type: ignore[arg-type]
     assert {("node", 0), ("node", 1), ("node", 2), ("producer", 0)} <= set(killed)
 

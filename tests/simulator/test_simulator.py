@@ -1,4 +1,4 @@
-"""The simulator itself: it repeats exactly, it sees what is broken, and fixed seeds keep every promise."""
+"""The simulator is deterministic and detects violations, and fixed seeds satisfy every invariant."""
 
 import os
 import subprocess
@@ -28,11 +28,11 @@ POINTS = [
     for when in ("before", "after")
 ]
 SEEDS = (0, 42, 48, 51, 7)
-"""Cheap ones, with many kinds of faults in them."""
+"""Seeds that are cheap to run and have many kinds of faults."""
 
 
 def short_run(seed: int, chaos_s: int = 12) -> Report:
-    """A seed of the long runs, its chaos cut short."""
+    """Run a seed of the long runs with a shortened fault phase."""
     shape = replace(draw_shape(seed), chaos_us=chaos_s * SECOND_US)
     return run_with(seed, shape, [fault for fault in draw_faults(seed, shape) if fault.at_us < shape.chaos_us])
 
@@ -49,7 +49,7 @@ def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
 @pytest.mark.parametrize("with_power", [False, True], ids=["process", "power"])
 @pytest.mark.long
 def test_a_node_may_end_before_and_after_whatever_it_stores_or_sends(with_power: bool) -> None:
-    """At each of the points once, one node after the other."""
+    """Crash once at each crash point, rotating through the nodes."""
     trace: list[str] = []
     shape = replace(SHORT, chaos_us=(len(POINTS) + 1) * SECOND_US, flush_us=(200_000, 400_000))
     world = World(4, shape, [], trace)
@@ -68,9 +68,9 @@ def test_a_node_may_end_before_and_after_whatever_it_stores_or_sends(with_power:
 
 @pytest.mark.long
 def test_members_come_and_go_and_a_lost_machine_is_replaced() -> None:
-    """Away from a founder and back, a disk lost in between, leaders asked to hand over: all is kept, all comes about.
+    """Replace a bootstrap member and restore it, with a lost disk and leadership transfers in between.
 
-    The machine that lost its disk is another member afterwards.
+    The machine that lost its disk returns as a new member.
     """
     shape = replace(SHORT, spares=1, is_tended=True, chaos_us=14 * SECOND_US, segment_bytes=8 << 10)
     faults = [
@@ -82,7 +82,7 @@ def test_members_come_and_go_and_a_lost_machine_is_replaced() -> None:
     ]
     world = World(11, shape, faults)
     figures = world.run()
-    # In each of two shards: a learner, its promotion and a removal, for the spare, for the disk, and for the way back.
+    # Each of two shards adds a learner, promotes it and removes a member: for the spare, the lost disk and the return.
     assert figures.changes >= 2 * 9
     for shard in range(2):
         configuration = world.roster.newest(shard)
@@ -92,7 +92,7 @@ def test_members_come_and_go_and_a_lost_machine_is_replaced() -> None:
 
 @pytest.mark.long
 def test_shards_on_some_of_the_nodes_move_as_these_come_and_go_and_return_to_where_they_were() -> None:
-    """A machine leaves the cluster and comes back, another one's process ends meanwhile; then one loses its disk."""
+    """A machine leaves and rejoins while another one crashes; then a third loses its disk."""
     shape = replace(SHORT, nodes=4, shards=4, copies=3, is_tended=True, chaos_us=20 * SECOND_US)
     faults = [
         Fault(2 * SECOND_US, "members", ("a", "b", "c", "d"), 0, 1),
@@ -120,7 +120,7 @@ def test_shards_on_some_of_the_nodes_move_as_these_come_and_go_and_return_to_whe
 
 @pytest.mark.long
 def test_of_seven_nodes_five_vote_on_the_metadata_and_a_vote_moves_while_disks_are_lost_and_decay() -> None:
-    """A vote goes to a founder that only listened, and back while that one leads: it hands over before."""
+    """A learner among the bootstrap members is promoted, then demoted while it leads, so it must transfer first."""
     shape = replace(SHORT, nodes=7, copies=3, is_tended=True, chaos_us=14 * SECOND_US)
     shape = replace(shape, flush_us=(4 * SECOND_US, 5 * SECOND_US), producers=1)
     faults = [
@@ -151,7 +151,7 @@ def test_of_seven_nodes_five_vote_on_the_metadata_and_a_vote_moves_while_disks_a
 
 
 def test_a_copy_that_is_being_rebuilt_stays_until_the_one_that_is_to_replace_it_is_there() -> None:
-    """Of c, d and e, which are to have a shard instead of b, c and d, the last one is away when b's log decays."""
+    """A shard moves from b, c and d to c, d and e, and e is down when b's log is corrupted."""
     shape = replace(SHORT, nodes=5, copies=3, is_tended=True, chaos_us=10 * SECOND_US, producers=1)
     faults = [
         Fault(3 * SECOND_US, "power cut", tuple("eabcd"), 5 * SECOND_US),
@@ -167,7 +167,7 @@ def test_a_copy_that_is_being_rebuilt_stays_until_the_one_that_is_to_replace_it_
 
 @pytest.mark.long
 def test_a_delayed_message_comes_in_time_also_where_a_shard_is_an_hour_ahead_of_another() -> None:
-    """Two clocks are an hour ahead when a shard gets another leader: a majority's time is its time (seed 147)."""
+    """Two clocks are an hour ahead when a shard changes leader, and the shard takes the majority's time (seed 147)."""
     faults = [
         Fault(1 * SECOND_US, "wall clock", ("a", "b", "c"), 0, 3),
         Fault(1 * SECOND_US, "wall clock", ("b", "a", "c"), 0, 3),
@@ -180,17 +180,17 @@ def test_a_delayed_message_comes_in_time_also_where_a_shard_is_an_hour_ahead_of_
 
 
 def test_who_learns_after_a_pause_that_it_leads_a_term_that_is_over_owes_nothing_of_later_ones() -> None:
-    """Seed 228009443, where that was taken for a leader that lacks an entry."""
+    """Seed 228009443, where this was misreported as a violation of leader completeness."""
     assert short_run(228009443).violation == ""
 
 
 def test_an_entry_may_be_applied_before_anybody_was_seen_to_apply_the_one_before_it() -> None:
-    """Seed 11000436: the first to apply that one lost its power as soon as it had stored the effects."""
+    """Seed 11000436: the first node to apply the earlier entry lost power just after storing its effects."""
     assert short_run(11000436, chaos_s=20).violation == ""
 
 
 def test_a_shard_whose_log_decayed_is_rebuilt_and_every_promise_kept() -> None:
-    """Twice on one node, the second time while it is being rebuilt, and once on another; others lose their power."""
+    """Corrupt one node twice, the second time during its rebuild, and another node once. A third loses power."""
     shape = replace(SHORT, chaos_us=12 * SECOND_US, flush_us=(4 * SECOND_US, 5 * SECOND_US), segment_bytes=16 << 10)
     faults = [
         Fault(3 * SECOND_US, DECAY, ("b", "a", "c"), SECOND_US // 2, 0, 11),
@@ -208,7 +208,7 @@ def test_a_shard_whose_log_decayed_is_rebuilt_and_every_promise_kept() -> None:
 
 @pytest.mark.long
 def test_topics_are_deleted_while_others_make_and_use_them_and_nothing_of_them_is_left() -> None:
-    """Whoever leads the shard of the topics hands over again and again, and each node's process ends once."""
+    """Leadership of the metadata shard is transferred repeatedly, and each node crashes once."""
     faults = [Fault((3 + 2 * at) * SECOND_US, "transfer", ("a",), 0, 2, at) for at in range(10)]
     faults += [
         Fault((4 + 6 * at) * SECOND_US, "kill", (name, *"abc".replace(name, "")), SECOND_US)
@@ -290,7 +290,7 @@ def test_a_disk_that_lies_about_its_syncs_is_caught_and_the_schedule_reduced_to_
 
 @pytest.mark.long
 def test_nobody_is_left_alone_with_a_machine_whose_damage_was_not_noticed_yet() -> None:
-    """Of two members one cannot be lost: so they do not become two while one of them is damaged (seed 400017)."""
+    """Two voters cannot survive a loss, so a shard must not shrink to two while one is damaged (seed 400017)."""
     shape = replace(SHORT, spares=1, is_tended=True, chaos_us=14 * SECOND_US)
     faults = [
         Fault(4 * SECOND_US, "bit flip", ("b", "a", "c", "d"), SECOND_US, 0, 1),
@@ -303,7 +303,7 @@ def test_nobody_is_left_alone_with_a_machine_whose_damage_was_not_noticed_yet() 
 
 
 def test_a_store_without_room_takes_nothing_new_and_goes_on_once_there_is_room() -> None:
-    """On all nodes one after the other, and on the first one once more while its process is killed."""
+    """Fill each node's disk in turn, then the first one's again while its process is killed."""
     faults = [
         Fault((1 + 2 * number) * SECOND_US, "full disk", (name, *"abc".replace(name, "")), 3 * SECOND_US, 7)
         for number, name in enumerate("abca")
@@ -321,7 +321,7 @@ def test_a_store_without_room_takes_nothing_new_and_goes_on_once_there_is_room()
 @pytest.mark.parametrize("what", ["log", "store"])
 @pytest.mark.long
 def test_who_leads_without_room_lets_another_lead_and_new_messages_are_taken(what: str) -> None:
-    """The disk of whoever leads is filled, and looked at again before it is freed."""
+    """Fill the leader's disk, and check the cluster before freeing the space."""
     world = World(5, replace(SHORT, chaos_us=16 * SECOND_US, flush_us=(300_000, 600_000)), [])
     filled: list[Node] = []
 

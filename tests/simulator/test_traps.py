@@ -1,4 +1,4 @@
-"""Aimed schedules: the traps of a group sync, and a crash right after a vote. Each is red where the code is broken."""
+"""Targeted schedules for pitfalls of group commit, elections and membership. Each fails against a matching bug."""
 
 from collections.abc import Callable
 
@@ -25,7 +25,7 @@ SHARD = 1
 
 
 def world_of(nodes: int, spares: int = 0, copies: int = VOTERS_MAX) -> World:
-    """A world without clients and faults, whose shard is led."""
+    """Return a world without clients or faults in which SHARD has a leader."""
     settings = ConsensusSettings(heartbeat_ms=150, election_ms_min=600, election_ms_max=1_200, append_bytes_max=1)
     world = World(1, Shape(nodes=nodes, spares=spares, copies=copies, sync_us=(500, 2_000), consensus=settings), [])
     world.start_nodes()
@@ -41,7 +41,7 @@ def leader_of(world: World) -> Node:
 
 
 def propose(node: Node) -> list[object]:
-    """What the caller is told, as it is told."""
+    """Propose a barrier. Return a list that receives the result or error."""
     told: list[object] = []
     caller = Caller(lambda result, error: told.append(error or result))
     node.do(node.life, node.handles[SHARD].propose_for, caller, Barrier())
@@ -49,7 +49,7 @@ def propose(node: Node) -> list[object]:
 
 
 def single_node_answers_after_its_sync() -> None:
-    """Trap 1: one node is its own majority, and the stock tick acknowledges before anything is on its disk."""
+    """A single node is its own quorum, and must still not acknowledge an entry before syncing it."""
     world = world_of(1)
     node = leader_of(world)
     node.slow_sync_us = 5 * SECOND_US
@@ -62,7 +62,7 @@ def single_node_answers_after_its_sync() -> None:
 
 
 def an_index_once_synced_is_not_what_took_its_place() -> None:
-    """Trap 2: an entry synced in one term is overwritten in the next; the index was durable, the new entry is not."""
+    """A synced entry is overwritten in the next term. Its index was durable, but the new entry is not yet."""
     world = world_of(3)
     old = leader_of(world)
     others = [name for name in world.names if name != old.name]
@@ -84,7 +84,7 @@ def an_index_once_synced_is_not_what_took_its_place() -> None:
 
 
 def a_follower_applies_only_what_it_has_synced() -> None:
-    """Trap 3: the message that carries an entry may say that a majority has it; this node has it in memory only."""
+    """An append may mark its own entry as committed while the follower has that entry only in memory."""
     world = world_of(3)
     leader = leader_of(world)
     follower = next(node for node in world.nodes.values() if node is not leader)
@@ -99,10 +99,10 @@ def a_follower_applies_only_what_it_has_synced() -> None:
 
 
 def a_voter_that_loses_its_power_keeps_its_term_and_vote() -> None:
-    """Right after a vote left, the voter's power is cut, the candidate cut off, and another one asks in that term."""
+    """A voter loses power just after voting, the candidate is isolated, and another one campaigns in the same term."""
     names = ("a", "b", "c")
     for seed in range(2):
-        # Whoever leads is cut off, again and again, so that somebody asks; each node is aimed at in turn.
+        # Isolate the leader repeatedly to force elections, targeting each voter in turn.
         faults = [
             Fault((2 + 4 * step) * SECOND_US + ahead, kind, (names[(step + seed) % 3], "b", "c"), 2 * SECOND_US)
             for step in range(4)
@@ -114,13 +114,13 @@ def a_voter_that_loses_its_power_keeps_its_term_and_vote() -> None:
 
 
 def around(world: World, node: Node) -> list[tuple[str, str]]:
-    """Every direction into this node and out of it."""
+    """Return every link direction into and out of this node."""
     others = [name for name in world.names if name != node.name]
     return [(node.name, name) for name in others] + [(name, node.name) for name in others]
 
 
 def an_entry_of_an_older_term_is_not_counted() -> None:
-    """A majority holds an entry of an older term, the leader's own is nowhere else yet: another log may still win."""
+    """An older-term entry on a majority is not committed until the leader's own entry is: another log may still win."""
     world = world_of(3)
     first = leader_of(world)
     term, send = first.members[SHARD].term, world.network.send
@@ -152,7 +152,7 @@ def an_entry_of_an_older_term_is_not_counted() -> None:
 
 
 def add_learner(world: World, leader: Node, name: str) -> None:
-    """Let a spare machine listen, and wait until it has what there is."""
+    """Add a spare machine as a learner and wait until it has caught up."""
     member = leader.members[SHARD]
     leader.do(leader.life, member.propose_configuration, AddLearner(name, "", 0), lambda outcome: None)
     assert world.pass_time(20 * SECOND_US, lambda: any(map(member.has_caught_up, member.configuration.names)))
@@ -160,7 +160,7 @@ def add_learner(world: World, leader: Node, name: str) -> None:
 
 
 def a_learner_is_nobodys_majority() -> None:
-    """The leader and a learner have an entry, the other voters do not: it is on two machines, and not on a majority."""
+    """An entry that only the leader and a learner have is on two machines, but is not committed."""
     world = world_of(3, spares=1)
     leader = leader_of(world)
     add_learner(world, leader, "d")
@@ -172,7 +172,7 @@ def a_learner_is_nobodys_majority() -> None:
 
 
 def who_is_left_out_by_an_entry_that_is_withdrawn_leads_all_the_same() -> None:
-    """Seed 1017: a leader that is cut off takes out the very one that leads next, and must follow it afterwards."""
+    """Seed 1017: an isolated leader proposes removing the node that leads next, and must then follow that node."""
     world = world_of(3)
     old = leader_of(world)
     next_one, other = [node for node in world.nodes.values() if node is not old]
@@ -196,7 +196,7 @@ def who_is_left_out_by_an_entry_that_is_withdrawn_leads_all_the_same() -> None:
 
 
 def a_copy_that_was_taken_away_votes_for_nobody() -> None:
-    """A node that was away asks it for its vote, by the members of long ago: those two were a majority then."""
+    """A node with a stale configuration asks a removed replica for its vote. The two were a majority back then."""
     world = world_of(3, spares=1, copies=4)
     leader = leader_of(world)
     member = leader.members[SHARD]
@@ -216,7 +216,7 @@ def a_copy_that_was_taken_away_votes_for_nobody() -> None:
 
 
 def check_that_it_holds(scenario: Callable[[], None]) -> None:
-    """A scenario raises Violation, or fails an assertion of its own."""
+    """Run a scenario, which raises Violation or AssertionError if it fails."""
     scenario()
 
 

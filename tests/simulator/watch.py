@@ -1,13 +1,13 @@
-"""What must always hold, looked at while it happens: by what reached the disk, not by what a node believes.
+"""Raft's safety invariants, checked during the run against what reached the disk rather than what a node believes.
 
-- Election safety: one leader a term. Nobody votes twice in a term, and nobody says anything in a term, or votes, that a
+- Election safety: each term has at most one leader. No node votes twice in a term, or sends a term or vote that a
   restart shows it had not stored.
-- Log matching: an entry of one index and term is the same everywhere, and so is the one before it.
-- Leader completeness: whoever comes to lead has every entry that anyone applied in its term or an earlier one. One that
-  was paused may learn that it leads a term which has long been over.
-- State machine safety: all apply the same entry at an index, and answer the same.
-- Durability: what is applied is on the stable storage of a majority, the applying node's own included. A node that
-  starts finds all that was synced, and of the rest a prefix.
+- Log matching: entries with the same index and term are identical on all nodes, and so are their predecessors.
+- Leader completeness: a new leader has every entry that any node applied in its term or an earlier one. A paused node
+  may learn that it won a term that ended long ago.
+- State machine safety: all nodes apply the same entry at an index, with the same results.
+- Durability: an applied entry is on the stable storage of a majority and of the applying node. A restarted node finds
+  everything that it synced, and a prefix of the rest.
 """
 
 from collections.abc import Callable, Sequence
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
 
 class Violation(BaseException):
-    """A promise was broken. Not an Exception: a shard that stops over those would hide it."""
+    """An invariant was violated. Not an Exception, which a shard would catch and hide by stopping."""
 
 
 class ShardShadow:
-    """A shard's log as lists: the terms of its entries (the first has index 1), term and vote.
+    """A model of a shard's log: the terms of its entries (from index 1), its current term and its vote.
 
     `storage_id` is the storage ID that this state belongs to.
     """
@@ -52,7 +52,7 @@ class ShardShadow:
             self.term, self.voted_for = number, voted_for
 
     def terms_after(self, index: int, term: int) -> list[int]:
-        """Return the terms behind a new base: what fits it stays, or else nothing is known of what came before."""
+        """Return the terms after a new base. A matching log is kept; otherwise the earlier terms become unknown."""
         if len(self.terms) >= index and self.terms[index - 1] == term:
             return self.terms
         return [0] * (index - 1) + [term]
@@ -62,24 +62,24 @@ class ShardShadow:
             return False
         if len(self.terms) != len(other.terms):
             return False
-        # 0 is an entry before a base, of which the log does not say the term.
+        # 0 marks an entry before the base, whose term the log no longer knows.
         return all(one == two or not one or not two for one, two in zip(self.terms, other.terms, strict=True))
 
 
 class Shadow:
-    """What one node's disk must hold: what was synced, and in order what was written since."""
+    """A model of one node's disk: the synced state, and the operations written since, in order."""
 
     def __init__(self, shards: int) -> None:
         self.durable = [ShardShadow() for _ in range(shards)]
         self.since: list[tuple[int, int, tuple[str, int, str]]] = []
-        # Up to here every record is known to be synced, and a synced record says so: damage before it cannot pass
-        # for a tail that was never finished.
+        # A synced record states that everything up to here is synced, so damage before this position cannot be mistaken
+        # for a torn tail.
         self.stated: Position = NOWHERE
-        # What each shard had stored under earlier memories.
+        # Each shard's state under earlier storage IDs.
         self._former: dict[tuple[int, int], ShardShadow] = {}
 
     def synced(self, written: int) -> None:
-        """All rounds up to this one reached the disk."""
+        """Mark all group commits up to `written` as durable."""
         count = 0
         for round_number, shard, operation in self.since:
             if round_number > written:
@@ -89,7 +89,7 @@ class Shadow:
         del self.since[:count]
 
     def of(self, shard: int, storage_id: int) -> ShardShadow:
-        """Return what a shard has, or had when it lost it, under a storage ID."""
+        """Return a shard's state under a storage ID: the current state, or the last one before it was lost."""
         if storage_id == self.durable[shard].storage_id:
             return self.durable[shard]
         return self._former.get((shard, storage_id), ShardShadow())
@@ -105,17 +105,17 @@ class Shadow:
         self._former[shard, before.storage_id], self.durable[shard] = before, found
 
     def may_have(self, shard: int, storage_id: int) -> bool:
-        """Return whether a shard may be found with a storage ID: its own, or one that it took up by itself since."""
+        """Return whether a restart may find this storage ID: the durable one, or one that the node adopted since."""
         since = [number for _, at, (kind, number, _) in self.since if (at, kind) == (shard, "loss")]
         return storage_id in (self.durable[shard].storage_id, *since)
 
     def forgot(self, shard: int, found: ShardShadow) -> None:
-        """A start found a shard damaged: it begins anew as it was found, under another storage ID."""
+        """Reset a shard to the state that recovery found after damage, under a new storage ID."""
         self._begin_anew(shard, found)
         self.since = [item for item in self.since if item[1] != shard]
 
     def matches(self, found: list[ShardShadow]) -> bool:
-        """Return whether a node that starts found what it must; take it over as durable."""
+        """Return whether recovery found the synced state plus a prefix of the rest, and adopt that as durable."""
         rest = list(self.since)
         while True:
             if all(map(ShardShadow.same, self.durable, found)):
@@ -128,7 +128,7 @@ class Shadow:
 
 
 class WatchedLog(NodeLog):
-    """The real log; tells the shadow what is appended. Set `shadow` and `watch` after `open`."""
+    """The real log, which also reports appends to the shadow. Set `shadow` and `node` after `open`."""
 
     shadow: Shadow | None = None
     node: "Node"
@@ -152,7 +152,7 @@ class WatchedLog(NodeLog):
 
     def append_loss(self, shard: int, base: Base, storage_id: int) -> None:
         if self.shadow is not None:
-            # Not at a start that finds damage: the shadow takes over what is found then.
+            # Skipped during recovery, after which the shadow adopts the recovered state.
             self.node.world.watch.given_up(self.node, shard)
             self.shadow.since.append((self.open_group_commit, shard, ("loss", storage_id, "")))
         super().append_loss(shard, base, storage_id)
@@ -160,7 +160,7 @@ class WatchedLog(NodeLog):
     def append_hard_state(self, shard: int, term: int, voted_for: str) -> None:
         super().append_hard_state(shard, term, voted_for)
         if self.shadow is None:
-            # At a start that gives a shard up: the shadow takes over what is found then.
+            # Recovery is discarding a shard; the shadow adopts the recovered state afterwards.
             return
         self.shadow.since.append((self.open_group_commit, shard, ("hard state", term, voted_for)))
 
@@ -174,7 +174,7 @@ class WatchedLog(NodeLog):
         return written
 
     def reached_disk(self, written: int) -> None:
-        """Call after `sync` returned: that is when the bytes are safe, whatever the log makes of it."""
+        """Call after `sync` returns, which is when the bytes are durable regardless of the log's own bookkeeping."""
         assert self.shadow is not None
         self.shadow.synced(written)
         if self._stating[0] <= written:
@@ -182,7 +182,7 @@ class WatchedLog(NodeLog):
 
 
 def observed(log: NodeLog, shards: int) -> list[ShardShadow]:
-    """Return what a log says it holds."""
+    """Return the state that a log reports."""
     found = []
     for shard in range(shards):
         state = log.shard_state(shard)
@@ -192,7 +192,7 @@ def observed(log: NodeLog, shards: int) -> list[ShardShadow]:
 
 
 def _promising(node: "Node", shard: int) -> tuple[int, str, int, int]:
-    """Return who it is that promises: a shard of a node, as long as its disk remembers what it said."""
+    """Return the identity that votes and terms bind: a node's replica on one disk under one storage ID."""
     return shard, node.name, node.disk_life, node.shadow.durable[shard].storage_id
 
 
@@ -205,8 +205,8 @@ class Watch:
         self._votes: dict[tuple[int, str, int, int, int], str] = {}
         self._said: dict[tuple[int, str, int, int], int] = {}
         self._entries: dict[tuple[int, int, int], tuple[int, int]] = {}
-        # By shard and index: the entry, and in which term the node was that was first seen to apply it. There may be
-        # gaps: a process may end right after it has stored the effects of one, and go on with the next.
+        # By shard and index: the entry, and the term of the first node seen to apply it. There may be gaps, because a
+        # process can crash just after storing an entry's effects and resume with the next entry.
         self._applied: list[dict[int, tuple[tuple[int, int, int], int]]] = [{} for _ in range(world.shape.shards)]
         self.applied_count = 0
         self.losses = 0
@@ -215,7 +215,7 @@ class Watch:
     def appended(
         self, log: NodeLog, node: "Node", shard: int, index: int, term: int, payload: Sequence[bytes | memoryview]
     ) -> None:
-        """Log matching, an entry at a time."""
+        """Check log matching for one appended entry."""
         checksum = 0
         for piece in payload:
             checksum = crc32(piece, checksum)
@@ -227,7 +227,7 @@ class Watch:
             raise Violation(f"log matching: {node.name} has another entry {index} of term {term} in shard {shard}")
 
     def sent(self, node: "Node", shard: int, member: str, peer: str, message: Message) -> None:
-        """Note what a node says in public, as the member it is."""
+        """Check and record a Raft message that a member sends."""
         kind = type(message)
         if kind is AppendEntries:
             self._leads(node, shard, message.term)
@@ -262,7 +262,7 @@ class Watch:
             raise Violation(f"durability: {node.name} says {index} of shard {shard} is synced, that is {len(durable)}")
 
     def led(self, node: "Node", shard: int) -> None:
-        """Leader completeness, when a node says it leads."""
+        """Check leader completeness when a node becomes leader."""
         term = node.members[shard].term
         self._leads(node, shard, term)
         base_index = node.members[shard].base_index
@@ -272,7 +272,7 @@ class Watch:
                 raise Violation(f"leader completeness: {node.name} leads term {term} of {shard} without entry {index}")
 
     def applies(self, node: "Node", shard: int, index: int, term: int) -> None:
-        """Durability, before an entry is applied."""
+        """Check durability before an entry is applied."""
         own = node.shadow.durable[shard].terms
         if len(own) < index or own[index - 1] != term:
             raise Violation(f"durability: {node.name} applies {index} of shard {shard}, which is not synced there")
@@ -290,14 +290,14 @@ class Watch:
         return 2 * count > len(found.voters)
 
     def applied_one(self, node: "Node", shard: int, index: int, entry: tuple[int, int, int]) -> None:
-        """State machine safety: `entry` is term, checksum of the payload, checksum of the results."""
+        """Check state machine safety. `entry` is the term and the checksums of the payload and the results."""
         self.applied_count += 1
         first, _ = self._applied[shard].setdefault(index, (entry, node.members[shard].term))
         if first != entry:
             raise Violation(f"state machine safety: {node.name} applies {entry} at {index}, not {first}")
 
     def given_up(self, node: "Node", shard: int) -> None:
-        """A node forgets a shard on purpose: nobody may count on it there."""
+        """Check that a node discards a replica only when it is no longer a member of the shard."""
         member = node.members[shard].member
         if member in self._world.roster.newest(shard).names:
             raise Violation(f"durability: {node.name} gives up shard {shard}, of which {member} is a member")
@@ -305,7 +305,7 @@ class Watch:
         self.removals += 1
 
     def started(self, node: "Node") -> None:
-        """Look at what a node found on its disk."""
+        """Check the state that a node recovered from its disk."""
         found = observed(node.log, self._world.shape.shards)
         for shard, state in enumerate(found):
             if not node.shadow.may_have(shard, state.storage_id):

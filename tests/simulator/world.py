@@ -1,4 +1,4 @@
-"""A world: nodes, network, clients and faults under one clock. One seed is one history, to the last message."""
+"""The simulated world: nodes, network, clients and faults on one virtual clock, fully determined by a seed."""
 
 import heapq
 from collections.abc import Callable, Mapping, Sequence
@@ -32,7 +32,7 @@ from tests.workloads.checker import check
 from tests.workloads.history import Calm, History, Outcome
 
 SERVES_US_MAX = 40 * SECOND_US
-"""After healing, within this every shard takes a command again."""
+"""Every shard must accept a command within this time after the faults are healed."""
 DRAINS_US_MAX = 600 * SECOND_US
 CHECK_GAP_US_MAX = 10 * SECOND_US
 TRACE_MAX = 100_000
@@ -40,7 +40,7 @@ TRACE_MAX = 100_000
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """What a run amounted to."""
+    """The statistics of a run."""
 
     simulated_us: int
     faults: int
@@ -53,7 +53,7 @@ class Figures:
 
 
 class World:
-    """Run it with `run`; a broken promise is a Violation."""
+    """One simulation. `run` executes it and raises Violation if an invariant fails."""
 
     def __init__(self, seed: int, shape: Shape, faults: Sequence[Fault], trace: list[str] | None = None) -> None:
         self.seed = seed
@@ -67,7 +67,7 @@ class World:
         self._ticket = 0
         self.history: list[History] = []
         self.broken: list[str] = []
-        """What was raised on a node where nobody waits for it."""
+        """Exceptions on nodes that no caller awaited."""
         self.roster = Roster(self)
         self.watch = Watch(self)
         self.steward = (Steward if shape.copies == VOTERS_MAX else Placer)(self, "steward", 8_000)
@@ -86,22 +86,22 @@ class World:
         self.installed = 0
 
     def founders_of(self, shard: int) -> DesiredMembers:
-        """Return who founded a shard; whoever comes later learns from its log who the members are."""
+        """Return a shard's bootstrap members. Nodes that join later learn the members from its log."""
         return desired_members([NodePlace(name) for name in self.founders], shard, self.shape.copies)
 
     def random(self, what: str) -> Random:
-        """Return a stream of chance of its own."""
+        """Return an independent random stream named `what`."""
         return Random(f"{self.seed} {what}")
 
     # Time
 
     def at(self, due_us: int, action: Callable[..., None], *arguments: Any) -> None:
-        """Let something happen then."""
+        """Schedule an action at an absolute time."""
         self._ticket += 1
         heapq.heappush(self._queue, (due_us, self._ticket, action, arguments))
 
     def after(self, delay_us: int, action: Callable[..., None], *arguments: Any) -> None:
-        """Let something happen so much later."""
+        """Schedule an action after a delay."""
         self.at(self.now_us + delay_us, action, *arguments)
 
     def sync_us(self, node: Node) -> int:
@@ -110,7 +110,7 @@ class World:
         return node.chance.randrange(low, high) + node.slow_sync_us
 
     def pass_time(self, duration_us: int, until: Callable[[], bool] = lambda: False) -> bool:
-        """Let time pass, from one event to the next; True as soon as `until` is."""
+        """Run events for `duration_us`, returning True as soon as `until` holds."""
         end_us = self.now_us + duration_us
         queue = self._queue
         while queue and queue[0][0] <= end_us:
@@ -123,21 +123,21 @@ class World:
         return until()
 
     def note(self, *what: object) -> None:
-        """Take something into the run's hash, and into its trace if there is one."""
+        """Add an event to the run's hash, and to its trace if one is kept."""
         text = " ".join(map(str, what))
         self.trace_hash = crc32(f"{self.now_us} {text}".encode(), self.trace_hash)
         if self.trace is not None and len(self.trace) < TRACE_MAX:
             self.trace.append(f"{self.now_us / SECOND_US:11.6f} {text}")
 
     def record(self, event: History) -> None:
-        """Add to what clients did and saw."""
+        """Add an event to the client history."""
         self.history.append(event)
         self.note("client", event)
 
-    # What nodes ask
+    # Calls from nodes
 
     def crashed(self, node: Node, reason: str, *, with_power: bool | None = None, down_us: int = 0) -> None:
-        """A process ended, and perhaps the power of its machine with it; it comes back after a while."""
+        """Handle a process crash, with or without a power cut, and schedule the restart."""
         if with_power is None:
             with_power, down_us = self.point_crash.pop(node.name, (False, down_us))
         self.note("end", node.name, reason, "power cut" if with_power else "process")
@@ -156,7 +156,7 @@ class World:
             node.start()
 
     def voted(self, node: Node, candidate: str) -> None:
-        """A vote left a node that is aimed at: what follows must not let it vote again in that term."""
+        """Crash a targeted node that has just voted, to test that it cannot vote again in that term."""
         self.after(1, self._voted, node, node.life, candidate)
 
     def _voted(self, node: Node, life: int, candidate: str) -> None:
@@ -164,7 +164,7 @@ class World:
             self.faults.second_candidate(node, candidate)
 
     def ask_producer(self, node: Node, shard: int, half: HalfInfo) -> None:
-        """Send a check to whoever of the producer group is there."""
+        """Send a transaction check to a member of the producer group."""
         if node.chance.random() < self.client_loss:
             return
         self._answerers += 1
@@ -174,7 +174,7 @@ class World:
     # The run
 
     def run(self) -> Figures:
-        """Chaos, then calm: everything must have been kept, and everything must go on."""
+        """Run the fault phase, heal the faults, and check safety and liveness."""
         try:
             with capture_logs() as said:
                 self._go_through()
@@ -203,18 +203,18 @@ class World:
         self._compare()
 
     def start_nodes(self) -> None:
-        """Start all of them."""
+        """Start all nodes."""
         for name in self.names:
             self.nodes[name].disk.is_lying = self.shape.lies
             self.nodes[name].start()
 
     def leader(self, shard: int) -> Node | None:
-        """Return who leads a shard and may be asked, the latest if two think so."""
+        """Return a shard's live leader, or the one with the highest term if several claim to lead."""
         leading = [node for node in self.nodes.values() if node.alive and node.handles[shard].is_leader]
         return max(leading, key=lambda node: node.members[shard].term, default=None)
 
     def figures(self) -> Figures:
-        """Return what has happened so far."""
+        """Return the statistics so far."""
         acknowledged = sum(getattr(event, "outcome", None) is Outcome.OK for event in self.history)
         return Figures(
             self.now_us,
@@ -244,7 +244,7 @@ class World:
             consumer.start(consumer.run())
 
     def heal(self) -> None:
-        """Take all faults back; from here on every shard must serve within a bound."""
+        """Heal all faults, and check that every shard serves again within SERVES_US_MAX."""
         self.note("heal")
         self.faults.heal()
         self.client_loss = 0.0
@@ -273,7 +273,7 @@ class World:
         self.record(Calm("closer", begin_us, self.now_us, PRODUCER_GROUP, CHECK_GAP_US_MAX))
 
     def _look_for_leftovers(self) -> None:
-        """What was deleted must go, with all that was of it; then somebody looks which topics there are."""
+        """Check that deletions finish and leave nothing behind, then record which topics exist."""
         end_us = self.now_us + DRAINS_US_MAX
         while left := self._leftovers():
             if self.now_us >= end_us:
@@ -292,7 +292,7 @@ class World:
         return next(chain(leftovers(handles), copies_left(leaders)), "")
 
     def _look_who_leads(self) -> None:
-        """Every node of the cluster must know who leads a shard, whether it has a copy or not."""
+        """Check that every node learns each shard's leader, whether or not it has a replica."""
         end_us = self.now_us + SERVES_US_MAX
         while lost := self._disoriented():
             if self.now_us >= end_us:
@@ -309,7 +309,7 @@ class World:
         return ""
 
     def _compare(self) -> None:
-        """What was rebuilt must count again, and all replicas that are left must come to one state."""
+        """Check that rebuilt replicas vote again and that all live replicas converge on the same state."""
         for shard in range(self.shape.shards):
             if not self.pass_time(SERVES_US_MAX, lambda shard=shard: self.roster.is_rebuilt(shard)):
                 raise Violation(f"liveness: a member of shard {shard} that lost its memory does not come back")
@@ -333,12 +333,12 @@ class World:
 
 
 def _is_end(line: Mapping[str, Any]) -> bool:
-    """Return whether a task that nobody waited for tells that the process ended in it."""
+    """Return whether a log line merely reports a simulated crash inside a background task."""
     return isinstance(line.get("exc_info"), Crash)
 
 
 class Prober(Operator):
-    """Asks for the least there is, until it gets it."""
+    """Proposes a barrier until it succeeds."""
 
     def probe(self, shard: int, served: set[int]) -> Any:
         from tallymq.txn.model.commands import Barrier
