@@ -1,1 +1,1 @@
-"""What the hot path costs, counted: the same work takes the same calls, however busy the machine is."""
+"""Measure the hot path by counting calls and instructions, which do not depend on the machine's load."""

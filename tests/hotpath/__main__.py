@@ -13,7 +13,7 @@ from tests.hotpath.work import WORKS, Work, run
 
 
 def main() -> int:
-    """Exit code 1 where something costs much more than what is saved."""
+    """Return exit code 1 if a workload costs much more than its baseline."""
     parser = argparse.ArgumentParser(prog="make hot-path ARGS=", description=__doc__)
     parser.add_argument("--only", default="", help="work whose name holds this")
     parser.add_argument("--save", action="store_true", help="save what is found")
@@ -39,7 +39,7 @@ def main() -> int:
 
 
 def count_calls(works: Sequence[Work], options: argparse.Namespace) -> dict[str, float]:
-    """Return the calls for a frame of each work, and print what else was asked for."""
+    """Return the calls per frame of each workload, and print the requested details."""
     found: dict[str, float] = {}
     for work in works:
         if options.profile:

@@ -1,7 +1,7 @@
-"""Machine instructions for a frame, counted by Valgrind: what calls do not show, such as a copy more inside C.
+"""Count machine instructions per frame with Valgrind, to catch costs that calls miss, such as an extra copy in C.
 
-Builds of Python differ in how many they take for the same work, so they are given in yardsticks: what a turn of a fixed
-loop takes in the same process. The kernel's are not counted.
+Python builds differ in instruction counts, so results are in yardsticks: the cost of one iteration of a fixed loop in
+the same process. Kernel instructions are not counted.
 """
 
 import os
@@ -17,11 +17,11 @@ from tests.hotpath.work import WORKS, Work, run
 
 YARDSTICK_TURNS = 50_000
 COUNT_S_MAX = 1_500.0
-"""More than ten times what all works take."""
+"""More than ten times the duration of all workloads."""
 
 
 def count_instructions(works: Sequence[Work]) -> dict[str, float]:
-    """Return the yardsticks for a frame of each work, by its name. Raises FileNotFoundError without Valgrind."""
+    """Return the yardsticks per frame of each workload, by name. Raises FileNotFoundError without Valgrind."""
     with tempfile.TemporaryDirectory(prefix="tallymq-instructions-") as folder:
         command = ["valgrind", "--quiet", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={folder}/%p"]
         command += [sys.executable, "-m", __name__, *(work.name for work in works)]
@@ -50,7 +50,7 @@ def _marked() -> Iterator[None]:
 
 
 def _mark() -> None:
-    """Print the name of a file with the count so far: a child inherits it, and Valgrind writes it when one ends."""
+    """Save the count so far and print its file name. A forked child inherits the count; Valgrind writes it on exit."""
     child = os.fork()
     if child == 0:
         os._exit(0)
@@ -59,7 +59,7 @@ def _mark() -> None:
 
 
 def _yardstick() -> None:
-    """Calls, small objects and a dictionary, as the hot path has them."""
+    """Run a reference loop with calls, small objects and a dictionary, like the hot path."""
     known: dict[bytes, tuple[int, int]] = {}
 
     def note(number: int) -> None:
@@ -70,7 +70,7 @@ def _yardstick() -> None:
 
 
 def main(names: Sequence[str]) -> None:
-    """What runs under Valgrind: the yardstick, then each work, each between two marks."""
+    """Run under Valgrind: measure the yardstick and then each workload, each between two marks."""
     with _marked():
         _yardstick()
     works = {work.name: work for work in WORKS}

@@ -1,4 +1,4 @@
-"""A loop whose time is virtual: it stands still while anything is to do, and jumps to the next timer then."""
+"""An event loop with virtual time, which stands still while there is work and then jumps to the next timer."""
 
 import asyncio
 import selectors
@@ -8,13 +8,13 @@ from typing import Any
 from tallymq.raftlog.node.worker import Done
 
 SYNC_S = 0.001
-"""What a sync of the disk takes, so that what arrives meanwhile gathers as it does on a real one."""
+"""The duration of a disk sync, so that requests accumulate during it as on a real disk."""
 CROSSING_S = 0.0001
-"""What bytes take from one node to another."""
+"""The one-way network delay between nodes."""
 
 
 class _Selector(selectors.SelectSelector):
-    """Nothing comes from outside: where the loop would wait, its time moves on."""
+    """A selector without I/O that advances virtual time instead of waiting."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -28,7 +28,7 @@ class _Selector(selectors.SelectSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """Runs a history that depends on nothing but what is asked of it."""
+    """A deterministic event loop on virtual time."""
 
     def __init__(self) -> None:
         self._virtual = _Selector()
@@ -39,7 +39,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 class VirtualWorker:
-    """In the place of a thread: does the work at once, and answers when a disk would; not as long as it `is_held`."""
+    """Replaces a worker thread: works at once and reports completion after SYNC_S, or later while `is_held`."""
 
     def __init__(self, _name: str, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -63,7 +63,7 @@ class VirtualWorker:
 
 
 class VirtualCpuMonitor:
-    """Has time to spare, unless it `is_busy`; and is this thread's own, unless it `is_contended`."""
+    """Reports idle, uncontended CPUs unless a test sets `is_busy` or `is_contended`."""
 
     def __init__(self) -> None:
         self.is_busy = self.is_contended = False

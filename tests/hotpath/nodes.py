@@ -1,4 +1,4 @@
-"""Three nodes in one process: the real host, log, consensus, store and services; only threads and sockets are not."""
+"""Three in-process nodes with the real host, log, Raft, store and services. Threads and sockets are simulated."""
 
 import asyncio
 import random
@@ -28,9 +28,9 @@ from tests.hotpath.loop import CROSSING_S, VirtualCpuMonitor, VirtualWorker
 NAMES = ("node-1", "node-2", "node-3")
 SEED = 7
 STARTED_MS = 1_800_000_000_000
-"""Always the same Unix time, so that the machine's clock is nowhere in a run."""
+"""A fixed start time, so that runs do not depend on the machine's clock."""
 DOER: ContextVar[str] = ContextVar("DOER", default="")
-"""Name of the node whose work is being done, "" for what is none's: the loop keeps it for all that follows from it."""
+"""The name of the node whose work is running, or "". Callbacks and tasks inherit it through their context."""
 
 
 def now_ms() -> int:
@@ -44,7 +44,7 @@ def wall_ms() -> int:
 
 
 class VirtualLinks:
-    """In the place of the links: the real frames and queues, and a wire that never fails."""
+    """Replaces the peer links: real framing and queues over a wire that never fails."""
 
     def __init__(self, settings: HostSettings, _identity: Identity, listener: Any) -> None:
         self.has_wrong_directory: Callable[[Greeting], bool] = lambda greeting: False
@@ -59,7 +59,7 @@ class VirtualLinks:
         self.context = copy_context()
 
     def join(self, others: "Sequence[VirtualLinks]") -> None:
-        """Have a connection with each of these."""
+        """Connect to each of these nodes."""
         for other in others:
             self._others[other.node] = other
             self._queues[other.node] = SendQueue(self._bytes_max)
@@ -75,7 +75,7 @@ class VirtualLinks:
         return Greeting(peer) if peer in self._others else None
 
     def set_peers(self, peers: Addresses) -> None:
-        """All are connected for good."""
+        """Do nothing: all nodes stay connected."""
 
     def abort(self) -> None:
         self._others.clear()
@@ -103,7 +103,7 @@ class VirtualLinks:
             self._loop.call_later(CROSSING_S, other.arrived, self.node, data, context=other.context)
 
     def arrived(self, peer: str, data: bytes) -> None:
-        """Bytes of another node are here."""
+        """Receive bytes from a peer."""
         reader, at, frames = self._readers[peer], 0, cast("list[Frame]", [])
         while at < len(data):
             space = reader.space()
@@ -116,7 +116,7 @@ class VirtualLinks:
 
 
 class HotNode:
-    """A node: its host, and what serves clients."""
+    """A node's host and service."""
 
     def __init__(self, settings: HostSettings) -> None:
         self.settings = settings
@@ -128,7 +128,7 @@ class HotNode:
         self.processor = cast("VirtualCpuMonitor", self.host._rounds._cpu)
 
     def start(self) -> None:
-        """As `Host.start` does, but for ports, and for tasks that only time brings about."""
+        """Start like `Host.start`, but without ports or periodic tasks."""
         self.host._membership.start(self.host._members)
         self.host._rounds.wake()
         addresses = [NodeAddress(name, f"{name}:7070", f"{name}:7071") for name in NAMES]
@@ -144,7 +144,7 @@ class HotNode:
         self.host._shut(host_module.ShardStopped("done"))
         close(self._opened)
 
-    # What the host tells
+    # Callbacks from the host
 
     def effects(self, shard: int, effects: Sequence[Effect]) -> None:
         if self.parts is not None:
@@ -155,10 +155,10 @@ class HotNode:
             self.parts.leadership(shard, is_leader)
 
     def membership_changed(self, shard: int) -> None:
-        """Nobody comes or goes."""
+        """Do nothing: the membership is fixed."""
 
     def peer_disconnected(self, peer: str) -> None:
-        """Services say nothing to each other here."""
+        """Do nothing: the services exchange no messages here."""
 
     def stopped(self, reason: str) -> None:
         raise AssertionError(f"{self.settings.node} stopped: {reason}")
@@ -166,7 +166,7 @@ class HotNode:
 
 @contextmanager
 def _virtual() -> Iterator[None]:
-    """Threads, sockets, clocks and chance out of the way."""
+    """Replace threads, sockets, clocks and randomness with deterministic versions."""
     chance = random.Random(SEED)
     wanted: list[tuple[Any, str, Any]] = [
         (host_module, "Worker", VirtualWorker),

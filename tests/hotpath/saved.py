@@ -1,4 +1,4 @@
-"""The saved figures: what a frame costs, by the name of the work."""
+"""The saved baselines: the cost per frame of each workload."""
 
 import json
 from collections.abc import Mapping
@@ -6,28 +6,28 @@ from dataclasses import dataclass
 from pathlib import Path
 
 WORSE_MAX = 1.30
-"""Times what is saved: less may be a rule that had to be made; more is a mistake, or to be saved on purpose."""
+"""The allowed ratio to the baseline. A larger increase is a regression, or must be saved deliberately."""
 
 
 @dataclass(frozen=True)
 class Saved:
-    """The figures of one way of counting."""
+    """The baselines in one unit."""
 
     path: Path
     unit: str
 
     def read(self) -> dict[str, float]:
-        """The saved figures."""
+        """Read the baselines."""
         return {str(name): float(cost) for name, cost in json.loads(self.path.read_text(encoding="utf-8")).items()}
 
     def save(self, found: Mapping[str, float]) -> None:
-        """Save these in place of the same work's."""
+        """Replace the baselines of these workloads."""
         known = self.read() if self.path.exists() else {}
         known.update({name: round(cost, 1) for name, cost in found.items()})
         self.path.write_text(json.dumps(known, indent=2) + "\n", encoding="utf-8")
 
     def compare(self, found: Mapping[str, float]) -> tuple[list[str], list[str]]:
-        """Return a line for each work, and the names of those that cost more than WORSE_MAX times what is saved."""
+        """Return a line per workload, and the names of those with no baseline or above WORSE_MAX times it."""
         saved, lines, worse = self.read(), [], []
         for name, cost in found.items():
             before = saved.get(name, 0.0)

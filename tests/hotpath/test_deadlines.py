@@ -1,4 +1,4 @@
-"""Rounds ask only those shards when they are due that something happened to: no deadline may be missed by that."""
+"""The group committer refreshes only the deadlines of shards with activity, and must still miss none."""
 
 import asyncio
 import tempfile
@@ -14,11 +14,11 @@ from tests.hotpath.work import Work, prepared
 from tests.support.waiting import until
 
 LEAD_S = 20.0
-"""Virtual: an election takes two of them at most."""
+"""Virtual seconds. An election takes at most two."""
 
 
 async def _history(nodes: list[HotNode]) -> None:
-    """Elections, frames, idle shards, leaderships that move, a node that is cut off and comes back."""
+    """Run elections, frames, idle periods, leadership transfers, and a node that is isolated and returns."""
     streams = await prepared(nodes, Work("", "transactions", 1, 1024, 1, 1))
     for number in range(8):
         await streams[number % 4].frame(number + 1, number % 4, "transactions")
@@ -55,7 +55,7 @@ def test_no_turn_forgets_a_deadline_of_whatever_shard(monkeypatch: pytest.Monkey
         timer = rounds._timer
         assert timer is not None
         began_ms = asyncio.get_running_loop().time() * 1000
-        # Only what is further away than the next of the grid may wait for it.
+        # Only a deadline more than one grid step away may be rounded up to the grid.
         grid_ms = rounds._tick_grid_ms if due_ms - began_ms > rounds._tick_grid_ms else 0
         late_ms.append(timer.when() * 1000 - max(due_ms, began_ms) - grid_ms)
 
@@ -67,5 +67,5 @@ def test_no_turn_forgets_a_deadline_of_whatever_shard(monkeypatch: pytest.Monkey
 
     with tempfile.TemporaryDirectory(prefix="tallymq-hot-") as folder, asyncio.Runner(loop_factory=VirtualLoop) as loop:
         loop.run(run(Path(folder)))
-    # Milliseconds are whole.
+    # Allow for rounding to whole milliseconds.
     assert max(late_ms) <= 1

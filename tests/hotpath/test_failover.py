@@ -1,4 +1,4 @@
-"""What a failover costs a node does not grow with its shards, but for what is done for each."""
+"""A failover does constant work per shard, however many shards a node has."""
 
 import asyncio
 import tempfile
@@ -13,14 +13,15 @@ from tests.hotpath.nodes import VirtualLinks, running
 from tests.support.waiting import until
 
 LEAD_S = 20.0
-"""Virtual: an election takes two of them at most."""
+"""Virtual seconds. An election takes at most two."""
 
 
 def test_who_the_peers_are_is_not_looked_up_for_each_shard_that_gets_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    """That takes as long as there are shards: with a thousand of them nodes did little else while they elected."""
+    """Each lookup is linear in the shard count: with a thousand shards, lookups dominated elections."""
     looks: list[str] = []
     monkeypatch.setattr(VirtualLinks, "set_peers", lambda links, _peers: looks.append(links.node))
-    # As all do that show theirs: else each new leader enters its own, which is a change of the members.
+    # Report data directories, as real nodes do. Otherwise each new leader records its own, which is a membership
+    # change.
     monkeypatch.setattr(Host, "directory_of", lambda _host, _shard, node: node.encode().ljust(DIRECTORY_BYTES))
 
     async def run(folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""Frames that arrive while a round is under way: what becomes of them, and what that costs a follower."""
+"""How frames that arrive during a group commit are batched, and what they cost a follower."""
 
 import asyncio
 import tempfile
@@ -19,16 +19,16 @@ from tests.support.waiting import until
 KIB = 1024
 MANY = 256
 ARRIVE_S = 0.5
-"""Virtual: frames take none. A node whose disk takes longer than an election should not lead."""
+"""Virtual seconds. Frames arrive instantly; keep the stall shorter than an election, or the node should step down."""
 ALIKE = 1.02
-"""Times as many calls: more bytes are read and written in a few more pieces."""
+"""The tolerated ratio of calls: more bytes are read and written in a few more chunks."""
 
 
 @dataclass(frozen=True)
 class Round:
-    """What became of frames that arrived during a sync: rounds, and how many entries each of several shards got.
+    """The group commits, and the entries per shard, that resulted from frames arriving during a sync.
 
-    Of a follower, in calls: `applying` its entries, and `taking` them, which is all else.
+    `applying` counts a follower's calls to apply the entries, and `taking` all its other calls.
     """
 
     rounds: int
@@ -38,7 +38,7 @@ class Round:
 
 
 def a_round(callers: int, records: int, body_bytes: int) -> Round:
-    """For each shard of a node that leads several, let so many callers bring a frame each while its disk syncs."""
+    """While a node that leads several shards syncs, let `callers` callers send one frame to each shard."""
     work = Work("", "publish", records, body_bytes, callers, callers)
     with tempfile.TemporaryDirectory(prefix="tallymq-hot-") as folder, asyncio.Runner(loop_factory=VirtualLoop) as loop:
         return loop.run(_a_round(work, Path(folder)))
@@ -47,7 +47,7 @@ def a_round(callers: int, records: int, body_bytes: int) -> Round:
 async def _a_round(work: Work, folder: Path) -> Round:
     with running(folder) as nodes:
         streams = await prepared(nodes, work)
-        # With four shards on three nodes there is one.
+        # With four shards on three nodes, some node leads at least two.
         leader = Counter(stream.node for stream in streams).most_common(1)[0][0]
         follower = next(node for node in nodes if node is not leader)
         queues = [queue for queue, stream in enumerate(streams) if stream.node is leader]
@@ -139,7 +139,7 @@ def test_no_seal_is_written_while_rounds_keep_coming(tmp_path: Path) -> None:
 
 
 def test_of_many_callers_who_share_a_frame_a_follower_notices_nothing() -> None:
-    # As many bytes: a large round is written otherwise than a small one, whoever brought it.
+    # Use equal byte counts, because a large group commit takes a different write path than a small one.
     one, many = a_round(1, 1, MANY * KIB), a_round(1, MANY, KIB)
     print(f"one caller: {one}\n{MANY} callers: {many}")
     assert many.taking + many.applying <= (one.taking + one.applying) * ALIKE

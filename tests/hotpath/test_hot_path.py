@@ -1,4 +1,4 @@
-"""The guard: what the hot path costs, in calls and in instructions, beside what `make hot-path` has saved."""
+"""Compare the hot path's calls and instructions with the baselines that `make hot-path` saved."""
 
 from pathlib import Path
 

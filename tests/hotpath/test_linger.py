@@ -1,4 +1,4 @@
-"""What rounds carry together: callers of a busy node, and a message with the lease of who waits for it."""
+"""Group-commit linger on a busy node, piggybacked leases and deferred followers."""
 
 import asyncio
 import tempfile
@@ -22,10 +22,10 @@ from tests.support.waiting import until
 
 CALLERS = 12
 APART_S = 0.002
-"""Twice as long as a sync takes here: each caller would have a round of its own."""
+"""Twice the sync time, so that without linger each caller gets its own group commit."""
 FRAMES = 20
 QUIET_S = 0.04
-"""Virtual: more than it takes to tell followers of the metadata shard, and less than a heartbeat."""
+"""Virtual seconds: longer than it takes to notify the metadata shard's followers, and shorter than a heartbeat."""
 
 
 def on_nodes(
@@ -39,7 +39,7 @@ def on_nodes(
             parts = streams[0].node.parts
             assert parts is not None
             queue = 0 if shard is None else parts.cluster.topic(TOPIC).queue_shards.index(shard)
-            # The first frame in which a queue is made, and a group its place, tells nothing.
+            # Warm up: the first frame also creates the queue and the group's position.
             await streams[queue].frame(1, queue, kind)
             await look(streams[queue].node, nodes, streams[queue], queue)
             for stream in set(streams):
@@ -50,7 +50,7 @@ def on_nodes(
 
 
 def rounds_of_callers(*, is_busy: bool) -> int:
-    """How many rounds those take who come one after the other."""
+    """Count the group commits for callers that arrive one after another."""
     found: list[int] = []
 
     async def look(leader: HotNode, _nodes: list[HotNode], stream: Stream, queue: int) -> None:
@@ -83,13 +83,13 @@ async def somebody_waits(leader: HotNode, queue: int) -> tuple[list[Delivered], 
     topic = leader.parts.cluster.topic(TOPIC)
     leader.parts.delivery.join(member, topic)
     member.add_credit(1_000, 1 << 20)
-    # The group gets its place on the queue.
+    # Let the group's position on the queue be created.
     await asyncio.sleep(QUIET_S)
     return deliveries, leader.host.shards[topic.queue_shards[queue]]
 
 
 def entries_until_delivered(kind: str) -> int:
-    """How many entries a frame takes from when it makes messages visible until somebody who waits has them."""
+    """Count the entries from sending a frame until a waiting consumer receives its messages."""
     found: list[int] = []
 
     async def look(leader: HotNode, _nodes: list[HotNode], stream: Stream, queue: int) -> None:
@@ -165,7 +165,7 @@ def test_followers_hear_of_a_new_topic_at_once_among_messages_that_they_may_wait
 
 
 def follower_rounds(*, is_contended: bool) -> int:
-    """How many rounds the follower with the fewest has for frames that come one after the other."""
+    """Send frames one after another and return the group commit count of the least busy follower."""
     found: list[int] = []
 
     async def look(leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:

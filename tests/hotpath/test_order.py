@@ -1,5 +1,8 @@
-"""Who is waited for comes first: followers before this node's own log, the leader before this node's next round, and
-the client before everything."""
+"""Work on the critical path runs first.
+
+A leader sends to followers before writing its own log and replies to the client before anything else. A follower
+answers the leader before starting its next group commit.
+"""
 
 import asyncio
 import tempfile
@@ -18,11 +21,11 @@ from tests.hotpath.nodes import DOER, VirtualLinks, running
 from tests.hotpath.work import Stream, Work, prepared
 
 Events = list[tuple[str, str]]
-"""Whose work it was, and what."""
+"""Pairs of node name and action."""
 
 
 def events_of_a_frame(patch: pytest.MonkeyPatch, body_bytes: int = 1024) -> tuple[Events, str]:
-    """Publish a message right after others; return what happened on all nodes, in order, and who leads."""
+    """Publish a message after a warm-up. Return the events on all nodes in order, and the leader's name."""
     events: Events = []
 
     def note(owner: type, name: str, what: str) -> None:
@@ -37,7 +40,7 @@ def events_of_a_frame(patch: pytest.MonkeyPatch, body_bytes: int = 1024) -> tupl
     async def run(folder: Path) -> str:
         with running(folder) as nodes:
             streams = await prepared(nodes, Work("", "publish", 1, body_bytes, 1, 1))
-            # Only where followers were told lately are they told of the last message with the next one.
+            # The commit index is piggybacked on the next append only if the followers were updated recently.
             for number in range(1, 4):
                 await streams[0].frame(number, 0, "publish")
             note(VirtualLinks, "_flush", "sends")

@@ -1,4 +1,4 @@
-"""Those that follow a shard let its bodies leave the system's cache; its leader, who serves them, keeps them."""
+"""Followers drop a shard's bodies from the page cache. The leader, which serves them, keeps them."""
 
 import asyncio
 import os

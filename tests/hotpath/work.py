@@ -1,4 +1,4 @@
-"""The work that is counted: clients of one topic, whose frames go through streams without gRPC."""
+"""The measured workloads: clients of one topic that send frames over streams without gRPC."""
 
 import asyncio
 import sys
@@ -27,16 +27,16 @@ from tests.hotpath.nodes import DOER, HotNode, running, wall_ms
 TOPIC = "hot"
 QUEUES = 4
 LEAD_S = 20.0
-"""Virtual: an election takes two of them at most."""
+"""Virtual seconds. An election takes at most two."""
 
 Calls = defaultdict[str, Counter[str]]
-"""By the node whose work it was, as `DOER` says, and by function."""
+"""Call counts by node (from `DOER`) and by function."""
 Around = Callable[[], AbstractContextManager[None]]
 
 
 @dataclass(frozen=True)
 class Work:
-    """One shape of load; `kind` is transactions or publish. `frames` are counted, after as many that are not."""
+    """A workload. `kind` is transactions or publish. `frames` frames are measured, after as many for warm-up."""
 
     name: str
     kind: str
@@ -58,7 +58,7 @@ WORKS = (
 
 @dataclass
 class Cost:
-    """What a frame (of transactions: prepare and commit) costs all three nodes together."""
+    """The cost of one frame (prepare and commit, for transactions) summed over all three nodes."""
 
     calls: float
     cpu_us: float
@@ -86,7 +86,7 @@ class Stream:
         await done
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
-        """Time here never stands still, so whoever waits for a stream that failed would do so for ever."""
+        """Fail the waiters of a failed stream. Timers keep the virtual loop running, so they would wait forever."""
         if not task.cancelled() and (failure := task.exception()) is not None:
             for _, done in self._waiting.values():
                 done.set_exception(failure)
@@ -111,9 +111,9 @@ class Stream:
 
 
 def run(work: Work, *, count: bool, around: Around = nullcontext) -> Cost:
-    """Return what each frame costs; with `count` False only the time is taken, without the counting's own.
+    """Return the cost per frame. With `count` false, measure only CPU time, without the overhead of counting.
 
-    The frames that are measured, and nothing else, run within `around()`.
+    Only the measured frames run inside `around()`.
     """
     with tempfile.TemporaryDirectory(prefix="tallymq-hot-") as folder, asyncio.Runner(loop_factory=VirtualLoop) as loop:
         return loop.run(_run(work, Path(folder), count, around))
@@ -135,7 +135,7 @@ async def _run(work: Work, folder: Path, count: bool, around: Around) -> Cost:
 
 
 async def prepared(nodes: list[HotNode], work: Work) -> list[Stream]:
-    """Return the stream of each queue's leader, once the topic is there."""
+    """Create the topic and return a stream to each queue's leader."""
     until = asyncio.get_running_loop().time() + LEAD_S
     while not all(any(node.host.shards[shard].is_leader for node in nodes) for shard in nodes[0].host.shards):
         assert asyncio.get_running_loop().time() < until, "no leaders"
@@ -157,7 +157,7 @@ async def prepared(nodes: list[HotNode], work: Work) -> list[Stream]:
 
 
 async def _frames(work: Work, streams: list[Stream], first: int) -> None:
-    """So many callers, each with a frame at a time, until all frames are answered."""
+    """Send all frames through `in_flight` callers, each with one frame at a time."""
     numbers = iter(range(first, first + work.frames))
 
     async def caller() -> None:
@@ -170,7 +170,7 @@ async def _frames(work: Work, streams: list[Stream], first: int) -> None:
 
 @contextmanager
 def counted(calls: Calls) -> Iterator[None]:
-    """Count calls of functions of ours, and calls from them into C. What is counted within another is not there."""
+    """Count calls to TallyMQ's functions and their calls into C. Calls within a nested `counted` are excluded."""
     ours: dict[Any, str] = {}
 
     def name(frame: FrameType) -> str:
