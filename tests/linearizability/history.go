@@ -68,7 +68,7 @@ func (r *record) UnmarshalJSON(text []byte) error {
 	return json.Unmarshal(text, &[]any{&r.Offset, &r.ID, &digest})
 }
 
-// readHistory returns all whole lines; a last one without its end is left out.
+// readHistory returns all complete lines, skipping a torn last one.
 func readHistory(from io.Reader) ([]event, error) {
 	reader := bufio.NewReaderSize(from, 1<<20)
 	var events []event

@@ -1,8 +1,8 @@
-// Judges histories (tests/workloads/history.py) by four models: what is on a queue, what became of a transaction, what a
-// group has done, and which topics there are. Each must have gone on as if every call had happened at one instant
-// between its beginning and its end.
+// Checks histories (tests/workloads/history.py) against four models: queue contents, transaction outcomes, group
+// acknowledgements and topic metadata. Each must be linearizable: every call takes effect at one instant between its
+// start and its end.
 //
-// linearizability FILE...: a line for each model of each file; exit 1 if one of them is broken, 2 if it could not tell.
+// linearizability FILE... prints a line per model and file. It exits with 1 on a violation and 2 if it cannot decide.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 // keySecondsMax bounds the search for one key.
 const keySecondsMax = 60 * time.Second
 
-// judgement is what one model says of one history.
+// judgement is one model's result for one history.
 type judgement struct {
 	model      string
 	keys       int
@@ -52,7 +52,7 @@ func (j *judgement) String() string {
 	}
 }
 
-// judge returns what each model says of a history.
+// judge checks a history against each model.
 func judge(events []event) []*judgement {
 	published := &judgement{model: "publish"}
 	for key, operations := range publications(events) {

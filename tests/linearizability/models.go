@@ -10,10 +10,10 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// never is when a call returns whose outcome nobody was told: it may take effect at any time after it began.
+// never is the return time of a call with an unknown outcome, which may take effect at any time after it began.
 const never = math.MaxInt64
 
-// operationsMax bounds the operations of one key. A longer queue is looked at in slices of its offsets.
+// operationsMax bounds the operations of one key. A longer queue is checked in slices of its offsets.
 const operationsMax = 8_000
 
 // histories is one model's part of a history: for each key its operations.
@@ -38,7 +38,7 @@ type place struct {
 	exactly bool
 }
 
-// queueModel is a queue as the number of its next offset. Its slices begin at the lowest offset that is appended in them.
+// queueModel represents a queue by its next offset. Each slice starts at the lowest offset appended in it.
 func queueModel(first int) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return first },
@@ -58,8 +58,8 @@ func queueModel(first int) porcupine.Model {
 
 type span struct{ began, ended int64 }
 
-// publications turns what is on each queue at the end into appends, each from when its message was first sent (or its
-// commit asked for) until somebody was told that it is there.
+// publications turns each queue's final contents into appends. Each spans from the message's first send (or commit
+// request) to the first response that confirmed it.
 func publications(events []event) map[string][]porcupine.Operation {
 	spans := sendings(events)
 	found := histories{}
@@ -77,23 +77,23 @@ func publications(events []event) map[string][]porcupine.Operation {
 			found.add(key, one.Began, one.Ended, place{offset: one.Next, exactly: true})
 		case "deliver":
 			for _, record := range one.Records {
-				// Delivered at any time up to its arrival: by then the queue had reached it, and at the latest then.
+				// The queue had reached this offset by the time the delivery arrived.
 				found.add(key, one.Ended, one.Ended, place{offset: record.Offset})
 			}
 		}
 	}
 	for key := range found {
 		if _, read := ends[key]; !read {
-			// Without the queue at the end nobody knows what the unanswered ones came to.
+			// Without the queue's final contents, the effect of unanswered calls is unknown.
 			delete(found, key)
 		}
 	}
 	return found
 }
 
-// sendings returns by message when it was first sent, and when somebody was first told that it is visible. A half
-// message counts from when its commit was first asked for, or from its prepare where a check may have decided it. Of a
-// message that is to come later nobody is ever told that it is visible.
+// sendings returns, for each message, when it was first sent and when it was first confirmed as visible. A half
+// message counts from its first commit request, or from its prepare if a check may have decided it. A delayed
+// message is never confirmed as visible.
 func sendings(events []event) map[string]span {
 	spans := map[string]span{}
 	transactions := map[string][]string{}
@@ -114,7 +114,7 @@ func sendings(events []event) map[string]span {
 			for _, sent := range one.Messages {
 				delayed[sent.ID] = sent.Delayed
 				if one.Outcome == outcomeRefused {
-					// The checker holds that it is not there; if it is, it came at no time this tells.
+					// The checker requires it to be absent. If it is present, this call does not bound when it arrived.
 					note(sent.ID, one.Began, never)
 				} else {
 					note(sent.ID, one.Began, until(one))
@@ -162,7 +162,7 @@ func slicesOf(operations []porcupine.Operation) map[int][]porcupine.Operation {
 	return pieces
 }
 
-// verdict is an operation on a transaction: deciding it, being told how it was decided, or seeing its message.
+// verdict is an operation on a transaction: deciding it, learning its outcome, or seeing its message.
 type verdict struct {
 	wanted string
 	found  string
@@ -184,7 +184,7 @@ var decideModel = porcupine.Model{
 	},
 }
 
-// maybeDecideModel adds decisions of which nobody knows whether they came first.
+// maybeDecideModel adds decisions whose outcome is unknown.
 var maybeDecideModel = porcupine.Model{
 	Init: decideModel.Init,
 	Step: func(state, input, output any) (bool, any) {
@@ -225,10 +225,10 @@ func decisions(events []event) map[string][]porcupine.Operation {
 	return found
 }
 
-// done is an operation of a group on one offset: saying it is done, getting it, or standing above it.
+// done is an operation of a group on one offset: acknowledging it, receiving it, or having its ack watermark above it.
 type done struct{ acknowledges, above bool }
 
-// offsetModel is one offset of a group: whether it is done. What is done never comes again.
+// offsetModel tracks whether a group has acknowledged one offset. An acknowledged offset is never delivered again.
 var offsetModel = porcupine.Model{
 	Init: func() any { return false },
 	Step: func(state, input, _ any) (bool, any) {
@@ -251,7 +251,7 @@ func groupOffsets(events []event) map[string][]porcupine.Operation {
 		switch one.Kind {
 		case "deliver":
 			for _, record := range one.Records {
-				// Leased at some time since the consumer had made room for it.
+				// Leased at some time after the consumer granted credit for it.
 				found.add(key(record.Offset), one.Began, one.Ended, done{})
 			}
 		case "acknowledge":
@@ -273,9 +273,9 @@ func groupOffsets(events []event) map[string][]porcupine.Operation {
 	return found
 }
 
-// naming is an operation on the name of a topic. A deletion is two of them, since it has two instants that others can
-// see: the topic is marked, from when it takes nothing new, and it is gone. Who deletes what another one is deleting is
-// told the same as he: there was a topic to be marked at some instant of the call, and none at a later one.
+// naming is an operation on a topic name. A deletion is two operations, because it has two observable instants: the
+// topic is marked, after which it accepts nothing new, and later it is removed. Concurrent deletions get the same
+// result: the topic existed at one instant of the call, and was gone at a later one.
 type naming struct {
 	does    string
 	queues  int
@@ -293,15 +293,15 @@ const (
 	leaving   = "finds it being deleted"
 )
 
-// name is how many queues the topic of a name has, 0 where there is none, and the calls that marked it and were not yet
-// told that it is gone.
+// name is the state of a topic name: its queue count (0 if absent), and the calls that marked it for deletion and have
+// not yet seen it removed.
 type name struct {
 	queues   int
 	deleting bool
 	marked   string
 }
 
-// topicModel is a topic's name.
+// topicModel tracks one topic name.
 var topicModel = porcupine.Model{
 	Init: func() any { return name{} },
 	Step: func(state, input, _ any) (bool, any) {
@@ -345,7 +345,7 @@ func (is name) remove(one naming) name {
 	return is
 }
 
-// namings returns what a call was, 0 to 2 operations. Left out are refusals that tell nothing of the name.
+// namings converts a call into 0 to 2 operations, omitting rejections that say nothing about the topic.
 func namings(one event) []naming {
 	call := fmt.Sprintf("<%s %d>", one.Client, one.Began)
 	step := naming{queues: one.Queues, unknown: one.Outcome == outcomeUnknown, call: call}

@@ -1,4 +1,4 @@
-"""Builds the program that judges histories by models (Go, with porcupine)."""
+"""Build the linearizability checker, a Go program that uses porcupine."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ def go(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def build_models(folder: Path) -> Path:
-    """Builds it into a folder and returns where it is. Raises RuntimeError with what Go said."""
+    """Build the checker in `folder` and return its path. Raises RuntimeError with Go's output on failure."""
     program = folder / "linearizability"
     built = go("build", "-o", str(program.resolve()), ".")
     if built.returncode != 0:

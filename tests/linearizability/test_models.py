@@ -1,4 +1,4 @@
-"""A history that no order of instants explains is found, for each model; and one that has such an order is not."""
+"""Each model rejects a history that is not linearizable and accepts one that is."""
 
 import subprocess
 from pathlib import Path
@@ -40,7 +40,7 @@ def test_the_models_are_clean_and_their_own_tests_pass() -> None:
 
 
 def history() -> list[History]:
-    """Two publishes and a transaction, delivered and done; a topic."""
+    """Return a valid history: two publishes and a transaction, delivered and acknowledged, and a new topic."""
     half = Message("c", "x", "t", 0)
     return [
         Publish("p", 1, 2, Outcome.OK, (A,), (0,)),
