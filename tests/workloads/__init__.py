@@ -1,1 +1,1 @@
-"""Loads that know what they were promised, so that it can be checked afterwards."""
+"""Workloads that record what the service acknowledged, and the checkers that verify it afterwards."""

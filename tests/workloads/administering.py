@@ -1,4 +1,4 @@
-"""Makes, deletes and looks at topics of a few names, several callers at once, and writes down what it was told.
+"""Concurrently create, delete and get a few topics, recording the outcomes in a history.
 
 `python -m tests.workloads.administering --addresses A,B,C --name NAME --history FILE [--certificates FOLDER/NAME]`
 """
@@ -31,7 +31,7 @@ DETAILS = "grpc-status-details-bin"
 
 @dataclass(frozen=True)
 class Options:
-    """What is asked for."""
+    """The command-line options."""
 
     addresses: str
     name: str
@@ -40,7 +40,7 @@ class Options:
 
 
 def refusal_of(error: grpc.aio.AioRpcError) -> tuple[str, bool]:
-    """The name of a refusal, and whether the call certainly did not happen."""
+    """Return an error's name and whether the call definitely had no effect."""
     for key, value in error.trailing_metadata() or ():
         if key == DETAILS:
             for detail in status_pb2.Status.FromString(value).details:
@@ -71,7 +71,7 @@ class Administrator:
             await channel.close()
 
     async def call(self, call: TopicCall, name: str, queues: int) -> None:
-        """Asks one node after the other, until one leads; writes down what became of it."""
+        """Try each node until one is the leader, and record the outcome."""
         self.chooser.shuffle(self.channels)
         began = now_us()
         outcome, reason, seen = Outcome.REFUSED, "", queues
@@ -98,7 +98,7 @@ class Administrator:
 
     @staticmethod
     async def ask(stub: Any, call: TopicCall, name: str, queues: int) -> tuple[Outcome, str, int]:
-        """What one node says: outcome, name of the refusal, number of queues."""
+        """Call one node. Return the outcome, the error name and the number of queues."""
         try:
             if call is TopicCall.CREATE:
                 await stub.CreateTopic(admin_pb2.CreateTopicRequest(name=name, queue_count=queues), timeout=CALL_S)
@@ -133,7 +133,7 @@ async def run(options: Options) -> None:
 
 
 def main() -> None:
-    """Runs it."""
+    """Parse the arguments and run the workload."""
     parser = argparse.ArgumentParser(prog="python -m tests.workloads.administering")
     for name in ("--addresses", "--name"):
         parser.add_argument(name, required=True)

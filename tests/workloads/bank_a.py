@@ -1,7 +1,7 @@
-"""The first bank, on PostgreSQL: takes money here and tells the second bank. No line of check code.
+"""The sending bank, on PostgreSQL: debits an account and notifies the second bank. It needs no check handler.
 
-`python -m tests.workloads.bank_a URL DATABASE WORKERS`. Each line of its input is a number: make all transfers up to
-that one. Stays until its input ends.
+Run `python -m tests.workloads.bank_a URL DATABASE WORKERS`. Each line of stdin is a number up to which it makes
+transfers. It runs until stdin is closed.
 """
 
 import logging
@@ -16,7 +16,7 @@ ACCOUNTS = 100
 
 
 def transfer(tally: Tally, bank: "psycopg.Connection[tuple[object, ...]]", number: int) -> None:
-    """One transfer of 100 yuan: both or neither."""
+    """Debit 100 yuan and publish the transfer atomically."""
     with tally.transaction(bank) as tx:
         bank.execute("INSERT INTO transfer (number) VALUES (%s)", (number,))
         bank.execute("UPDATE account SET balance = balance - 100 WHERE id = %s", (number % ACCOUNTS,))
@@ -25,7 +25,7 @@ def transfer(tally: Tally, bank: "psycopg.Connection[tuple[object, ...]]", numbe
 
 
 def main() -> None:
-    """Makes the transfers it is told to, and answers checks, until its input ends."""
+    """Make the requested transfers and answer checks until stdin is closed."""
     url, database, workers = sys.argv[1:]
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(message)s")
     transfers = Numbered(lambda: psycopg.connect(database, autocommit=True))

@@ -1,6 +1,6 @@
-"""The second bank, on MariaDB: credits each transfer once, however often its message comes.
+"""The receiving bank, on MariaDB: credits each transfer once, however often its message is delivered.
 
-`python -m tests.workloads.bank_b URL PORT`; stays until its input ends.
+Run `python -m tests.workloads.bank_b URL PORT`. It runs until stdin is closed.
 """
 
 import logging
@@ -21,7 +21,7 @@ def main() -> None:
     url, port = sys.argv[1:]
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(message)s")
     with Tally(url, inbox=lambda: connect(int(port))) as tally:
-        # A dead database must not use up the attempts: it comes back.
+        # Allow enough attempts to outlast a database outage.
         @tally.consumer("transfers", group="bank-b", lease_s=10, retry=Retry(1000, "100ms..2s"))
         def credit(message: Message, bank: "pymysql.Connection[pymysql.cursors.Cursor]") -> None:
             transfer = message.json()

@@ -1,4 +1,4 @@
-"""The books of a bank in whichever database: accounts, transfers made or refused, and receipts."""
+"""A bank's tables in PostgreSQL or MySQL: accounts, completed or declined transfers, and receipts."""
 
 import contextlib
 from collections.abc import Sequence
@@ -14,19 +14,17 @@ ACCOUNTS = 100
 START_YUAN = 1_000
 AMOUNT_MAX = 400
 REGRET_EVERY = 19
-"""Each so manieth transfer is given up by the bank once all of it is done but the commit.
-
-No divisor of ACCOUNTS, so that each account has its turn."""
+"""Every nth transfer is rolled back just before its commit. It is coprime to ACCOUNTS, so every account is hit."""
 
 ERRORS = (psycopg.Error, pymysql.Error, OSError)
-"""What a database that is dead, or dies, raises."""
+"""The exceptions that a database outage causes."""
 
 TABLES = (
     "CREATE TABLE account (id integer PRIMARY KEY, balance bigint NOT NULL)",
-    # Made or refused: one row, and so never both.
+    # One row per transfer, so it cannot be both made and declined.
     "CREATE TABLE transfer (number integer PRIMARY KEY, made smallint NOT NULL, amount bigint NOT NULL)",
 )
-# Nothing here forbids a second credit: it would show.
+# No unique constraint on the transfer number, so that a duplicate credit is visible.
 RECEIPT = "CREATE TABLE receipt (id {} PRIMARY KEY, number integer NOT NULL, amount bigint NOT NULL)"
 COUNTING = {"postgresql": "serial", "mysql": "integer AUTO_INCREMENT"}
 TOTALS = (
@@ -37,7 +35,7 @@ TOTALS = (
 
 @dataclass(frozen=True)
 class Move:
-    """What transfer `number` moves; always the same."""
+    """The details of a transfer, derived from its number."""
 
     payer: int
     payee: int
@@ -52,7 +50,7 @@ def move(number: int) -> Move:
 
 @dataclass(frozen=True)
 class Totals:
-    """A bank at one moment: yuan in its accounts, sent and received, and transfers made or refused."""
+    """A snapshot of a bank: its balance, the yuan sent and received, and the count of made or declined transfers."""
 
     balance: int
     sent: int
@@ -61,24 +59,24 @@ class Totals:
 
     @property
     def is_sound(self) -> bool:
-        """Money here is what was here, less what was sent, and what was received."""
+        """Whether the balance equals the starting balance minus the yuan sent plus the yuan received."""
         return self.balance == ACCOUNTS * START_YUAN - self.sent + self.received
 
 
 @dataclass(frozen=True)
 class Books:
-    """The books at one place: `kind` is postgresql or mysql, `where` a URL or a port."""
+    """One bank's database. `kind` is postgresql or mysql, and `where` is a URL or a port respectively."""
 
     kind: str
     where: str
 
     @property
     def arguments(self) -> list[str]:
-        """What another program is told, to find them."""
+        """The command-line arguments that identify this database to another program."""
         return [self.kind, self.where]
 
     def connect(self) -> Any:
-        """A connection that commits each statement. Raises one of ERRORS."""
+        """Open an autocommit connection. Raises one of ERRORS."""
         if self.kind == "postgresql":
             return psycopg.connect(self.where, autocommit=True)
         return pymysql.connect(
@@ -86,7 +84,7 @@ class Books:
         )
 
     def make(self) -> None:
-        """Tables, and money in each account."""
+        """Create the tables and fund the accounts."""
         with contextlib.closing(self.connect()) as connection:
             for sql in (*statements(self.kind), *TABLES, RECEIPT.format(COUNTING[self.kind])):
                 execute(connection, sql)
@@ -94,17 +92,17 @@ class Books:
             execute(connection, f"INSERT INTO account VALUES {rows}")
 
     def totals(self) -> Totals:
-        """At one moment: one statement sees one state. Raises one of ERRORS."""
+        """Read the totals in one statement, so that they are consistent. Raises one of ERRORS."""
         with contextlib.closing(self.connect()) as connection:
             (row,) = query(connection, TOTALS)
         return Totals(*(int(value) for value in row))
 
     def transfers(self) -> dict[int, int]:
-        """Each transfer made: its number and its yuan."""
+        """Return the amount of each completed transfer, by number."""
         return dict(self._numbers("SELECT number, amount FROM transfer WHERE made = 1"))
 
     def receipts(self) -> list[tuple[int, int]]:
-        """Each credit: the transfer's number and its yuan."""
+        """Return the transfer number and amount of each credit."""
         return self._numbers("SELECT number, amount FROM receipt")
 
     def _numbers(self, sql: str) -> list[tuple[int, int]]:
@@ -120,7 +118,7 @@ def execute(connection: Any, sql: str, arguments: Sequence[object] = ()) -> int:
 
 
 def query(connection: Any, sql: str, arguments: Sequence[object] = ()) -> list[tuple[Any, ...]]:
-    """Every row that is found."""
+    """Run a query and return all rows."""
     with contextlib.closing(connection.cursor()) as cursor:
         cursor.execute(sql, arguments or None)
         return list(cursor.fetchall())

@@ -1,6 +1,6 @@
-"""A bank's program that credits what the other bank sent, each transfer once, however often its message comes.
+"""Credit each transfer from the other bank once, however often its message is delivered.
 
-`python -m tests.workloads.bank_clerk CLUSTER TOPIC KIND WHERE`; stays until its input ends.
+Run `python -m tests.workloads.bank_clerk CLUSTER TOPIC KIND WHERE`. It runs until stdin is closed.
 """
 
 import logging
@@ -16,7 +16,7 @@ def main() -> None:
     url, topic, kind, where = sys.argv[1:]
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(message)s")
     with Tally(url, inbox=Books(kind, where).connect) as tally:
-        # A dead database must not use up the attempts: it comes back.
+        # Allow enough attempts to outlast a database outage.
         @tally.consumer(topic, group=f"clerk-{kind}", lease_s=10, retry=Retry(1000, "100ms..2s"))
         def credit(message: Message, bank: Any) -> None:
             sent = message.json()

@@ -1,7 +1,7 @@
-"""A bank's program that sends money to the other bank, or refuses to. No line of check code.
+"""Send transfers to the other bank, or decline them. It needs no check handler.
 
-`python -m tests.workloads.bank_teller CLUSTER TOPIC KIND WHERE WORKERS`. Each line of its input is a number: see to all
-transfers up to that one. Stays until its input ends.
+Run `python -m tests.workloads.bank_teller CLUSTER TOPIC KIND WHERE WORKERS`. Each line of stdin is a number up to which
+it processes transfers. It runs until stdin is closed.
 """
 
 import logging
@@ -14,11 +14,11 @@ from tests.workloads.numbered import Numbered
 
 
 class NotMadeError(Exception):
-    """The account does not bear it, or the customer thought better of it."""
+    """The account has insufficient funds, or the customer cancelled the transfer."""
 
 
 def transfer(tally: Tally, bank: Any, topic: str, number: int) -> None:
-    """One transfer: both or neither. Raises NotMadeError after everything is done but the commit."""
+    """Debit and publish one transfer atomically. NotMadeError is raised just before the commit."""
     wanted = move(number)
     with tally.transaction(bank) as tx:
         execute(bank, "INSERT INTO transfer VALUES (%s, 1, %s)", (number, wanted.yuan))
@@ -29,7 +29,7 @@ def transfer(tally: Tally, bank: Any, topic: str, number: int) -> None:
 
 
 def see_to(tally: Tally, bank: Any, topic: str, number: int) -> None:
-    """Makes a transfer, or notes that it is refused."""
+    """Make a transfer, or record that it was declined."""
     try:
         transfer(tally, bank, topic, number)
     except NotMadeError:
@@ -37,7 +37,7 @@ def see_to(tally: Tally, bank: Any, topic: str, number: int) -> None:
 
 
 def main() -> None:
-    """Sees to the transfers it is told to, and answers checks, until its input ends."""
+    """Process the requested transfers and answer checks until stdin is closed."""
     url, topic, kind, where, workers = sys.argv[1:]
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(message)s")
     books = Books(kind, where)

@@ -1,4 +1,4 @@
-"""What stands between two banks, and the banks' servers: three nodes, PostgreSQL and MariaDB, all of one's own."""
+"""The servers of the two-bank workloads: three nodes, PostgreSQL and MariaDB."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,15 +9,15 @@ from typing import IO
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, Postgres
 
-# A hurried cluster: the runs are full of deaths, and none is to be waited for long.
+# Use short timers, because the runs have many crashes to recover from.
 SETTINGS = {"check_after_ms": 2000, "orphan_after_ms": 1000, "free_bytes_min": 67_108_864}
 SHOWN = 5_000
-"""Characters of what the banks' programs said last, where a run fails."""
+"""The number of characters of the banks' output to print when a run fails."""
 
 
 @dataclass(frozen=True)
 class BetweenBanks:
-    """`log` is for what the banks' programs say."""
+    """The running servers. `log` receives the output of the banks' programs."""
 
     cluster: Cluster
     postgres: Postgres
@@ -27,7 +27,7 @@ class BetweenBanks:
 
 @contextmanager
 def between_banks(folder: Path) -> Iterator[BetweenBanks]:
-    """All of it, started; where the run fails, the end of what the programs said is shown."""
+    """Start all servers. If the run fails, print the end of the programs' output."""
     said = folder / "programs.txt"
     with (
         Cluster.create(folder / "cluster", settings=SETTINGS) as cluster,

@@ -1,4 +1,4 @@
-"""Bodies that say which message they are, so that whoever sees one knows whether it is what was sent."""
+"""Message bodies that contain their own ID, so that a reader can verify them against what was sent."""
 
 import hashlib
 import secrets
@@ -10,7 +10,7 @@ BODY_BYTES_MAX = 600
 
 
 def now_us() -> int:
-    """Microseconds of the clock that all processes of this machine share and nobody sets."""
+    """Return the monotonic clock, which all processes on this machine share, in microseconds."""
     return time.monotonic_ns() // 1_000
 
 
@@ -20,17 +20,17 @@ def make_body(message_id: str) -> bytes:
 
 
 def id_of(body: bytes) -> str:
-    """The id a body says, or a name for what says none."""
+    """Return the ID in a body, or a placeholder if it has none."""
     head, colon, _ = body.partition(b":")
     return head.decode("ascii", "replace") if colon else f"no message of ours: {digest(body)}"
 
 
 def digest(body: bytes) -> str:
-    """Stands for exactly these bytes."""
+    """Return a digest of the body."""
     return hashlib.blake2b(body, digest_size=8).hexdigest()
 
 
 def verdict(message_id: str) -> Decision:
-    """What becomes of a transaction, as its producer's database would say: known to whoever knows the id."""
+    """Derive a transaction's outcome from its ID. This stands in for the producer's database."""
     share = hashlib.blake2b(message_id.encode(), digest_size=1).digest()[0]
     return Decision.COMMITTED if share < 180 else Decision.ROLLED_BACK

@@ -1,15 +1,16 @@
-"""Looks at a history for everything that must not be in it: `python -m tests.workloads.checker FILE`.
+"""Check a history for anomalies: `python -m tests.workloads.checker FILE`.
 
-An anomaly is told from what clients were told and saw, never from the inside of a node. What a caller does not know
-(an UNKNOWN outcome) may have happened or not, and is held against nobody; but it may not be both.
+The checks use only what clients observed, never a node's internal state. A call with an UNKNOWN outcome may or may not
+have taken effect, but all observations must agree on which.
 
-Kinds, a file for each column:
-- `checker_log`           what is on a queue: lost, refused-stored, phantom, corrupted, duplicate-store, offset-reuse,
-                          offset-gap, nonmonotonic-send;
+The anomalies, by module:
+
+- `checker_log`           lost, refused-stored, phantom, corrupted, duplicate-store, offset-reuse, offset-gap,
+                          nonmonotonic-send;
 - `checker_transactions`  outcome-flip, rolled-back-delivered, undecided-delivered, half-delivered,
                           committed-never-delivered, check-gap;
-- `checker_groups`        unobserved, nonmonotonic and skip (within one delivery: internal; across: external),
-                          offset-backwards, acknowledged-delivered; duplicate deliveries are counted;
+- `checker_groups`        unobserved, nonmonotonic and skip (internal: within one delivery; external: across several),
+                          offset-backwards, acknowledged-delivered; duplicate deliveries are only counted;
 - `checker_topics`        topic-lost, topic-returned.
 """
 
@@ -26,25 +27,25 @@ from tests.workloads.history import History, Outcome, read
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What a history showed. `counts`: events by kind and outcome, and `duplicate-delivery`, which is allowed."""
+    """The result of a check. `counts` has events by kind and outcome, and `duplicate-delivery`, which is allowed."""
 
     anomalies: tuple[Anomaly, ...]
     counts: dict[str, int]
 
     @property
     def kinds(self) -> set[str]:
-        """The kinds of anomalies there are."""
+        """The kinds of anomalies found."""
         return {anomaly.kind for anomaly in self.anomalies}
 
     def lines(self) -> list[str]:
-        """Return it for a reader."""
+        """Format the result as lines of text."""
         found = [f"{anomaly.kind}: {anomaly.text}" for anomaly in self.anomalies]
         counted = ", ".join(f"{name} {count}" for name, count in sorted(self.counts.items()))
         return [*found, counted, f"{len(found)} anomalies" if found else "no anomaly"]
 
 
 def check(events: Iterable[History]) -> Verdict:
-    """Judge a whole history."""
+    """Check a whole history."""
     seen = Seen(events)
     anomalies = [
         *checker_log.anomalies(seen),
@@ -66,7 +67,7 @@ def _counts(seen: Seen) -> dict[str, int]:
 
 
 def main() -> int:
-    """Judge the file that is named."""
+    """Check the file named on the command line."""
     verdict = check(read(Path(sys.argv[1])))
     print("\n".join(verdict.lines()))
     return 1 if verdict.anomalies else 0

@@ -1,12 +1,12 @@
-"""What groups got, in which order, and where they stand.
+"""Check the deliveries and positions of consumer groups.
 
-nonmonotonic-internal   within one delivery, first attempts do not come by ascending offset
-nonmonotonic-external   a consumer got an offset for the first time after a later one
-skip-internal           within one delivery, first attempts leave out an offset that holds a message
-skip-external           a group got a later message, and never that one, though it has taken all there was
-unobserved              the same at the end of a queue: nothing later was delivered either
-offset-backwards        a group was seen to stand lower than it had been seen to stand before
-acknowledged-delivered  a message came again after the group had been told that it is done
+nonmonotonic-internal   first attempts within one delivery are not in ascending offset order
+nonmonotonic-external   a consumer received the first attempt of an offset after a later offset
+skip-internal           first attempts within one delivery skip an offset that holds a message
+skip-external           a group drained a queue and missed a message, but received a later one
+unobserved              a group drained a queue and missed the messages at its end
+offset-backwards        a group's position moved backwards
+acknowledged-delivered  a message was redelivered after its acknowledgement had succeeded
 """
 
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from tests.workloads.history import Deliver, Outcome
 
 
 def anomalies(seen: Seen) -> Iterator[Anomaly]:
-    """Yield what is wrong with the groups."""
+    """Yield the anomalies of consumer groups."""
     for seat in sorted({*seen.deliveries, *seen.stands, *seen.drained}):
         deliveries = sorted(seen.deliveries[seat], key=lambda one: one.ended_us)
         yield from _order(seen, seat, deliveries)
@@ -27,7 +27,7 @@ def anomalies(seen: Seen) -> Iterator[Anomaly]:
 
 
 def duplicate_deliveries(seen: Seen) -> int:
-    """Count deliveries of what the same group had got before."""
+    """Count the deliveries of messages that the same group had already received."""
     count = 0
     for deliveries in seen.deliveries.values():
         ids = [record.id for delivery in deliveries for record in delivery.records]
@@ -56,7 +56,7 @@ def _missed(seen: Seen, seat: GroupPosition, deliveries: list[Deliver]) -> Itera
     if log is None or seat not in seen.drained:
         return
     got = {record.offset for delivery in deliveries for record in delivery.records}
-    # A group that asked to begin at the end, or whose queue was trimmed, owes nothing before its first message.
+    # On a trimmed queue, a group need not receive anything before its first message.
     begin = max(min(got, default=log.next_offset), log.first_offset) if log.first_offset else 0
     for offset in range(begin, log.next_offset):
         if offset not in got:
@@ -89,7 +89,7 @@ def _again(seen: Seen, seat: GroupPosition, deliveries: list[Deliver]) -> Iterat
                 done_us[offset] = min(done_us.get(offset, acknowledge.ended_us), acknowledge.ended_us)
     for delivery in deliveries:
         for record in delivery.records:
-            # Only what was asked for after the answer: an earlier delivery may have been long on its way.
+            # Count only fetches that began after the acknowledgement: an earlier delivery may have been delayed.
             if delivery.began_us > done_us.get(record.offset, delivery.began_us):
                 yield Anomaly("acknowledged-delivered", f"{_name(seat)} got {record.offset} again, which it had done")
 

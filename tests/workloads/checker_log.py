@@ -1,13 +1,13 @@
-"""What is on a queue, and what of it must be there.
+"""Check the contents of queues.
 
-refused-stored    a publish or prepare was answered that it certainly did not happen, and its message was seen
-lost              a publish was answered OK, and the queue does not hold its message at the end
-phantom           a message was seen that nobody had sent, or in another queue than it was sent to
-corrupted         a message was seen with other bytes than it was sent with
+refused-stored    a message is visible although its publish or prepare was definitely rejected
+lost              an acknowledged message is missing from its queue at the end
+phantom           a message was never sent, or was sent to another queue
+corrupted         a message's bytes differ from those sent
 duplicate-store   one message has two offsets
-offset-reuse      one offset has been two messages
-offset-gap        an offset between the first and the next one holds nothing at the end
-nonmonotonic-send a publish that began after another one was answered got the lower offset
+offset-reuse      two messages have the same offset
+offset-gap        an offset between the queue's first and next offsets is empty at the end
+nonmonotonic-send a publish that began after another one completed got a lower offset
 """
 
 from collections import defaultdict
@@ -18,7 +18,7 @@ from tests.workloads.history import Message, Outcome
 
 
 def anomalies(seen: Seen) -> Iterator[Anomaly]:
-    """Yield what is wrong with the queues."""
+    """Yield the anomalies of queues."""
     yield from _lost(seen)
     yield from _refused(seen)
     yield from _strange(seen)
@@ -41,7 +41,7 @@ def _lost(seen: Seen) -> Iterator[Anomaly]:
 
 
 def _refused(seen: Seen) -> Iterator[Anomaly]:
-    """A message may be sent again, after a refusal too: only one that was refused each time must not be there."""
+    """Yield visible messages of which every attempt was rejected. A rejected message may have been resent."""
     prepares = [prepare for transaction in seen.transactions.values() for prepare in transaction.prepares]
     refused: dict[str, str] = {}
     taken: set[str] = set()
@@ -67,7 +67,7 @@ def _strange(seen: Seen) -> Iterator[Anomaly]:
 
 
 def _offsets(seen: Seen) -> Iterator[Anomaly]:
-    """Look at all that was ever said about which message has which offset."""
+    """Check that all observations agree on a one-to-one mapping between messages and offsets."""
     ids: defaultdict[tuple[Queue, int], set[str]] = defaultdict(set)
     offsets: defaultdict[tuple[Queue, str], set[int]] = defaultdict(set)
 
@@ -97,14 +97,14 @@ def _gaps(seen: Seen) -> Iterator[Anomaly]:
 
 
 def _answered(seen: Seen) -> Iterator[tuple[Message, int, int, int]]:
-    """Yield (message, offset, began, ended) of every publish whose offsets were told."""
+    """Yield (message, offset, began, ended) for every publish that returned offsets."""
     for publish in seen.publishes:
         for message, offset in zip(publish.messages, publish.offsets, strict=False):
             yield message, offset, publish.began_us, publish.ended_us
 
 
 def _sends(seen: Seen) -> Iterator[Anomaly]:
-    """A repeated publish is answered as the first one was, so a message counts from its first answer on."""
+    """Check that offsets follow real-time order. A retry gets the original offset, so use the first response."""
     first: dict[tuple[Queue, str], tuple[int, int]] = {}
     for message, offset, _, ended_us in _answered(seen):
         key = ((message.topic, message.queue), message.id)

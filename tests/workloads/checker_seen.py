@@ -1,4 +1,4 @@
-"""A history, sorted by what it speaks of, for the checkers to look things up in."""
+"""A history indexed by queue, group, transaction and topic, for the checkers."""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -25,14 +25,14 @@ from tests.workloads.history import (
 )
 
 Queue = tuple[str, int]
-"""Topic and number."""
+"""Topic and queue number."""
 
 GroupPosition = tuple[str, str, int]
-"""Group, topic and number."""
+"""Group, topic and queue number."""
 
 
 class Anomaly(msgspec.Struct, frozen=True):
-    """One thing that must not be."""
+    """One violation found in a history."""
 
     kind: str
     text: str
@@ -47,12 +47,12 @@ class Transaction:
         self.checks: list[Check] = []
 
     def outcomes(self) -> set[Decision]:
-        """Return every outcome somebody was told."""
+        """Return every outcome that was reported to a client."""
         told = {decide.wanted for decide in self.decides if decide.outcome is Outcome.OK}
         return told | {decide.found for decide in self.decides if decide.found is not None}
 
     def may_be(self, decision: Decision) -> bool:
-        """Return whether somebody asked for it, and was not told that it certainly did not happen."""
+        """Return whether a client requested this decision and did not get a definite rejection."""
         return any(one.wanted is decision and one.outcome is not Outcome.REFUSED for one in self.decides)
 
     def messages(self) -> dict[str, Message]:
@@ -61,7 +61,7 @@ class Transaction:
 
 
 class Seen:
-    """Everything, by what it is about."""
+    """The events of a history, indexed by subject."""
 
     def __init__(self, events: Iterable[History]) -> None:
         self.events = list(events)
@@ -121,7 +121,7 @@ class Seen:
                 self.drained.add(seat)
 
     def sightings(self) -> Iterable[tuple[Queue, Record, str]]:
-        """Yield every record anybody saw anywhere, and where that was."""
+        """Yield every observed record, with its queue and a description of where it was seen."""
         for queue, log in self.logs.items():
             for record in log.records:
                 yield queue, record, "at the end"
@@ -131,5 +131,5 @@ class Seen:
                     yield (topic, number), record, f"delivered to {delivery.client} of {group}"
 
     def visible_ids(self) -> set[str]:
-        """Return the ids of all messages anybody saw."""
+        """Return the IDs of all observed messages."""
         return {record.id for _, record, _ in self.sightings()}

@@ -1,7 +1,7 @@
-"""Which topics there are.
+"""Check the creation and deletion of topics.
 
-topic-lost      somebody was told that a topic was made, nobody may have deleted it since, and it was not found
-topic-returned  somebody was told that a topic was deleted, nobody may have made it since, and it was found
+topic-lost      a topic was not found although its creation succeeded and no deletion can have followed
+topic-returned  a topic was found although its deletion succeeded and no creation can have followed
 """
 
 from collections.abc import Iterator, Sequence
@@ -11,7 +11,7 @@ from tests.workloads.history import Outcome, Topic, TopicCall
 
 
 def anomalies(seen: Seen) -> Iterator[Anomaly]:
-    """Yield what is wrong with the names of topics."""
+    """Yield the anomalies of topic creation and deletion."""
     for name, calls in seen.topics.items():
         made = [one for one in calls if one.call is TopicCall.CREATE and one.outcome is not Outcome.REFUSED]
         deleted = [one for one in calls if one.call is TopicCall.DELETE and one.outcome is not Outcome.REFUSED]
@@ -24,7 +24,7 @@ def anomalies(seen: Seen) -> Iterator[Anomaly]:
 
 
 def _still_holds(done: Sequence[Topic], undone: Sequence[Topic], look: Topic) -> bool:
-    """Return whether one of `done` was answered before the look, and none of `undone` may have come between."""
+    """Return whether a call in `done` succeeded before the lookup and no call in `undone` can have come between."""
     answered = [one for one in done if one.outcome is Outcome.OK and one.ended_us < look.began_us]
     if not answered:
         return False

@@ -1,11 +1,11 @@
-"""What became of transactions.
+"""Check the outcomes of transactions.
 
-outcome-flip               somebody was told that a transaction is committed, somebody that it is rolled back
-rolled-back-delivered      somebody was told that it is rolled back, and a message of it was seen
-undecided-delivered        a message of it was seen, though nobody had asked to commit it
-half-delivered             some of its messages were seen, and others are not there at the end
-committed-never-delivered  somebody was told that it is committed, and none of its messages is there at the end
-check-gap                  while a producer could be asked, nobody was for longer than promised
+outcome-flip               a transaction was reported both as committed and as rolled back
+rolled-back-delivered      a message of a rolled-back transaction is visible
+undecided-delivered        a message is visible although no client requested a commit
+half-delivered             some of a transaction's messages are visible, and others are missing at the end
+committed-never-delivered  all messages of a committed transaction are missing at the end
+check-gap                  an in-doubt transaction went unchecked for too long while a producer was available
 """
 
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ from tests.workloads.history import Decision, Outcome
 
 
 def anomalies(seen: Seen) -> Iterator[Anomaly]:
-    """Yield what is wrong with transactions."""
+    """Yield the anomalies of transactions."""
     visible = seen.visible_ids()
     for name, transaction in seen.transactions.items():
         yield from _outcome(name, transaction, visible)
@@ -48,7 +48,7 @@ def _whole(seen: Seen, name: str, transaction: Transaction, visible: set[str]) -
 
 
 def _is_judged(seen: Seen, topic: str, queue: int) -> bool:
-    """Only a queue that was read to its end, from its very first offset, tells what is not there."""
+    """Return whether a queue was read in full from offset 0, which is needed to prove that a message is missing."""
     log = seen.logs.get((topic, queue))
     return log is not None and log.first_offset == 0
 

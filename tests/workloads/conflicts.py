@@ -1,6 +1,6 @@
-"""Transactions that conflict over the same rows: their messages come in the order in which the rows were changed.
+"""Check that transactions on the same rows deliver their messages in the order in which they changed the rows.
 
-`python -m tests.workloads.conflicts`: how it went, and exit code 1 where something is wrong.
+`python -m tests.workloads.conflicts` prints a summary and exits with 1 on a violation.
 """
 
 import argparse
@@ -13,12 +13,12 @@ from tests.support.waiting import wait_for
 from tests.workloads.payments import DEADLINE_S, Arrived, Business, bank, read, say_wrong, wait_stored
 
 RATE_MIN = 10.0
-"""Transactions a second that are waited for: a tenth of what a quiet machine makes of three rows."""
+"""The transactions per second that the deadline assumes: a tenth of an idle machine's rate on three rows."""
 
 
 @dataclass(frozen=True)
 class Conflicts:
-    """How it went. `committed` and `rolled_back`: transactions; `wrong` says what is not as it must be, in lines."""
+    """The result of a run: transaction counts, and one line in `wrong` per violation."""
 
     committed: int
     rolled_back: int
@@ -26,7 +26,7 @@ class Conflicts:
 
 
 def run(folder: Path, transactions: int) -> Conflicts:
-    """Let workers change the same rows until so many transactions are committed. Raises TimeoutError."""
+    """Let workers update the same rows until `transactions` have committed. Raises TimeoutError."""
     with bank(folder) as (cluster, database), Arrived(cluster) as arrived:
         with Business(cluster, database, conflicting=True) as business:
             wait_for(
@@ -44,7 +44,7 @@ def run(folder: Path, transactions: int) -> Conflicts:
 
 
 def main() -> int:
-    """Exit code 1 where a payment is missing, there twice or out of order."""
+    """Return exit code 1 if a payment is missing, duplicated or out of order."""
     parser = argparse.ArgumentParser(prog="python -m tests.workloads.conflicts")
     parser.add_argument("--transactions", type=int, default=10_000, help="that are committed")
     options = parser.parse_args()

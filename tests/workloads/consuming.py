@@ -1,4 +1,4 @@
-"""A consumer of a group on every node: takes what comes, says most of it done, and writes down what it saw.
+"""A consumer that subscribes to every node, acknowledges most deliveries and records them in a history.
 
 `python -m tests.workloads.consuming --addresses A,B,C --topic NAME --group NAME --name NAME --history FILE [--joins]
 [--certificates FOLDER/NAME]`
@@ -29,7 +29,7 @@ CREDIT_RECORDS = 256
 CREDIT_BYTES = 16 << 20
 RETRY_DELAY_MS = 200
 RANGES_MAX = 64
-"""In one acknowledgement."""
+"""The most ranges in one acknowledgement."""
 PAUSE_S = 0.2
 OPTIONS = [("grpc.keepalive_time_ms", 5_000), ("grpc.keepalive_timeout_ms", 5_000),
            ("grpc.max_reconnect_backoff_ms", 500)]  # fmt: skip
@@ -37,7 +37,7 @@ OPTIONS = [("grpc.keepalive_time_ms", 5_000), ("grpc.keepalive_timeout_ms", 5_00
 
 @dataclass(frozen=True)
 class Options:
-    """What is asked for."""
+    """The command-line options."""
 
     addresses: str
     topic: str
@@ -45,21 +45,21 @@ class Options:
     name: str
     history: Path
     joins: bool
-    """Whether what is done while an acknowledgement of that queue is on its way goes together with the next one, as
-    good clients do it; otherwise each delivery is acknowledged by itself."""
+    """Whether to batch a queue's acknowledgements while one is in flight, as real clients do, or send each separately.
+    """
     certificates: str
 
 
 @dataclass
 class Pending:
-    """A delivery that was said to be done, and whether that took is not known yet."""
+    """A delivery whose acknowledgement has no response yet."""
 
     began_us: int
     delivery: messaging_pb2.Delivery
 
 
 class Stream:
-    """One subscription, from its first word to its end."""
+    """One subscription stream."""
 
     def __init__(self, options: Options, recorder: Recorder, client: str, steps: Steps) -> None:
         self.options = options
@@ -74,7 +74,7 @@ class Stream:
         self.correlation = 0
 
     def start(self, consumer: int) -> None:
-        """Says what is wanted."""
+        """Send the start request and the initial credit."""
         begin = messaging_pb2.SubscribeStart(
             consumer_group=self.options.group,
             topic=self.options.topic,
@@ -87,13 +87,13 @@ class Stream:
         self.grant(CREDIT_RECORDS, CREDIT_BYTES)
 
     def grant(self, records: int, record_bytes: int) -> None:
-        """Makes room for more, and remembers since when there is."""
+        """Grant credit and record when it was granted."""
         self.grants.append([now_us(), records])
         credit = messaging_pb2.Credit(records=records, record_bytes=record_bytes)
         self.outgoing.put_nowait(messaging_pb2.SubscribeRequest(credit=credit))
 
     def granted_us(self, records: int) -> int:
-        """When the room was made that so many records now take: they cannot have been leased before."""
+        """Use up credit for `records` and return when it was granted, a lower bound on the time of their lease."""
         since = self.grants[0][0] if self.grants else now_us()
         while records > 0 and self.grants:
             taken = min(records, self.grants[0][1])
@@ -104,12 +104,12 @@ class Stream:
         return since
 
     async def requests(self) -> AsyncIterator[messaging_pb2.SubscribeRequest]:
-        """What is sent."""
+        """Yield the outgoing requests."""
         while True:
             yield await self.outgoing.get()
 
     async def follow(self, stub: Any) -> None:  # grpc's stub for asyncio has no type of its own
-        """Takes what comes until the stream ends or breaks."""
+        """Handle replies until the stream ends or fails."""
         try:
             async for reply in stub.Subscribe(self.requests()):
                 kind = reply.WhichOneof("reply")
@@ -129,7 +129,7 @@ class Stream:
             self.pending.clear()
 
     def take(self, delivery: messaging_pb2.Delivery) -> None:
-        """Writes a delivery down and answers it."""
+        """Record a delivery, then acknowledge, extend, nack or ignore it."""
         since, at = self.granted_us(delivery.count), now_us()
         records = tuple(
             Record(delivery.first_offset + place, id_of(record.body), digest(record.body), delivery.attempt)
@@ -153,12 +153,12 @@ class Stream:
             self.acknowledge(delivery.queue)
 
     def request(self) -> messaging_pb2.SubscribeRequest:
-        """Begin a request that is answered."""
+        """Create a request with a new correlation ID."""
         self.correlation += 1
         return messaging_pb2.SubscribeRequest(correlation=self.correlation)
 
     def send_back(self, delivery: messaging_pb2.Delivery) -> None:
-        """Says that it must come again."""
+        """Nack a delivery so that it is redelivered."""
         request = self.request()
         request.negative_acknowledge.consumer_group = self.options.group
         request.negative_acknowledge.ranges.append(leased(delivery))
@@ -167,7 +167,7 @@ class Stream:
         self.outgoing.put_nowait(request)
 
     def extend(self, delivery: messaging_pb2.Delivery) -> None:
-        """Asks for more time."""
+        """Extend a delivery's lease."""
         request = self.request()
         request.extend.consumer_group = self.options.group
         request.extend.ranges.append(leased(delivery))
@@ -175,7 +175,7 @@ class Stream:
         self.outgoing.put_nowait(request)
 
     def acknowledge(self, queue: int) -> None:
-        """Says of all that is done of a queue that it is."""
+        """Acknowledge up to RANGES_MAX processed deliveries of a queue."""
         those, self.done[queue] = self.done[queue][:RANGES_MAX], self.done[queue][RANGES_MAX:]
         request = self.request()
         request.acknowledge.consumer_group = self.options.group
@@ -185,7 +185,7 @@ class Stream:
         self.outgoing.put_nowait(request)
 
     def answered(self, correlation: int, outcomes: Sequence[Outcome]) -> None:
-        """An acknowledgement was; the next one may go."""
+        """Record the response to an acknowledgement and send the next one."""
         those = self.pending.pop(correlation)
         self.note(those, outcomes)
         queue = those[0].delivery.queue
@@ -194,7 +194,7 @@ class Stream:
             self.acknowledge(queue)
 
     def note(self, those: Sequence[Pending], outcomes: Sequence[Outcome]) -> None:
-        """Writes down what became of acknowledgements."""
+        """Record the outcomes of acknowledgements."""
         for each, outcome in zip(those, outcomes, strict=True):
             delivery = each.delivery
             offsets = tuple(range(delivery.first_offset, delivery.first_offset + delivery.count))
@@ -207,7 +207,7 @@ class Stream:
 
 
 def leased(delivery: messaging_pb2.Delivery) -> messaging_pb2.LeasedRange:
-    """What a delivery leased."""
+    """Return the leased range of a delivery."""
     return messaging_pb2.LeasedRange(
         topic=delivery.topic,
         queue=delivery.queue,
@@ -218,7 +218,7 @@ def leased(delivery: messaging_pb2.Delivery) -> messaging_pb2.LeasedRange:
 
 
 async def follow(options: Options, recorder: Recorder, address: str, consumer: int) -> None:
-    """Subscribes at one node, again and again. A stream has a name of its own: order is promised within it."""
+    """Keep subscribing to one node. Each stream is a separate client, because order holds only within a stream."""
     steps = Steps(REAL, random.Random(f"{options.name}{address}"))
     number = 0
     while True:
@@ -235,7 +235,7 @@ async def follow(options: Options, recorder: Recorder, address: str, consumer: i
 
 
 async def run(options: Options) -> None:
-    """Works until told to go."""
+    """Consume until told to exit."""
     recorder = Recorder(options.history)
     orders = Orders()
     consumer = secrets.randbits(63) | 1
@@ -258,7 +258,7 @@ async def run(options: Options) -> None:
 
 
 def main() -> None:
-    """Runs it."""
+    """Parse the arguments and run the workload."""
     parser = argparse.ArgumentParser(prog="python -m tests.workloads.consuming")
     for name in ("--addresses", "--topic", "--group", "--name"):
         parser.add_argument(name, required=True)

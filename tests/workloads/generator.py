@@ -1,7 +1,7 @@
-"""What the clients of a cluster under faults do next, simulated ones and real ones alike.
+"""Choose the next action of a client in a fault test, for both simulated and real clients.
 
-The generator draws, the checker judges. Between them stands whoever carries a step out: a script under virtual time
-(`tests/simulator`), or a process that calls real nodes (`producing.py`, `consuming.py`, `administering.py`).
+The actions are executed by a script under virtual time (`tests/simulator`) or by a process that calls real nodes
+(`producing.py`, `consuming.py`, `administering.py`). The checker then verifies the recorded history.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,25 +16,25 @@ Step = TypeVar("Step")
 Transaction = TypeVar("Transaction")
 
 RECENT_MAX = 20
-"""A contradiction is about one of so many transactions, the latest: what became of these is still known."""
+"""A contradiction targets one of this many latest transactions, whose outcomes are still retained."""
 
 
 class Work(Enum):
-    """What a producer begins."""
+    """A producer's next action."""
 
     PUBLISH = auto()
     TRANSACT = auto()
     CONTRADICT = auto()
-    """Say late, or wrongly, what has been decided already."""
+    """Send a late, possibly conflicting decision for an earlier transaction."""
 
 
 class Fate(Enum):
     """What becomes of a transaction once it is prepared."""
 
     FORGOTTEN = auto()
-    """Nobody decides it, so the service must ask."""
+    """The producer never decides it, so the service must send a check."""
     CONTESTED = auto()
-    """Two callers want opposite things at once."""
+    """Two callers send opposite decisions at the same time."""
     DECIDED = auto()
 
 
@@ -42,16 +42,16 @@ class Handling(Enum):
     """What a consumer does with a delivery."""
 
     LATE = auto()
-    """It lets the lease end, so the messages come again."""
+    """It lets the lease expire, so the messages are redelivered."""
     SENT_BACK = auto()
     EXTENDED = auto()
-    """It asks for more time, and then acknowledges."""
+    """It extends the lease and then acknowledges."""
     ACKNOWLEDGED = auto()
 
 
 @dataclass(frozen=True)
 class Mix:
-    """The share of each step; those of one kind are 1 together."""
+    """The probability of each action. Each mapping sums to 1."""
 
     work: Mapping[Work, float]
     fates: Mapping[Fate, float]
@@ -61,7 +61,7 @@ class Mix:
 
 SIMULATED = Mix(
     {Work.PUBLISH: 0.45, Work.TRANSACT: 0.5, Work.CONTRADICT: 0.05},
-    # A script does one thing at a time: what contests a decision there is the contradiction of another producer.
+    # A script is sequential, so only another producer's contradiction can contest a decision.
     {Fate.FORGOTTEN: 0.15, Fate.DECIDED: 0.85},
     {Handling.LATE: 0.08, Handling.SENT_BACK: 0.06, Handling.EXTENDED: 0.06, Handling.ACKNOWLEDGED: 0.8},
     (TopicCall.CREATE, TopicCall.CREATE, TopicCall.DELETE, TopicCall.GET),
@@ -69,21 +69,21 @@ SIMULATED = Mix(
 REAL = Mix(
     {Work.PUBLISH: 0.58, Work.TRANSACT: 0.4, Work.CONTRADICT: 0.02},
     {Fate.FORGOTTEN: 0.1, Fate.CONTESTED: 0.1, Fate.DECIDED: 0.8},
-    # Fewer than simulated: each lease that ends is waited for in real seconds.
+    # Fewer than in the simulator, because each expired lease costs real seconds.
     {Handling.LATE: 0.01, Handling.SENT_BACK: 0.02, Handling.EXTENDED: 0.02, Handling.ACKNOWLEDGED: 0.95},
     (TopicCall.CREATE, TopicCall.CREATE, TopicCall.DELETE, TopicCall.GET, TopicCall.GET),
 )
 
 
 class Steps:
-    """Draws the steps of one client from that client's stream of chance."""
+    """Draws one client's actions from its random stream."""
 
     def __init__(self, mix: Mix, chance: Random) -> None:
         self._mix = mix
         self._chance = chance
 
     def work(self) -> Work:
-        """Return what a producer begins next."""
+        """Return a producer's next action."""
         return self._draw(self._mix.work)
 
     def fate(self) -> Fate:
@@ -91,11 +91,11 @@ class Steps:
         return self._draw(self._mix.fates)
 
     def contradicted(self, transactions: Sequence[Transaction]) -> Transaction:
-        """Return one of the latest of these, of which there is at least one."""
+        """Pick one of the latest transactions. The sequence must not be empty."""
         return self._chance.choice(transactions[-RECENT_MAX:])
 
     def contradiction(self) -> Decision:
-        """Return what is said of it, whatever was said before."""
+        """Pick a decision at random, regardless of any earlier one."""
         return self._chance.choice((Decision.COMMITTED, Decision.ROLLED_BACK))
 
     def handling(self) -> Handling:
@@ -103,7 +103,7 @@ class Steps:
         return self._draw(self._mix.handlings)
 
     def topic_call(self) -> tuple[TopicCall, int]:
-        """Return what an operator does about a topic, and how many queues it is to have if it is made."""
+        """Return an admin call, and the queue count to use if it creates a topic."""
         return self._chance.choice(self._mix.topic_calls), self._chance.choice((1, 2))
 
     def _draw(self, shares: Mapping[Step, float]) -> Step:

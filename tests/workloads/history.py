@@ -1,8 +1,8 @@
-"""What clients did and saw, in a form that a simulated run and a run of real processes share: one event a line, JSON.
+"""The client history format shared by simulated and real runs: one JSON event per line.
 
-Times are microseconds of one clock that never goes back, common to all clients of a run. A call that was never answered
-is written when the run ends, as UNKNOWN. Ids and digests are any text: an id is of one message, for ever; a digest
-stands for exactly its bytes. How an anomaly is told from these events is said in `checker.py`.
+Times are microseconds on a monotonic clock common to all clients of a run. A call without a response is written as
+UNKNOWN when the run ends. IDs and digests are arbitrary text: an ID permanently identifies one message, and a digest
+identifies its bytes. `checker.py` describes the anomalies that are detected from these events.
 """
 
 from collections.abc import Iterable, Iterator
@@ -18,11 +18,11 @@ class Outcome(Enum):
     OK = "ok"
     UNKNOWN = "unknown"
     REFUSED = "refused"
-    """Certainly did not happen."""
+    """The call definitely had no effect."""
 
 
 class Decision(Enum):
-    """What becomes of a transaction."""
+    """The outcome of a transaction."""
 
     COMMITTED = "committed"
     ROLLED_BACK = "rolled back"
@@ -37,7 +37,7 @@ class Event(msgspec.Struct, frozen=True, tag_field="event", omit_defaults=True):
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True):
-    """A message on its way into a queue; `is_delayed`: it is to be seen later than it is stored or decided."""
+    """A message sent to a queue. With `is_delayed`, it becomes visible later than it is stored or committed."""
 
     id: str
     digest: str
@@ -47,7 +47,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """A message as it was found at an offset of a queue. `attempt` 0: looked at, not delivered."""
+    """A message observed at an offset of a queue. `attempt` is 0 if it was browsed rather than delivered."""
 
     offset: int
     id: str
@@ -56,7 +56,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Publish(Event, frozen=True, tag="publish"):
-    """Messages sent to be visible at once. `offsets`, where the service told them, one for each message."""
+    """A non-transactional publish. `offsets` has one offset per message if the service returned them."""
 
     outcome: Outcome
     messages: tuple[Message, ...]
@@ -64,7 +64,7 @@ class Publish(Event, frozen=True, tag="publish"):
 
 
 class Prepare(Event, frozen=True, tag="prepare"):
-    """The half messages of one transaction. `producer_group`: who may be asked about it."""
+    """The half messages of one transaction. `producer_group` receives its checks."""
 
     outcome: Outcome
     transaction: str
@@ -73,9 +73,9 @@ class Prepare(Event, frozen=True, tag="prepare"):
 
 
 class Decide(Event, frozen=True, tag="decide"):
-    """A decision asked for. OK: it is as wanted. `found`: it had been decided so before, and is not as wanted.
+    """A commit or rollback request. OK means that the outcome is `wanted`; `found` is a conflicting earlier outcome.
 
-    `part`: the ids of the messages that this call decided, where it was not asked about all of the transaction's.
+    `part` lists the IDs of the decided messages if the call covered only part of the transaction.
     """
 
     outcome: Outcome
@@ -86,13 +86,13 @@ class Decide(Event, frozen=True, tag="decide"):
 
 
 class Check(Event, frozen=True, tag="check"):
-    """A producer was asked what became of a transaction."""
+    """A producer received a transaction check."""
 
     transaction: str
 
 
 class Deliver(Event, frozen=True, tag="deliver"):
-    """Messages of one queue came to a consumer together. `lease` is the token, 0 if the client does not see one."""
+    """A batch delivered from one queue. `lease` is the lease token, or 0 if the client does not see one."""
 
     group: str
     topic: str
@@ -102,7 +102,7 @@ class Deliver(Event, frozen=True, tag="deliver"):
 
 
 class Acknowledge(Event, frozen=True, tag="acknowledge"):
-    """A consumer said that these offsets are done."""
+    """A consumer acknowledged these offsets."""
 
     outcome: Outcome
     group: str
@@ -112,7 +112,7 @@ class Acknowledge(Event, frozen=True, tag="acknowledge"):
 
 
 class Stand(Event, frozen=True, tag="stand"):
-    """Where a group was seen to stand on a queue: all below `floor_offset` is done, `next_offset` is leased next."""
+    """A group's observed position on a queue: `floor_offset` is the ack watermark, `next_offset` is leased next."""
 
     group: str
     topic: str
@@ -122,7 +122,7 @@ class Stand(Event, frozen=True, tag="stand"):
 
 
 class Log(Event, frozen=True, tag="log"):
-    """All a queue held at the end, when nothing disturbed it any more: offsets from `first_offset` to `next_offset`."""
+    """A queue's final contents, from `first_offset` to `next_offset`, read after all activity stopped."""
 
     topic: str
     queue: int
@@ -132,7 +132,7 @@ class Log(Event, frozen=True, tag="log"):
 
 
 class Drained(Event, frozen=True, tag="drained"):
-    """At the end a group had taken all there was on a queue and said so."""
+    """By the end of the run, a group had received and acknowledged everything on a queue."""
 
     group: str
     topic: str
@@ -140,9 +140,9 @@ class Drained(Event, frozen=True, tag="drained"):
 
 
 class Calm(Event, frozen=True, tag="calm"):
-    """Throughout this time the cluster served and a producer of the group was there to be asked.
+    """A period in which the cluster was available and a producer of the group could answer checks.
 
-    A transaction in doubt is asked about at least every `check_gap_us_max`.
+    During it, each in-doubt transaction must be checked at least every `check_gap_us_max`.
     """
 
     producer_group: str
@@ -150,7 +150,7 @@ class Calm(Event, frozen=True, tag="calm"):
 
 
 class TopicCall(Enum):
-    """What is asked of a topic's name."""
+    """An admin operation on a topic."""
 
     CREATE = "create"
     DELETE = "delete"
@@ -158,10 +158,10 @@ class TopicCall(Enum):
 
 
 class Topic(Event, frozen=True, tag="topic"):
-    """A topic was made, deleted or looked at. `queues`: how many were asked for, or seen.
+    """A topic was created, deleted or read. `queues` is the requested or observed queue count.
 
-    REFUSED may tell something, too. `absent`: there is no topic of this name; `differs`: there is one, with another
-    number of queues; `deleting`: there is one, and it is being deleted.
+    A REFUSED call can also be informative. `absent`: the topic does not exist. `differs`: it exists with another queue
+    count. `deleting`: it exists and is being deleted.
     """
 
     outcome: Outcome
@@ -180,7 +180,7 @@ _decoder = msgspec.json.Decoder(History)
 
 
 def encode(event: History) -> bytes:
-    """Return one line, without its end."""
+    """Encode an event as one line, without the newline."""
     return _encoder.encode(event)
 
 
@@ -192,7 +192,7 @@ def write(path: Path, events: Iterable[History]) -> None:
 
 
 def read(path: Path) -> Iterator[History]:
-    """Read a history; the last line may be torn, if whoever wrote it was killed."""
+    """Read a history, skipping a last line that was torn when its writer was killed."""
     with path.open("rb") as file:
         for line in file:
             if line.endswith(b"\n"):

@@ -1,6 +1,6 @@
-"""Transfers by number: a program is told up to which to go, and workers see to each of them once, whatever dies.
+"""Run numbered transfers on worker threads, each exactly once despite crashes.
 
-Each line of the program's input is a number. The database says which transfers are done, whatever went wrong.
+Each line of stdin is the number up to which to proceed. The database is the record of which transfers are done.
 """
 
 import contextlib
@@ -15,13 +15,13 @@ from tallymq import TallyError
 from tests.workloads.bank_books import ERRORS, query
 
 PAUSE_S = 0.1
-"""Before the database is asked again, when it was not there."""
+"""The delay before retrying an unavailable database."""
 
 log = logging.getLogger("numbered")
 
 
 class Numbered:
-    """`connect` gives connections that commit each statement, to a database with a table `transfer`."""
+    """Runs transfers. `connect` returns autocommit connections to a database with a `transfer` table."""
 
     def __init__(self, connect: Callable[[], Any]) -> None:
         self._connect = connect
@@ -29,7 +29,7 @@ class Numbered:
         self._ended = threading.Event()
 
     def done(self) -> set[int]:
-        """The transfers that are done already, once the database can be asked."""
+        """Return the completed transfers, retrying until the database is available."""
         while True:
             try:
                 with contextlib.closing(self._connect()) as bank:
@@ -39,7 +39,7 @@ class Numbered:
                 self._ended.wait(PAUSE_S)
 
     def serve(self, make: Callable[[Any, int], None], workers: int, done: set[int]) -> None:
-        """Have workers `make` each transfer that is not done, as far as the input says, until that ends."""
+        """Have workers `make` each requested transfer that is not in `done`, until stdin is closed."""
         for _ in range(workers):
             threading.Thread(target=self._work, args=(make,), daemon=True).start()
         told = 0

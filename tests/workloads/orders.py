@@ -1,4 +1,4 @@
-"""How a process of a workload is told to stop, and tells what it has done: lines on its input and its output."""
+"""The control protocol of a workload process: commands arrive on stdin and progress goes to stdout."""
 
 import asyncio
 import sys
@@ -10,7 +10,7 @@ STOP, END = "stop", "end"
 
 
 class Orders:
-    """`stopped`: begin nothing new. `ended`: go. A parent that is gone means both."""
+    """`stopped` means start no new work, and `ended` means exit. Both are set when stdin is closed."""
 
     def __init__(self) -> None:
         self.stopped = asyncio.Event()
@@ -29,7 +29,7 @@ class Orders:
             self._loop.call_soon_threadsafe(event.set)
 
     async def tell(self, what: Callable[[], str]) -> None:
-        """Says it every now and then, until the end."""
+        """Print `what()` every TELL_S until the process is told to exit."""
         while not self.ended.is_set():
             print(what(), flush=True)
             with suppress(TimeoutError):

@@ -1,6 +1,6 @@
-"""The service is away for a while, under load: no business fails, all is stored soon after, once, each key in order.
+"""Kill all nodes under load: no transaction may fail, and every message must be stored once and in key order.
 
-`python -m tests.workloads.outage --minutes 5`: how it went, and exit code 1 where something is wrong.
+`python -m tests.workloads.outage --minutes 5` prints a summary and exits with 1 on a violation.
 """
 
 import argparse
@@ -16,12 +16,12 @@ from tests.support.waiting import wait_for
 from tests.workloads.payments import DEADLINE_S, RATE, Arrived, Business, bank, read, say_wrong, wait_stored
 
 STORED_S = 30.0
-"""So long after the service is back all is stored, as is promised."""
+"""The guaranteed time from the service's return until the outbox is drained."""
 
 
 @dataclass(frozen=True)
 class Outage:
-    """How it went. `made`: transactions by their way; `wrong` says what is not as it must be, in a line each."""
+    """The result of a run. `made` counts transactions by delivery path, and `wrong` has one line per violation."""
 
     made: dict[Way | None, int]
     away_s: float
@@ -31,7 +31,7 @@ class Outage:
 
 
 def run(folder: Path, transactions: int) -> Outage:
-    """Let business go on while every node is dead, for so many transactions. Raises TimeoutError."""
+    """Keep all nodes down until `transactions` have gone through the outbox. Raises TimeoutError."""
     with bank(folder) as (cluster, database), Arrived(cluster) as arrived, Business(cluster, database) as business:
         wait_for("business through the service", lambda: business.ways[Way.SERVICE] >= RATE, DEADLINE_S)
         for node in cluster.nodes:
@@ -56,7 +56,7 @@ def run(folder: Path, transactions: int) -> Outage:
 
 
 def report(outage: Outage) -> int:
-    """Say how it went; return the exit code."""
+    """Print a summary and return the exit code."""
     made = ", ".join(f"{count} by {way.value if way else 'no way'}" for way, count in outage.made.items())
     print(f"\n  away for {outage.away_s:.1f} s; transactions: {made}")
     print(
@@ -66,7 +66,7 @@ def report(outage: Outage) -> int:
 
 
 def main() -> int:
-    """Exit code 1 where a business failed, or a payment is missing, late, there twice or out of order."""
+    """Return exit code 1 if a transaction failed, or a payment is missing, late, duplicated or out of order."""
     parser = argparse.ArgumentParser(prog="python -m tests.workloads.outage")
     parser.add_argument("--minutes", type=float, default=5.0, help="of business without the service")
     options = parser.parse_args()

@@ -1,4 +1,4 @@
-"""Payments of accounts in PostgreSQL, each told in its order: who makes them, who receives them, what must be true."""
+"""A workload of ordered payments on PostgreSQL accounts: its producers, its consumer and its checks."""
 
 import threading
 import time
@@ -20,21 +20,21 @@ TOPIC = "payments"
 WORKERS = 8
 KEYS_EACH = 3
 RATE = 200.0
-"""Transactions a second, of all workers together, where the machine bears it."""
+"""The target transactions per second of all workers together."""
 DEADLINE_S = 300.0
-"""Ten times what is promised for all to be stored after an outage."""
+"""Ten times the guaranteed time to drain the outbox after an outage."""
 END = 0
-"""The number of no payment: an account's last message."""
+"""The payment number that marks an account's last message."""
 
 
 class ChangedItsMindError(Exception):
-    """A business that ends its own transaction; no failure."""
+    """Raised to roll back a transaction on purpose."""
 
 
 class Business:
-    """Workers that change rows and tell it, each its own at an even pace.
+    """Workers that update their own rows at a steady rate and publish each update.
 
-    Where they are `conflicting` all change the same rows, as fast as they can, and roll a seventh of it back.
+    With `conflicting`, all workers update the same rows as fast as they can, and roll back one transaction in seven.
     """
 
     def __init__(self, cluster: Cluster, database: str, *, conflicting: bool = False) -> None:
@@ -60,7 +60,7 @@ class Business:
         self._tally.close()
 
     def end(self) -> None:
-        """No new transactions; those under way end."""
+        """Stop starting transactions and wait for those in progress."""
         self._ended.set()
         for thread in self._threads:
             thread.join()
@@ -100,7 +100,7 @@ class Business:
 
 
 class Arrived:
-    """What a consumer got: by account, the number of each payment by where it is stored."""
+    """A consumer that records each account's payment numbers by queue and offset."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._places: dict[str, dict[tuple[int, int], int]] = {}
@@ -117,18 +117,18 @@ class Arrived:
                 self._ended.add(account)
 
     def wait_for_the_end(self, accounts: Iterable[str]) -> None:
-        """Wait until all that is stored came. Raises TimeoutError.
+        """Wait until every stored message has arrived. Raises TimeoutError.
 
-        A last message of each account says so: whoever counted would miss one that is stored twice at the very end.
+        This publishes an end marker per account, because counting would miss a duplicate at the very end.
         """
         for account in accounts:
             self._tally.publish(TOPIC, [account, END], key=account)
         wait_for("the last message of each account", lambda: self._ended >= set(accounts), DEADLINE_S)
 
     def wrong(self, paid: dict[str, int]) -> list[str]:
-        """A line for each account whose payments, `paid` of them, are not all there, once, in the order of its row.
+        """Return a line for each account whose `paid` payments are not all stored once and in order.
 
-        By the places in the queue, so one that is stored twice is seen, however often it was delivered.
+        Payments are compared by offset, which reveals a message stored twice but ignores redeliveries.
         """
         lines = []
         for account, count in paid.items():
@@ -147,7 +147,7 @@ class Arrived:
 
 @contextmanager
 def bank(folder: Path) -> Iterator[tuple[Cluster, str]]:
-    """Three nodes with the topic, and where their business has its database, with its tables."""
+    """Start three nodes with the topic, and PostgreSQL with the tables. Yield the cluster and the database URL."""
     with Postgres() as postgres, Cluster.create(folder, 3, {"free_bytes_min": 0}) as cluster:
         make_tables(postgres.url)
         cluster.start()
@@ -156,14 +156,14 @@ def bank(folder: Path) -> Iterator[tuple[Cluster, str]]:
 
 
 def say_wrong(wrong: list[str]) -> int:
-    """Print what is wrong, if anything is; return the exit code."""
+    """Print any violations and return the exit code."""
     for line in wrong[:20]:
         print(f"  WRONG: {line}")
     return 1 if wrong else 0
 
 
 def make_tables(database: str) -> None:
-    """The marker tables, and each account without a payment."""
+    """Create the marker tables and the accounts."""
     with psycopg.connect(database) as bank:
         for sql in statements("postgresql"):
             bank.execute(sql)
@@ -179,5 +179,5 @@ def read(database: str, sql: str) -> list[tuple[Any, ...]]:
 
 
 def wait_stored(database: str) -> None:
-    """Wait until the service has all that was left to the outbox. Raises TimeoutError."""
+    """Wait until the outbox is empty. Raises TimeoutError."""
     wait_for("all stored", lambda: read(database, "SELECT COUNT(*) FROM tallymq_outbox") == [(0,)], DEADLINE_S)

@@ -1,4 +1,4 @@
-"""Publishes and decides transactions at a steady rate, and writes down what it was told.
+"""A producer that publishes and runs transactions at a steady rate, recording the outcomes in a history.
 
 `python -m tests.workloads.producing --url URL --topic NAME --queues N --rate R --name NAME --history FILE
 [--certificates FOLDER/NAME]`
@@ -31,7 +31,7 @@ OTHER = {Decision.COMMITTED: Decision.ROLLED_BACK, Decision.ROLLED_BACK: Decisio
 
 @dataclass(frozen=True)
 class Options:
-    """What is asked for. `rate` is operations a second."""
+    """The command-line options. `rate` is in operations per second."""
 
     url: str
     topic: str
@@ -43,19 +43,19 @@ class Options:
 
 
 def outcome_of(error: TallyError) -> Outcome:
-    """What a failed call leaves its caller knowing."""
+    """Return REFUSED for a definite error and UNKNOWN otherwise."""
     return Outcome.REFUSED if error.definite else Outcome.UNKNOWN
 
 
 class Producer:
-    """One producer process: its group is its name."""
+    """One producer process. Its name is also its producer group."""
 
     def __init__(self, options: Options) -> None:
         self.options = options
         self.recorder = Recorder(options.history)
         self.steps = Steps(REAL, random.Random(options.name))
         self.decided: list[tuple[AsyncHalf, str]] = []
-        """The latest halves, each with its transaction's name; none in doubt, for no check decides one that is held."""
+        """The latest decided halves and their transaction names. None is in doubt: checks do not decide a held half."""
         self.sequence = 0
         self.tasks: set[asyncio.Task[None]] = set()
         known = parse(options.certificates)
@@ -64,7 +64,7 @@ class Producer:
         self.tally.check(options.topic)(self.asked)
 
     async def asked(self, half: HalfMessage) -> Answer:
-        """Answers the service; whether the answer counts is not known here."""
+        """Answer a transaction check. The client cannot know whether the answer took effect."""
         message_id, at = id_of(half.body), now_us()
         wanted = verdict(message_id)
         self.recorder.note(Check(self.options.name, at, at, message_id))
@@ -72,7 +72,7 @@ class Producer:
         return Answer.COMMIT if wanted is Decision.COMMITTED else Answer.ROLLBACK
 
     def message(self) -> tuple[bytes, str, Message]:
-        """A new body, its key, and what the history says of it."""
+        """Return a new body, its key and its description for the history."""
         self.sequence += 1
         message_id = f"{self.options.name}-{self.sequence}"
         body = make_body(message_id)
@@ -80,7 +80,7 @@ class Producer:
         return body, message_id, Message(message_id, digest(body), self.options.topic, queue)
 
     async def publish(self) -> None:
-        """One message."""
+        """Publish one message."""
         body, key, message = self.message()
         began = now_us()
         offsets: tuple[int, ...] = ()
@@ -95,7 +95,7 @@ class Producer:
         self.recorder.note(Publish(self.options.name, began, now_us(), outcome, (message,), offsets))
 
     async def transact(self) -> None:
-        """One half message, and what becomes of it."""
+        """Prepare one half message, then decide, contest or abandon it."""
         body, key, message = self.message()
         began = now_us()
         half: AsyncHalf | None = None
@@ -118,12 +118,12 @@ class Producer:
             await self.decide(half, message.id, wanted)
 
     async def contradict(self) -> None:
-        """A decision about a transaction that has one."""
+        """Send another decision for a transaction that is already decided."""
         if self.decided:
             await self.decide(*self.steps.contradicted(self.decided), self.steps.contradiction(), "-late")
 
     async def decide(self, half: AsyncHalf, transaction: str, wanted: Decision, caller: str = "") -> None:
-        """Says it until an answer comes, a few times; after that the service must ask."""
+        """Send a decision, trying up to REPEATS_MAX times. After that, a check must resolve the transaction."""
         for _ in range(REPEATS_MAX):
             began = now_us()
             found: Decision | None = None
@@ -144,7 +144,7 @@ class Producer:
                 return
 
     async def run(self) -> None:
-        """Works until told to stop, answers until told to go."""
+        """Produce until told to stop, then answer checks until told to exit."""
         orders = Orders()
         works = {Work.PUBLISH: self.publish, Work.TRANSACT: self.transact, Work.CONTRADICT: self.contradict}
         async with self.tally:
@@ -168,24 +168,24 @@ class Producer:
         self.recorder.close()
 
     def begin(self, work: Coroutine[None, None, None]) -> None:
-        """Starts one operation; what it raises ends the process."""
+        """Start one operation as a task."""
         task = asyncio.create_task(work)
         self.tasks.add(task)
         task.add_done_callback(self.finished)
 
     def finished(self, task: asyncio.Task[None]) -> None:
-        """Notes that it is over."""
+        """Forget a finished task and re-raise its exception."""
         self.tasks.discard(task)
         task.result()
 
     def says(self) -> str:
-        """How much was answered OK so far."""
+        """Flush the history and return a progress line with the count of successful calls."""
         self.recorder.flush()
         return f"succeeded {self.recorder.succeeded}"
 
 
 def main() -> None:
-    """Runs it."""
+    """Parse the arguments and run the workload."""
     parser = argparse.ArgumentParser(prog="python -m tests.workloads.producing")
     for name in ("--url", "--topic", "--name"):
         parser.add_argument(name, required=True)

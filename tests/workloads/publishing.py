@@ -1,4 +1,4 @@
-"""Many callers that each publish one message at a time, retry what is retryable, and note what was acknowledged."""
+"""Concurrent callers that each publish one message at a time, with retries, and record the acknowledgements."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ BROWSE_MAX = 1000
 
 @dataclass
 class Acknowledged:
-    """A message the service promised to keep."""
+    """A message that the service acknowledged."""
 
     body: bytes
     queue: int
@@ -48,7 +48,7 @@ class Publishing:
         self._tasks = [asyncio.create_task(self._call_for_ever(number)) for number in range(self.callers)]
 
     async def until(self, count: int, timeout_s: float = 120.0) -> None:
-        """Waits until so many more messages are acknowledged. Raises TimeoutError."""
+        """Wait until `count` more messages are acknowledged. Raises TimeoutError."""
         wanted = len(self.acknowledged) + count
         deadline = time.monotonic() + timeout_s
         while len(self.acknowledged) < wanted:
@@ -60,7 +60,7 @@ class Publishing:
             await asyncio.wait(self._tasks, timeout=PAUSE_S, return_when=asyncio.FIRST_COMPLETED)
 
     async def stop(self) -> None:
-        """Ends the load; messages on their way are given up, so nobody knows of them."""
+        """Stop the load. The outcome of messages in flight stays unknown."""
         self._stopped.set()
         for task in self._tasks:
             task.cancel()
@@ -69,7 +69,7 @@ class Publishing:
             await channel.close()
 
     def _stub(self, address: str) -> "messaging_pb2_grpc.MessagingAsyncStub":
-        """How a node is asked; also one that was added since."""
+        """Return the stub for an address, creating it on first use."""
         if address not in self._stubs:
             channel = grpc.aio.insecure_channel(address, options=[("grpc.max_reconnect_backoff_ms", 500)])
             self._channels.append(channel)
@@ -117,14 +117,14 @@ class Publishing:
             topic=self.topic, queue=queue, queue_count=len(self._leaders), record_lengths=[record.ByteSize()]
         )
         batch = messaging_pb2.Batch(header=header, records=messaging_pb2.RecordBatch(records=[record]))
-        # Never later than this: the same frame may be sent again for as long, and is stored once.
+        # Until this deadline the frame may be resent and is still stored once.
         deadline_ms = int(time.time() * 1000) + DEADLINE_MS
         identity = messaging_pb2.FrameIdentity(instance=instance, sequence=sequence, deadline_ms=deadline_ms)
         return messaging_pb2.PublishRequest(identity=identity, batches=[batch])
 
 
 def browse_all(address: str, topic: str, queue: int) -> list[bytes]:
-    """The bodies of all messages of a queue, in the order of their offsets, which must be dense. Ask its leader."""
+    """Read all bodies of a queue from its leader at `address`, asserting that the offsets have no gaps."""
     bodies: list[bytes] = []
     with grpc.insecure_channel(address) as channel:
         admin = admin_pb2_grpc.AdminStub(channel)
@@ -139,7 +139,7 @@ def browse_all(address: str, topic: str, queue: int) -> list[bytes]:
 
 
 def longest_silence(acknowledged: list[Acknowledged], since: float) -> float:
-    """The longest time in which no queue of a kind had anything acknowledged, after `since`, in seconds."""
+    """Return the longest gap between acknowledgements on any one queue after `since`, in seconds."""
     longest = 0.0
     for queue in {one.queue for one in acknowledged}:
         times = [since, *sorted(one.at for one in acknowledged if one.queue == queue and one.at > since)]

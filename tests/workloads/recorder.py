@@ -1,4 +1,4 @@
-"""Writes a history while it happens."""
+"""Write history events to a file as they happen."""
 
 import threading
 from pathlib import Path
@@ -7,7 +7,7 @@ from tests.workloads.history import History, Outcome, encode
 
 
 class Recorder:
-    """One client process's history. `succeeded` counts what was answered OK."""
+    """The history of one client process. `succeeded` counts the events with outcome OK."""
 
     def __init__(self, path: Path) -> None:
         self._file = path.open("wb")
@@ -15,7 +15,7 @@ class Recorder:
         self.succeeded = 0
 
     def note(self, event: History) -> None:
-        """Adds an event; from any thread."""
+        """Append an event. Thread-safe."""
         line = encode(event) + b"\n"
         with self._lock:
             self._file.write(line)
@@ -23,10 +23,10 @@ class Recorder:
                 self.succeeded += 1
 
     def flush(self) -> None:
-        """Gives what is written to the system."""
+        """Flush buffered events to the operating system."""
         with self._lock:
             self._file.flush()
 
     def close(self) -> None:
-        """Ends the file."""
+        """Close the file."""
         self._file.close()

@@ -1,4 +1,4 @@
-"""What the nodes of a cluster say of its transactions."""
+"""Query the state of a cluster's transactions."""
 
 from collections import Counter
 
@@ -12,12 +12,12 @@ ANSWER_S = 30
 
 
 def is_anything_in_doubt(cluster: Cluster) -> bool:
-    """True until every transaction that any node knows is decided."""
+    """Return whether any node has an in-doubt transaction."""
     return "in doubt" in decided(cluster, in_doubt=True)
 
 
 def decided(cluster: Cluster, *, in_doubt: bool = False) -> Counter[str]:
-    """How many transactions are in doubt, and how many were decided how and by whom: these only if not `in_doubt`."""
+    """Count transactions by state and by who decided them. With `in_doubt`, count only the undecided ones."""
     seen: dict[bytes, str] = {}
     for node in cluster.nodes:
         with grpc.insecure_channel(node.client_address) as channel:

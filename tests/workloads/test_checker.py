@@ -1,4 +1,4 @@
-"""One good history, and for each anomaly a bad one that differs in as little as it takes."""
+"""One valid history, and a minimally different invalid one for each anomaly."""
 
 from pathlib import Path
 
@@ -48,9 +48,9 @@ def deliver(began: int, *records: Record, client: str = "c") -> Deliver:
 
 
 def good() -> list[History]:
-    """m0 and m1 published, m2 and m3 one transaction committed, m4 one that is rolled back; all consumed.
+    """Return a valid history: m0 and m1 published, m2 and m3 committed together, m4 rolled back, all consumed.
 
-    And a topic that is made, deleted, and made again.
+    It also has a topic that is created, deleted and created again.
     """
     return [
         publish(10, 0, 0),
@@ -80,7 +80,7 @@ def good() -> list[History]:
 
 
 def without(events: list[History], *numbers: int) -> list[History]:
-    """The good history, but for the messages with these numbers, wherever they were seen."""
+    """Remove the messages with these numbers from all deliveries and final queue contents."""
     names = {f"m{number}" for number in numbers}
     found: list[History] = []
     for event in events:

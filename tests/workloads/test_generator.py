@@ -1,4 +1,4 @@
-"""The generator leaves out no step of a mix: one that is never drawn is never judged."""
+"""The generator draws every action of a mix, since an action that is never drawn is never tested."""
 
 from collections import Counter
 from random import Random

@@ -1,6 +1,6 @@
-"""Transfers between PostgreSQL and MariaDB over three nodes, while every part is killed with kill -9 again and again.
+"""Transfer money from PostgreSQL to MariaDB over three nodes while every component is repeatedly killed.
 
-`make demo-cluster`, or `make demo-cluster LONG=1` for 20,000 transfers and more than 100 kills.
+Run `make demo-cluster`, or `make demo-cluster LONG=1` for 20,000 transfers and more than 100 kills.
 """
 
 import argparse
@@ -31,15 +31,15 @@ START_YUAN = 1_000_000
 WORKERS = 32
 IN_FLIGHT_MIN = 20
 PROMISED_S = 60.0
-"""After the last fault nothing is in doubt any more."""
+"""No transaction may be in doubt this long after the last fault."""
 PROGRESS_S = 300.0
 SPARE_SHARE = 10
-"""One in so many transfers is kept back: those meant for a kill may be done before anybody saw them in flight."""
+"""One transfer in this many is held in reserve, because those planned for a kill may finish before it happens."""
 
 
 @dataclass
 class Outcome:
-    """What is true after a run."""
+    """The final state of a run."""
 
     transfers: int
     left: int
@@ -53,14 +53,14 @@ class Outcome:
 
     @property
     def is_exact(self) -> bool:
-        """Every yuan where it belongs, each transfer applied once."""
+        """Whether both balances are exact and each transfer was applied once."""
         moved = 100 * self.transfers
         once = self.receipts == self.distinct == self.transfers
         return once and self.left == ACCOUNTS * START_YUAN - moved and self.arrived == ACCOUNTS * START_YUAN + moved
 
 
 class Bank:
-    """The two banks, the cluster between them, and what is done to them."""
+    """Controls the two banks and the cluster, and injects the faults."""
 
     def __init__(self, place: BetweenBanks, transfers: int) -> None:
         self.cluster = place.cluster
@@ -69,7 +69,7 @@ class Bank:
         self.transfers = transfers
         self.allowed = 0
         self.made = 0
-        """Transfers at the first bank, when last looked whether enough are in flight."""
+        """The first bank's transfer count at the last call of `in_flight`."""
         self.kills: Counter[str] = Counter()
         self.in_flight_min = sys.maxsize
         self.last_fault = time.monotonic()
@@ -79,7 +79,7 @@ class Bank:
         self._consumer = Mortal("tests.workloads.bank_b", [self.cluster.url, str(self.mariadb.port)], place.log)
 
     def set_up(self) -> None:
-        """Tables, the topic, and both programs."""
+        """Create the tables and the topic, and start both programs."""
         with self.postgres.connect() as bank:
             for sql in statements("postgresql"):
                 bank.execute(sql.encode())
@@ -91,7 +91,7 @@ class Bank:
             for sql in statements("mysql"):
                 cursor.execute(sql)
             cursor.execute("CREATE TABLE account (id integer PRIMARY KEY, balance bigint NOT NULL)")
-            # Nothing here forbids a second credit: it would show.
+            # No unique constraint on the transfer number, so that a duplicate credit is visible.
             cursor.execute(
                 "CREATE TABLE receipt (id integer PRIMARY KEY AUTO_INCREMENT, number integer, message_id text)"
             )
@@ -141,7 +141,7 @@ class Bank:
             return -1
 
     def in_flight(self) -> int:
-        """Transfers begun and not credited: open transactions, and made ones that have not arrived. 0 while unknown."""
+        """Count open transactions plus transfers made but not yet credited. Return 0 if a database is down."""
         try:
             with self.postgres.connect() as bank:
                 query = "SELECT count(*) FROM pg_stat_activity WHERE xact_start IS NOT NULL AND pid <> pg_backend_pid()"
@@ -154,8 +154,8 @@ class Bank:
         return begun + sent - credited if min(sent, credited) >= 0 else 0
 
     def kill_when_busy(self, part: str, allowed: int) -> Callable[[], None]:
-        """Allow so many transfers, and kill -9 this part while enough are in flight; returns what starts it again."""
-        # First, for to find out who leads may take longer than the transfers do.
+        """Allow `allowed` transfers and kill a component while enough are in flight. Return its restart function."""
+        # Choose the victim first: finding the leader may take longer than the transfers.
         kill, restart = self._mortal(part)
         self.allow(allowed)
         try:
@@ -170,7 +170,7 @@ class Bank:
         return restart
 
     def _mortal(self, part: str) -> tuple[Callable[[], None], Callable[[], None]]:
-        """Return what kills a part, and what starts it again and waits until it serves."""
+        """Return functions that kill a component and that restart it."""
         if part == "producer":
             return self._producer.kill, self.start_producer
         if part == "consumer":
@@ -201,7 +201,7 @@ class Bank:
         return self.cluster.node(ordered[0] if leader else ordered[-1])
 
     def settle(self, timeout_s: float) -> float:
-        """Waits until all is sent, credited and decided; returns how many seconds after the last kill that was."""
+        """Wait until all transfers are made, credited and decided. Return the seconds since the last kill."""
         deadline = self.last_fault + timeout_s
 
         def wait(what: str, look: Callable[[], bool]) -> None:
@@ -213,7 +213,7 @@ class Bank:
         return time.monotonic() - self.last_fault
 
     def outcome(self, settled_s: float) -> Outcome:
-        """Asks both banks."""
+        """Read the final state from both banks."""
         with self.postgres.connect() as bank:
             row = bank.execute("SELECT sum(balance), (SELECT count(*) FROM transfer) FROM account").fetchone()
         assert row is not None
@@ -238,7 +238,7 @@ class Bank:
 
 
 def schedule(kills: int, chooser: random.Random) -> list[str]:
-    """Each part equally often, in a random order."""
+    """Return `kills` components in random order, each about equally often."""
     parts: list[str] = []
     while len(parts) < kills:
         round_of_all = list(PARTS)
@@ -259,7 +259,7 @@ def run(
     tell: bool,
     meddle: Callable[[Bank], None] = leave_alone,
 ) -> Outcome:
-    """The whole run. `meddle` is let at the banks right before they are asked. Raises TimeoutError."""
+    """Run the workload. `meddle` is called just before the final state is read. Raises TimeoutError."""
     began = time.monotonic()
 
     def say(text: str) -> None:
@@ -275,7 +275,7 @@ def run(
             bank.allow(planned // (len(parts) + 1))
             for number, part in enumerate(parts, start=1):
                 before, after = (planned * at // (len(parts) + 1) for at in (number, number + 1))
-                # What is allowed ends behind the kill, however long the parts take to come back.
+                # Release transfers in stages, so that some remain for each kill however long restarts take.
                 wait_for(f"{before} transfers", lambda before=before: bank.sent() >= before, PROGRESS_S)
                 restart = bank.kill_when_busy(part, after)
                 say(f"kill -9 no. {number}: {part}, at {bank.made} of {transfers} made")
@@ -289,7 +289,7 @@ def run(
 
 
 def report(outcome: Outcome) -> int:
-    """Says what was found; returns the exit code, 1 where a yuan is missing."""
+    """Print the outcome and return the exit code, which is 1 unless the outcome is exact."""
     print(f"\n  {outcome.transfers} transfers made, {outcome.receipts} credited, {outcome.distinct} of them different")
     print(f"  first bank {outcome.left} yuan, second bank {outcome.arrived}, together {outcome.left + outcome.arrived}")
     for name, count in sorted(outcome.decided.items()):
@@ -302,7 +302,7 @@ def report(outcome: Outcome) -> int:
 
 
 def main() -> int:
-    """Exit code 1 where a yuan is missing, or a transfer was applied twice, not at all or too late."""
+    """Return exit code 1 if money is missing, or a transfer was applied twice, too late or not at all."""
     parser = argparse.ArgumentParser(prog="make demo-cluster")
     parser.add_argument("--long", action="store_true", help="20,000 transfers, 102 kills")
     parser.add_argument("--seed", type=int, default=None)

@@ -1,6 +1,6 @@
-"""Two banks, PostgreSQL and MariaDB, that send each other money while every part is killed; the books are watched.
+"""Two banks on PostgreSQL and MariaDB exchange money while every component is killed and an auditor checks both.
 
-`make bank`: 10,000 transfers; `make bank LONG=1`: 100,000 and 504 kills.
+`make bank` runs 10,000 transfers; `make bank LONG=1` runs 100,000 with 504 kills.
 """
 
 import argparse
@@ -32,7 +32,7 @@ LOOK_PAUSE_S = 0.2
 
 @dataclass
 class Outcome:
-    """What is true after a run. `wrong` says what is not as it must be, in a line each."""
+    """The final state of a run. `wrong` has one line per violation."""
 
     made: int
     refused: int
@@ -44,7 +44,7 @@ class Outcome:
 
 
 class Bank:
-    """One bank: its books, and the two programs that work on them."""
+    """One bank: its database, and its sending and receiving programs."""
 
     def __init__(self, books: Books, cluster: Cluster, log: IO[bytes]) -> None:
         self.books = books
@@ -56,17 +56,17 @@ class Bank:
         self.allowed = 0
 
     def allow(self, transfers: int) -> None:
-        """Lets it see to all transfers up to this number."""
+        """Let the bank process all transfers up to this number."""
         self.allowed = transfers
         self.teller.tell(str(transfers))
 
     def start_teller(self) -> None:
-        """Starts the program that sends, which is told anew what it may send."""
+        """Start the sending program and repeat its transfer limit."""
         self.teller.start()
         self.allow(self.allowed)
 
     def done(self) -> int:
-        """Transfers made or refused, or -1 while its database is down."""
+        """Count the transfers made or declined, or return -1 while the database is down."""
         self.teller.expect_alive()
         self.clerk.expect_alive()
         try:
@@ -76,7 +76,7 @@ class Bank:
 
 
 class Watch(threading.Thread):
-    """Looks at both banks again and again, while things die: money, and money on its way, are always the same."""
+    """Audits both banks throughout the run: the balances plus the money in flight must stay constant."""
 
     def __init__(self, first: Books, second: Books) -> None:
         super().__init__(daemon=True)
@@ -86,15 +86,15 @@ class Watch(threading.Thread):
         self._ended = threading.Event()
 
     def run(self) -> None:
-        """Until it is ended."""
+        """Audit until `end` is called."""
         while not self._ended.wait(LOOK_PAUSE_S):
             try:
                 self.look()
             except ERRORS:
-                continue  # A database is down: nobody can look.
+                continue  # A database is down: skip this audit.
 
     def look(self) -> None:
-        """One look. The first bank is read on either side of the second: nothing arrives before it was sent."""
+        """Audit once, reading the first bank before and after the second: no money may arrive before it is sent."""
         first, second = self._banks
         before, other, after = first.totals(), second.totals(), first.totals()
         self.looks += 1
@@ -103,13 +103,13 @@ class Watch(threading.Thread):
             self.wrong.append(f"money arrived that was not sent: {before}, {other}, {after}")
 
     def end(self) -> None:
-        """No more looks."""
+        """Stop auditing."""
         self._ended.set()
         self.join()
 
 
 class Run:
-    """The banks, the cluster between them, and what is done to them."""
+    """Controls the two banks and the cluster, and injects the faults."""
 
     def __init__(self, place: BetweenBanks) -> None:
         self.cluster = place.cluster
@@ -121,7 +121,7 @@ class Run:
         self.last_fault = time.monotonic()
 
     def set_up(self) -> None:
-        """Tables, topics and programs."""
+        """Create the tables and topics, and start the programs and the auditor."""
         for bank in self.banks:
             bank.books.make()
             self.cluster.create_topic(f"to-{bank.books.kind}", 8)
@@ -131,7 +131,7 @@ class Run:
         self.watch.start()
 
     def end(self) -> None:
-        """Ends the programs and the watch."""
+        """Stop the programs and the auditor."""
         if self.watch.is_alive():
             self.watch.end()
         for bank in self.banks:
@@ -139,17 +139,17 @@ class Run:
             bank.clerk.kill()
 
     def allow(self, transfers: int) -> None:
-        """Lets the banks together see to so many transfers."""
+        """Let the banks process this many transfers in total."""
         for bank in self.banks:
             bank.allow(transfers // 2)
 
     def done(self) -> int:
-        """Transfers made or refused at both banks, or -1 while one is down."""
+        """Count the transfers made or declined at both banks, or return -1 while one is down."""
         counts = [bank.done() for bank in self.banks]
         return sum(counts) if min(counts) >= 0 else -1
 
     def kill(self, part: str, chooser: random.Random) -> None:
-        """kill -9 of this part, and its next start."""
+        """Kill a component with SIGKILL and restart it."""
         self.kills[part] += 1
         self.last_fault = time.monotonic()
         if part == "everything":
@@ -192,7 +192,7 @@ class Run:
             node.wait_ready()
 
     def settle(self, transfers: int, timeout_s: float) -> float:
-        """Waits until all is done, credited and decided; returns how many seconds after the last kill that was."""
+        """Wait until all transfers are processed, credited and decided. Return the seconds since the last kill."""
         deadline = self.last_fault + timeout_s
 
         def wait(what: str, look: Callable[[], bool]) -> None:
@@ -235,7 +235,7 @@ def twice(received: list[tuple[int, int]]) -> list[int]:
 
 
 def schedule(rounds: int, chooser: random.Random) -> list[str]:
-    """Each part so many times, in a random order."""
+    """Return each component `rounds` times, in random order."""
     return [part for _ in range(rounds) for part in chooser.sample(PARTS, len(PARTS))]
 
 
@@ -251,7 +251,7 @@ def run(
     settle_s: float,
     meddle: Callable[[Run], None] = leave_alone,
 ) -> Outcome:
-    """The whole run. `meddle` is let at the banks once all is settled. Raises TimeoutError."""
+    """Run the workload. `meddle` is called once everything has settled. Raises TimeoutError."""
     began, chooser = time.monotonic(), random.Random(seed)
     parts = schedule(rounds, chooser)
     with between_banks(folder) as place:
@@ -260,7 +260,7 @@ def run(
             banks.set_up()
             for number, part in enumerate(parts, start=1):
                 before, after = (transfers * at // (len(parts) + 1) for at in (number, number + 1))
-                # What is allowed ends behind the kill, however long the parts take to come back.
+                # Release transfers in stages, so that some remain for each kill however long restarts take.
                 banks.allow(after)
                 wait_for(f"{before} transfers", lambda before=before: banks.done() >= before // 2 * 2, PROGRESS_S)
                 banks.kill(part, chooser)
@@ -277,7 +277,7 @@ def run(
 
 
 def report(outcome: Outcome) -> int:
-    """Says what was found; returns the exit code, 1 where the books are wrong."""
+    """Print the outcome and return the exit code, which is 1 on a violation."""
     print(f"\n  {outcome.made} transfers made, {outcome.refused} refused and rolled back")
     for name, count in sorted(outcome.decided.items()):
         print(f"  {count:6} {name}")
@@ -292,7 +292,7 @@ def report(outcome: Outcome) -> int:
 
 
 def main() -> int:
-    """Exit code 1 where a yuan is missing, or a transfer was applied twice or not at all."""
+    """Return exit code 1 if money is missing, or a transfer was applied twice or not at all."""
     parser = argparse.ArgumentParser(prog="make bank")
     parser.add_argument("--long", action="store_true", help="100,000 transfers, 504 kills")
     parser.add_argument("--seed", type=int, default=None)
