@@ -1,8 +1,8 @@
-"""Real nodes, a workload, and faults one after the other; then everything the clients were told is judged.
+"""Run a workload on real nodes under a sequence of faults, then check the clients' history.
 
-`python -m tests.cluster.chaos --minutes N --nemesis all --nodes 3`: exit 0 if no anomaly was found, the load before
-each fault was enough, and the cluster recovered from each. The work is done in rounds of at most ten minutes, each with
-a cluster of its own; every round runs in namespaces of its own, with which all it made ends.
+`python -m tests.cluster.chaos --minutes N --nemesis all --nodes 3` exits with 0 if there was no anomaly, the load
+before each fault was sufficient, and the cluster recovered from each. The run is split into rounds of about ten
+minutes. Each round has its own cluster and its own namespaces, so nothing that it creates outlives it.
 """
 
 import argparse
@@ -37,19 +37,19 @@ TOPIC = "orders"
 QUEUES = 8
 ROUND_MINUTES_MAX = 10.0
 RATE_MIN = 100.0
-"""Operations a second that must succeed before a fault, or the run does not count."""
+"""The successful operations per second required before each fault, or the run fails."""
 RATE_WAIT_S = 60.0
 HOLD_S = 10.0
 HOLD_SPREAD = 0.4
 IMAGE_BYTES = 8 << 30
 NICENESS = -10
 ANOMALIES_SHOWN = 20
-"""All of them are in a file."""
+"""The number printed. verdict.txt lists all of them."""
 
 
 @dataclass(frozen=True)
 class Options:
-    """What is asked for. `control` spoils the nodes: the run must then find something."""
+    """The command-line options. `control` breaks the nodes' syncs, so that the run must find a violation."""
 
     minutes: float
     faults: int
@@ -65,7 +65,7 @@ class Options:
 
 
 def say(text: str) -> None:
-    """Tells whoever watches."""
+    """Print a line with the time."""
     print(f"{time.strftime('%H:%M:%S')} {text}", flush=True)
 
 
@@ -79,7 +79,7 @@ class Round:
         self.faults: list[Fault] = []
 
     def run(self) -> bool:
-        """True if nothing was found."""
+        """Run the round and return whether it found no violation."""
         nemeses = chosen(self.options.nemesis)
         clocks = any(one.needs_clocks for one in nemeses)
         with Field(self.folder, self.options.nodes, IMAGE_BYTES, self.options.control, clocks) as field:
@@ -120,7 +120,7 @@ class Round:
         return not verdict.anomalies and linearizable
 
     def _is_linearizable(self, whole: Path) -> bool:
-        """What the models say of the history."""
+        """Check the history with the linearizability models."""
         judged = subprocess.run(
             [str(self.options.models), str(whole)],
             capture_output=True,
@@ -133,12 +133,12 @@ class Round:
         return judged.returncode == 0
 
     def _sequence(self, nemeses: list[type[Nemesis]]) -> Iterator[type[Nemesis]]:
-        """All of them in an order of chance, again and again."""
+        """Yield all nemeses in random order, repeatedly."""
         while True:
             yield from self.chooser.sample(nemeses, len(nemeses))
 
     def _disturb(self, field: Field, load: Load, nemesis: Nemesis) -> None:
-        """One fault, from enough load before it to enough load after it. Raises TimeoutError where there is none."""
+        """Wait for enough load, then inject and heal one fault. Raises TimeoutError if the load stays too low."""
         field.wait_whole()
         wait_for(f"{RATE_MIN:g} operations a second", lambda: self._is_busy(load), RATE_WAIT_S)
         rate, began_us = load.rate(), now_us()
@@ -156,7 +156,7 @@ class Round:
 
 
 def rounds(options: Options) -> int:
-    """Runs the rounds, each in a process and in namespaces of its own; returns the exit code."""
+    """Run each round in its own process and namespaces, and return the exit code."""
     options.out.mkdir(parents=True, exist_ok=True)
     models = build_models(options.out)
     count = max(1, round(options.minutes / ROUND_MINUTES_MAX))
@@ -190,11 +190,10 @@ def rounds(options: Options) -> int:
 
 
 def go_first() -> None:
-    """Goes before whatever else the machine has to do, where that is allowed.
+    """Raise the scheduling priority of this round, if permitted.
 
-    What is asked is whether promises are kept under faults and a load, not whether two cores can carry both this load
-    and another one. Linux shares its processors among sessions first (autogroups): without this, the thirteen processes
-    of a round get together what one other program gets, and hardly reach the load that a fault needs.
+    Linux divides CPU time among sessions first (autogroups). Without this, a round's thirteen processes together get as
+    much as one other program, and on a busy machine they rarely reach the load that a fault requires.
     """
     with contextlib.suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, 0, NICENESS)
@@ -202,7 +201,7 @@ def go_first() -> None:
 
 
 def parse(arguments: list[str] | None = None) -> Options:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.cluster.chaos")
     parser.add_argument("--minutes", type=float, default=8.0)
     parser.add_argument(
@@ -226,7 +225,7 @@ def parse(arguments: list[str] | None = None) -> Options:
 
 
 def main() -> int:
-    """Runs it."""
+    """Run all rounds, or one with `--round`, and return the exit code."""
     options = parse()
     if not options.round:
         return rounds(options)

@@ -1,4 +1,4 @@
-"""Nodes, each on a machine of its own: a network namespace, a disk whose power can be cut, a clock that can jump."""
+"""A cluster in which each node has its own network namespace, loop-mounted disk and adjustable wall clock."""
 
 import os
 import subprocess
@@ -30,7 +30,7 @@ LYING_SYNC = ("strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", os.devnull, "-
 
 
 def cut_power(machines: Sequence[tuple[Node, LoopFileSystem]]) -> None:
-    """The nodes and their disks stop at the same moment."""
+    """Freeze the nodes, shut down their disks together, and kill the nodes."""
     for node, _ in machines:
         node.freeze()
     cut_power_together([disk for _, disk in machines])
@@ -39,7 +39,7 @@ def cut_power(machines: Sequence[tuple[Node, LoopFileSystem]]) -> None:
 
 
 class Field:
-    """A cluster of 3 or 5 on machines. `control`: "" or a way to spoil it, "no-sync" or "lying-sync"."""
+    """A cluster of three or five machines. `control` is "", or "no-sync" or "lying-sync" to disable syncs."""
 
     def __init__(
         self, folder: Path, node_count: int, image_bytes: int, control: str = "", clocks: bool = False
@@ -64,7 +64,7 @@ class Field:
         self.spare = Node("spare", folder, host=self.network.add("spare"))
 
     def _equip(self, node: Node) -> None:
-        """A disk and a place on the network for a node, and what spoils it."""
+        """Give a node its disk and network namespace, and any broken sync or fake clock."""
         number = len(self.volumes)
         disk = LoopFileSystem(self.folder / f"disk-{node.name}", KINDS[number % len(KINDS)], self._image_bytes)
         self.volumes[node.name] = disk
@@ -91,11 +91,11 @@ class Field:
 
     @property
     def addresses(self) -> str:
-        """Where clients reach whoever has a machine now or later."""
+        """The client addresses of all nodes and of the spare machine."""
         return ",".join(node.client_address for node in [*self.nodes, self.spare])
 
     def new_node(self, joining: Joining) -> Node:
-        """A node for the machine that has none, which is to join by that command; not started."""
+        """Return a node on the spare machine that is ready to join but not started."""
         self.count += 1
         name = f"node-{self.count}"
         node = Node(name, self.folder / "cluster" / name, host=self.spare.host)
@@ -116,11 +116,11 @@ class Field:
         return node
 
     def retire(self, name: str) -> None:
-        """Takes a node away that is none any more; its machine is there for another one, with another disk."""
+        """Delete a removed node's disk and make its machine the spare."""
         node = self.cluster.node(name)
         self.cluster.nodes.remove(node)
         self.volumes[name].discard()
-        # Its number stays taken, so that the kinds of file systems go on in turn.
+        # The disk stays in `volumes`, so that new disks keep alternating between file systems.
         self.network.rename(name, "spare")
         self.spare = Node("spare", self.folder, client_port=node.client_port, host=node.host)
 
@@ -131,11 +131,11 @@ class Field:
 
     @property
     def names(self) -> list[str]:
-        """Their names."""
+        """The names of all nodes."""
         return [node.name for node in self.nodes]
 
     def _clock(self, node: Node) -> dict[str, str]:
-        """Lets the node's wall clock follow a file; its monotonic clock stays the machine's."""
+        """Return the environment that makes a node's wall clock follow a file. Its monotonic clock is unaffected."""
         library = next(Path("/usr/lib").glob(f"*/faketime/{CLOCK_LIBRARY}"))
         file = self.clocks[node.name] = node.folder / "clock"
         file.write_text("+0\n", encoding="utf-8")
@@ -147,30 +147,30 @@ class Field:
         }
 
     def set_clock(self, name: str, ahead_s: int) -> None:
-        """Sets a node's wall clock so far ahead of the machine's; negative: behind."""
+        """Set a node's wall clock `ahead_s` ahead of real time, or behind if negative."""
         draft = self.clocks[name].with_suffix(".draft")
         draft.write_text(f"{ahead_s:+d}\n", encoding="utf-8")
         draft.replace(self.clocks[name])
 
     def keep_what_is_there(self) -> None:
-        """Puts on the disks what was written until now: what is lost later is lost in a cluster that was in use."""
+        """Sync all disks, so that a later power cut hits an initialized cluster rather than empty disks."""
         for node in self.nodes:
             run("sync", "--file-system", str(self.volumes[node.name].folder))
 
     def cut_power(self, names: list[str]) -> None:
-        """The disks of these nodes lose what is not on them, all at the same instant; then the nodes are dead."""
+        """Cut the power of these nodes at the same instant, losing unsynced data, and unmount their disks."""
         cut_power([(self.cluster.node(name), self.volumes[name]) for name in names])
         for name in names:
             self.volumes[name].unmount()
 
     def power_up(self, names: list[str]) -> None:
-        """The disks are there again, with what they hold, and the nodes start."""
+        """Remount the disks and start the nodes."""
         for name in names:
             self.volumes[name].mount()
             self.cluster.node(name).start()
 
     def slow_disk(self, name: str, delay_us: int) -> None:
-        """From now on each sync of the node takes so much longer."""
+        """Delay each sync of the node by `delay_us`."""
         process = self.cluster.node(name).process
         assert process is not None
         rule = f"inject=fsync,fdatasync:delay_enter={delay_us}"
@@ -194,7 +194,7 @@ class Field:
         )
 
     def heal_disks(self) -> None:
-        """Syncs take as long as they take."""
+        """Remove all sync delays."""
         for tracer in self._slowed.values():
             tracer.terminate()
             tracer.wait(30)

@@ -1,4 +1,4 @@
-"""The processes of a workload: started, asked how much they have done, stopped."""
+"""Start, monitor and stop the processes of a workload."""
 
 import resource
 import subprocess
@@ -18,11 +18,11 @@ WINDOW_S = 5.0
 STOP_S = 120.0
 MEMORY_BYTES_MAX = 4 << 30
 PYTHON = (sys.executable, "-X", "faulthandler")
-"""It says where its threads are when a library aborts it, which may be without a word."""
+"""faulthandler prints the thread stacks if a library aborts the process, which it may do silently."""
 
 
 class Client:
-    """One process, and what it says of itself."""
+    """One workload process and its progress reports."""
 
     def __init__(self, name: str, module: str, arguments: Sequence[str], folder: Path) -> None:
         self.name = name
@@ -40,7 +40,7 @@ class Client:
                 stderr=log,
                 text=True,
             )
-        # One that wants more says where, and does not take the whole machine along.
+        # Cap memory, so that a leak raises an error with a traceback instead of exhausting the machine.
         resource.prlimit(self.process.pid, resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
         self._listening = threading.Thread(target=self._listen, daemon=True)
         self._listening.start()
@@ -55,25 +55,25 @@ class Client:
                 self._stopped.set()
 
     def order(self, word: str) -> None:
-        """Tells it something. Raises RuntimeError where it has ended by itself."""
+        """Send a command. Raises RuntimeError if the process has exited."""
         self.expect_running()
         assert self.process.stdin is not None
         self.process.stdin.write(word + "\n")
         self.process.stdin.flush()
 
     def expect_running(self) -> None:
-        """Raises RuntimeError with what it said where it has ended by itself."""
+        """Raise RuntimeError with the process's output if it has exited."""
         if self.process.poll() is not None:
             said = self.log.read_text(encoding="utf-8")[-3000:]
             raise RuntimeError(f"{self.name} ended by itself, with {self.process.returncode}: {said}")
 
     def succeeded(self, since: float = 0.0) -> int:
-        """How much it has done since then (time.monotonic), as far as it has told."""
+        """Return the successful operations reported since the monotonic time `since`."""
         told = [(at, count) for at, count in list(self._told) if at >= since]
         return told[-1][1] - (told[0][1] if since else 0) if told else 0
 
     def wait_stopped(self) -> None:
-        """Waits until nothing of it is on its way."""
+        """Wait until the process has no operation in flight."""
         wait_for(f"{self.name} stopped", self._is_stopped, STOP_S)
 
     def _is_stopped(self) -> bool:
@@ -81,20 +81,20 @@ class Client:
         return self._stopped.is_set()
 
     def end(self) -> None:
-        """Lets it end."""
+        """Tell the process to exit and wait for it."""
         self.order(END)
         if self.process.wait(STOP_S) != 0:
             raise RuntimeError(f"{self.name} failed: {self.log.read_text(encoding='utf-8')[-3000:]}")
 
     def kill(self) -> None:
-        """kill -9, if it runs."""
+        """Kill the process with SIGKILL if it is running."""
         if self.process.poll() is None:
             self.process.kill()
             self.process.wait()
 
 
 class Load:
-    """Producers and consumers of one topic, and one who makes and deletes others."""
+    """Producers and consumers of one topic, and an admin client that creates and deletes other topics."""
 
     def __init__(self, folder: Path, addresses: str, topic: str, queues: int, rate: float, known: Certificates) -> None:
         shown = ["--certificates", str(known.folder / known.name)]
@@ -147,23 +147,23 @@ class Load:
         return [*self.producers, *self.consumers, self.administrator]
 
     def rate(self) -> float:
-        """Operations of producers that succeeded in the last few seconds, a second."""
+        """Return the producers' successful operations per second over the last WINDOW_S."""
         since = time.monotonic() - WINDOW_S
         return sum(client.succeeded(since) for client in self.producers) / WINDOW_S
 
     def expect_running(self) -> None:
-        """Raises RuntimeError where a client ended by itself."""
+        """Raise RuntimeError if a client has exited."""
         for client in self.clients:
             client.expect_running()
 
     def stop(self) -> None:
-        """Nothing new from here on; returns when all that was on its way has ended. Checks are still answered."""
+        """Stop new operations and wait for those in flight. Producers keep answering checks."""
         for client in (*self.producers, self.administrator):
             client.order(STOP)
         for client in (*self.producers, self.administrator):
             client.wait_stopped()
 
     def end(self) -> None:
-        """Ends all processes; their histories are whole."""
+        """End all processes, which completes their histories."""
         for client in self.clients:
             client.end()

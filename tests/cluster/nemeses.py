@@ -39,5 +39,5 @@ NEMESES: dict[str, type[Nemesis]] = {kind.name: kind for kind in ALL}
 
 
 def chosen(names: str) -> list[type[Nemesis]]:
-    """Those named, joined by commas, or all. Raises KeyError."""
+    """Return the nemeses in a comma-separated list, or all of them for "all". Raises KeyError."""
     return list(ALL) if names == "all" else [NEMESES[name] for name in names.split(",")]

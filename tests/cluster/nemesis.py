@@ -1,7 +1,7 @@
-"""What can go wrong with a cluster, one class a fault: `start` brings it about, `heal` ends it.
+"""Fault injectors (nemeses), one class per fault: `start` injects it and `heal` ends it.
 
-While a fault with `keeps_majority` lasts, a majority can still speak with each other, so writes must go on after at
-most an election. A nemesis may be started and healed again and again, by one thread.
+During a fault with `keeps_majority`, a majority stays connected, so writes must resume after at most one election. One
+thread may start and heal a nemesis repeatedly.
 """
 
 import signal
@@ -31,14 +31,14 @@ class Nemesis(ABC):
 
     @abstractmethod
     def start(self) -> str:
-        """Brings the fault about; returns what was done to whom."""
+        """Inject the fault and return a description of it."""
 
     @abstractmethod
     def heal(self) -> None:
-        """Ends it. The cluster may need a while afterwards."""
+        """End the fault. The cluster may need time to recover."""
 
     def pick(self, count: int = 1) -> list[str]:
-        """Victims; every other time a leader is among them."""
+        """Choose the victims, forcing a leader among them half of the time."""
         names = self.chooser.sample(self.field.names, count)
         leaders = sorted({leader for leader in self.field.cluster.leaders().values() if leader})
         if leaders and self.chooser.random() < 0.5:
@@ -49,7 +49,7 @@ class Nemesis(ABC):
 
     @property
     def minority(self) -> int:
-        """The most nodes that the others can do without."""
+        """The largest number of nodes whose loss leaves a majority."""
         return (len(self.field.names) - 1) // 2
 
     def signal(self, number: int) -> None:
@@ -61,30 +61,30 @@ class Nemesis(ABC):
 
 
 class Kill(Nemesis):
-    """kill -9 of as many as the others can do without."""
+    """Kills a minority of the nodes with SIGKILL."""
 
     name = "kill"
 
     def start(self) -> str:
-        """Kills."""
+        """Kill the victims."""
         for name in self.pick(self.chooser.randint(1, self.minority)):
             self.field.cluster.node(name).kill()
         return ", ".join(self.victims)
 
     def heal(self) -> None:
-        """Starts them again."""
+        """Restart the victims."""
         for name in self.victims:
             self.field.cluster.node(name).start()
 
 
 class KillAll(Kill):
-    """kill -9 of all at once."""
+    """Kills all nodes at once with SIGKILL."""
 
     name = "kill-all"
     keeps_majority = False
 
     def start(self) -> str:
-        """Kills all before it waits for any."""
+        """Signal all nodes before waiting for any."""
         self.victims = list(self.field.names)
         self.signal(signal.SIGKILL)
         for name in self.victims:
@@ -93,56 +93,56 @@ class KillAll(Kill):
 
 
 class Pause(Nemesis):
-    """Nodes stand still, and then go on as if nothing had been."""
+    """Suspends a minority of the nodes, and later resumes them."""
 
     name = "pause"
 
     def start(self) -> str:
-        """Stops them."""
+        """Send SIGSTOP to the victims."""
         self.pick(self.chooser.randint(1, self.minority))
         self.signal(signal.SIGSTOP)
         return ", ".join(self.victims)
 
     def heal(self) -> None:
-        """Lets them go on."""
+        """Send SIGCONT to the victims."""
         self.signal(signal.SIGCONT)
 
 
 class PowerCut(Nemesis):
-    """The power of one node goes, and with it what was not on its disk."""
+    """Cuts one node's power, losing its unsynced data."""
 
     name = "power"
 
     def start(self) -> str:
-        """Cuts it."""
+        """Cut the victim's power."""
         self.field.cut_power(self.pick())
         return ", ".join(self.victims)
 
     def heal(self) -> None:
-        """Brings it back."""
+        """Restore the power and restart the victims."""
         self.field.power_up(self.victims)
 
 
 class PowerCutAll(PowerCut):
-    """The power of the whole site goes at one instant."""
+    """Cuts the power of all nodes at the same instant."""
 
     name = "power-all"
     keeps_majority = False
 
     def start(self) -> str:
-        """Cuts it everywhere."""
+        """Cut every node's power."""
         self.victims = list(self.field.names)
         self.field.cut_power(self.victims)
         return "all"
 
 
 class RollingRestart(Nemesis):
-    """Each node in turn is told to stop, and started again once it has; as an upgrade does it."""
+    """Stops and restarts each node in turn, as a rolling upgrade does."""
 
     name = "rolling"
 
     def start(self) -> str:
-        """Restarts all of them, one after the other."""
+        """Restart the nodes one at a time."""
         for node in self.field.nodes:
             if node.stop() != 0:
                 raise RuntimeError(f"{node.name} did not stop as told: {node.tail()}")
@@ -151,7 +151,7 @@ class RollingRestart(Nemesis):
         return "all"
 
     def heal(self) -> None:
-        """Nothing is left of it."""
+        """Do nothing: `start` leaves every node running."""
 
 
 class SlowDisk(Nemesis):
@@ -160,29 +160,29 @@ class SlowDisk(Nemesis):
     name = "slow-disk"
 
     def start(self) -> str:
-        """Slows it."""
+        """Delay the victim's syncs."""
         for name in self.pick():
             self.field.slow_disk(name, SLOW_SYNC_US)
         return ", ".join(self.victims)
 
     def heal(self) -> None:
-        """Lets it be as fast as it is."""
+        """Remove the delay."""
         self.field.heal_disks()
 
 
 class FullDisk(Nemesis):
-    """One node's disk has no byte left."""
+    """Fills one node's disk completely."""
 
     name = "full-disk"
 
     def start(self) -> str:
-        """Fills it."""
+        """Fill the victim's disk."""
         for name in self.pick():
             self.field.volumes[name].fill()
         return ", ".join(self.victims)
 
     def heal(self) -> None:
-        """Frees it. The node is not started again: it is to have gone on, and to recover by itself."""
+        """Free the space without restarting the node, which must have survived and must recover by itself."""
         for name in self.victims:
             self.field.volumes[name].free()
 
@@ -195,13 +195,13 @@ class ClockAhead(Nemesis):
     ahead_s = HOUR_S
 
     def start(self) -> str:
-        """Jumps."""
+        """Shift the victim's wall clock."""
         for name in self.pick():
             self.field.set_clock(name, self.ahead_s)
         return f"{', '.join(self.victims)} by {self.ahead_s} s"
 
     def heal(self) -> None:
-        """Jumps back."""
+        """Restore the victim's wall clock."""
         for name in self.victims:
             self.field.set_clock(name, 0)
 

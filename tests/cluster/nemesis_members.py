@@ -1,4 +1,4 @@
-"""Nodes come and go while other things go wrong: an operator adds one through the command line, and removes another."""
+"""A nemesis that adds one node and removes another through the CLI while other faults occur."""
 
 import json
 import signal
@@ -17,18 +17,18 @@ from tests.support.waiting import wait_for
 MEANWHILE: tuple[type[Nemesis], ...] = (
     Kill, KillAll, Pause, PowerCut, PowerCutAll, Half, OneWay, Loss, SlowLink, SlowDisk, FullDisk,
 )  # fmt: skip
-"""What may go wrong meanwhile. A ring or a bridge elects no leader, and clocks move no members."""
+"""The concurrent faults. A ring or bridge prevents elections, and clock jumps do not affect membership changes."""
 CHANGE_S = 300.0
-"""Until a change is at its end once nothing goes wrong any more: of a few hundred MiB, on a machine with other work."""
+"""The time that a change may take after the faults end, for a few hundred MiB on a busy machine."""
 MOMENT_S = 4.0
 REFUSED, UNAVAILABLE = 4, 5
 ENDED = ("done", "cancelled", "failed")
 
 
 class Member(Nemesis):
-    """A node is added and one of the others removed. During each of the two another fault begins and ends.
+    """Adds a node and removes another, injecting and healing a further fault during each change.
 
-    Whatever becomes of it, a change must come to an end that is told: done, or refused and as it was.
+    Each change must reach a reported end: it completes, or it is rejected and leaves the cluster unchanged.
     """
 
     name = "member"
@@ -38,9 +38,9 @@ class Member(Nemesis):
         self.operator = Operated(field.folder, field.cluster)
 
     def start(self) -> str:
-        """Begins the first of the two changes; another fault begins while copies move."""
+        """Start the first change, and inject another fault while replicas move."""
         self.gone = self.pick()[0]
-        # No shard has more voters than that: then one goes first.
+        # A shard has at most VOTERS_MAX voters, so at that size remove a node first.
         self.adds_first = len(self.field.names) < VOTERS_MAX
         coming, going = f"node-{self.field.count + 1} joins", f"{self.gone} goes"
         order = f"{coming}, then {going}" if self.adds_first else f"{going}, then {coming}"
@@ -49,7 +49,7 @@ class Member(Nemesis):
         return f"{order}; meanwhile {self.meanwhile.name}: {self.meanwhile.start()}"
 
     def heal(self) -> None:
-        """Ends that fault, waits for the change, and makes the other one, while yet another fault begins and ends."""
+        """Heal the fault and finish the first change, then make the second change under another fault."""
         self.meanwhile.heal()
         self._end_change(added=self.adds_first)
         self._begin_change(adds=not self.adds_first)
@@ -69,7 +69,7 @@ class Member(Nemesis):
         self.new.start()
         self._wait_a_moment()
         if self.chooser.random() < 0.5:
-            # On its way: its key, its settings, its first log or its copies may be half there.
+            # Kill it while it joins: its key, settings, first log or replicas may be partly written.
             self.new.kill()
             self.new.start()
             self._wait_a_moment()
@@ -80,7 +80,7 @@ class Member(Nemesis):
             self.new.arguments, self.new.line = ("--config", str(self.new.data and self.new.data / "node.toml")), ""
         else:
             gone = self.field.cluster.node(self.gone)
-            # One that was started just before may not have come to hear what it is told.
+            # A node that has only just started may not have installed its signal handler yet.
             if gone.is_running and gone.stop() not in (0, -signal.SIGTERM):
                 raise RuntimeError(f"{gone.name}, which was removed, did not stop as told: {gone.tail()}")
             self.field.retire(self.gone)
@@ -93,7 +93,7 @@ class Member(Nemesis):
         threading.Event().wait(self.chooser.uniform(0, MOMENT_S))
 
     def _begin(self, verb: str, name: str) -> tuple[int, Joining]:
-        """Begins a change; one whose beginning was not answered is cancelled, and begun anew."""
+        """Start a change. If the response is lost, cancel the operation and start again."""
 
         def look() -> dict[str, Any] | None:
             ran = self.operator.tallymq("node", verb, name, "--yes", "--no-wait")
@@ -110,7 +110,7 @@ class Member(Nemesis):
         return answer["operation"]["operation"], Joining(answer.get("join_command") or "", answer.get("token") or "")
 
     def _wait_for_end(self, operation: int) -> None:
-        """Waits until a change is done. Whoever ended by itself is started again, as whoever watches a process does."""
+        """Wait until a change is done, restarting nodes that exit, as a supervisor would."""
 
         def look() -> bool:
             for node in self.field.nodes:
@@ -123,6 +123,6 @@ class Member(Nemesis):
         wait_for(f"operation {operation} to be done", look, CHANGE_S, 1.0)
 
     def _start_again(self, node: Node) -> None:
-        # One that was let go meanwhile says so and ends; any other is needed.
+        # A removed node logs its removal and exits. Restart all others.
         if node.name != self.gone or "MEMBERSHIP_ENDED" not in node.tail():
             node.start()

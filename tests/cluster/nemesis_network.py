@@ -1,22 +1,22 @@
-"""Faults of the network between nodes. Clients reach every node all the time, also those that nobody else can hear."""
+"""Network faults between nodes. Clients can always reach every node, including isolated ones."""
 
 from abc import abstractmethod
 
 from tests.cluster.nemesis import LOSS_PERCENT, SLOW_LINK, Nemesis
 
 Hears = dict[str, set[str]]
-"""By node: whom it still hears, itself aside."""
+"""For each node, the other nodes from which it still receives packets."""
 
 
 class Partition(Nemesis):
-    """Some nodes do not hear some others."""
+    """Drops all packets between some pairs of nodes."""
 
     @abstractmethod
     def hears(self, names: list[str]) -> Hears:
-        """Who still hears whom, of nodes in an order of chance."""
+        """Return which nodes each node still receives from. `names` is in random order."""
 
     def start(self) -> str:
-        """Cuts what must be cut."""
+        """Block the links that `hears` omits."""
         names = self.chooser.sample(self.field.names, len(self.field.names))
         heard = self.hears(names)
         for name in names:
@@ -24,29 +24,29 @@ class Partition(Nemesis):
         return "; ".join(f"{name} hears {', '.join(sorted(heard[name])) or 'nobody'}" for name in sorted(names))
 
     def heal(self) -> None:
-        """All hear all."""
+        """Restore all links."""
         self.field.network.heal()
 
 
 class Half(Partition):
-    """A minority and a majority that do not hear each other."""
+    """Separates a minority from the majority."""
 
     name = "half"
 
     def hears(self, names: list[str]) -> Hears:
-        """The first few are the minority; every other time a leader is one of them."""
+        """Choose the minority, forcing a leader into it half of the time."""
         few = self.pick(self.minority)
         sides = (set(few), set(names) - set(few))
         return {name: side - {name} for side in sides for name in side}
 
 
 class OneWay(Partition):
-    """One node hears all, and nobody hears it; or nobody is heard by it, and all hear it."""
+    """Isolates one node in one direction: it can only send, or only receive."""
 
     name = "one-way"
 
     def hears(self, names: list[str]) -> Hears:
-        """The way is of chance."""
+        """Choose the direction at random."""
         victim = self.pick()[0]
         others = set(names) - {victim}
         if self.chooser.random() < 0.5:
@@ -55,12 +55,12 @@ class OneWay(Partition):
 
 
 class Bridge(Partition):
-    """Two halves that hear only themselves, and one node that both halves hear."""
+    """Separates two halves that both still reach one bridge node."""
 
     name = "bridge"
 
     def hears(self, names: list[str]) -> Hears:
-        """The first is the bridge."""
+        """Use the first node as the bridge."""
         bridge, rest = names[0], names[1:]
         half = len(rest) // 2
         sides = (set(rest[:half]), set(rest[half:]))
@@ -68,13 +68,17 @@ class Bridge(Partition):
 
 
 class Ring(Partition):
-    """Five: each hears two neighbours, a majority, but no two the same. Three: each hears the one before it only."""
+    """Arranges the nodes in a ring.
+
+    Of five nodes, each hears both neighbours, so each sees a different majority. Of three, each hears only its
+    predecessor.
+    """
 
     name = "ring"
     keeps_majority = False
 
     def hears(self, names: list[str]) -> Hears:
-        """In the order of the names given."""
+        """Build the ring in the order of `names`."""
         count = len(names)
         steps = (-1, 1) if count > 3 else (-1,)
         return {name: {names[(place + step) % count] for step in steps} for place, name in enumerate(names)}
@@ -86,27 +90,27 @@ class Loss(Nemesis):
     name = "loss"
 
     def start(self) -> str:
-        """Loses them."""
+        """Start dropping packets."""
         for name in self.field.names:
             self.field.network.lose(name, LOSS_PERCENT)
         return f"{LOSS_PERCENT} % everywhere"
 
     def heal(self) -> None:
-        """Loses nothing."""
+        """Stop dropping packets."""
         self.field.network.heal()
 
 
 class SlowLink(Nemesis):
-    """What one node sends, to its peers and to clients, goes at 1 Mbit/s, behind up to 400 ms of its own."""
+    """Limits one node's outgoing traffic, to peers and clients, to 1 Mbit/s with up to 400 ms of queueing."""
 
     name = "slow-link"
 
     def start(self) -> str:
-        """Slows it."""
+        """Limit the victim's rate."""
         for name in self.pick():
             self.field.network.slow(name, SLOW_LINK)
         return ", ".join(self.victims)
 
     def heal(self) -> None:
-        """Lets it be as fast as it is."""
+        """Remove the limit."""
         self.field.network.heal()

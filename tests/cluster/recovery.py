@@ -1,4 +1,4 @@
-"""How long writes failed because of each fault, told from the history of the clients."""
+"""Measure from the clients' history how long each fault made writes unavailable."""
 
 import json
 from bisect import bisect_left, bisect_right
@@ -11,13 +11,16 @@ from pathlib import Path
 from tests.workloads.history import History, Outcome, Prepare, Publish
 
 SETTLED_US = 10_000_000
-"""How long after the last fault was healed it is still looked for silence; after the others, until the next one."""
+"""How long to look for gaps after the last fault is healed. For earlier faults, look until the next one starts."""
 
 
 @dataclass(frozen=True)
 class Fault:
-    """What was done when. `silence_s`: the longest that any queue had no write answered, beginning while it lasted or
-    right after; `resumed_s`: from its healing until every queue had one answered that began after it."""
+    """One injected fault and its effect.
+
+    `silence_s` is the longest gap between acknowledged writes on any queue, during the fault or just after it.
+    `resumed_s` is the time from healing until every queue has acknowledged a write that began after healing.
+    """
 
     nemesis: str
     what: str
@@ -29,16 +32,16 @@ class Fault:
     resumed_s: float = 0.0
 
     def facts(self) -> dict[str, object]:
-        """For a file."""
+        """Return the fields as a dict for JSON."""
         return asdict(self)
 
 
 Spans = list[tuple[int, int]]
-"""When writes that were answered OK began and ended, by their end."""
+"""The (end, start) times of acknowledged writes, sorted by end."""
 
 
 def recoveries(faults: Sequence[Fault], events: Iterable[History]) -> list[Fault]:
-    """The faults, with how long each was felt."""
+    """Return the faults with `silence_s` and `resumed_s` filled in."""
     written: defaultdict[int, Spans] = defaultdict(list)
     for event in events:
         if isinstance(event, Publish | Prepare) and event.outcome is Outcome.OK:
@@ -72,13 +75,13 @@ def _resumed_us(fault: Fault, spans: Spans) -> int:
 
 
 def percentile(values: list[float], share: float) -> float:
-    """The value that so much of them do not exceed."""
+    """Return the value at quantile `share`."""
     ordered = sorted(values)
     return ordered[min(int(share * len(ordered)), len(ordered) - 1)]
 
 
 def summary(folders: Iterable[Path]) -> list[str]:
-    """Lines for a reader: by nemesis and over all, how long writes were silent and took to resume."""
+    """Format percentiles of write gaps and recovery times, per nemesis and overall."""
     faults: list[dict[str, object]] = []
     for folder in folders:
         path = folder / "faults.jsonl"

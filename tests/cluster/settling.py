@@ -1,4 +1,4 @@
-"""What is left when nothing disturbs a cluster any more: all transactions decided, groups done, queues read."""
+"""End a chaos run: wait until transactions are decided and groups are drained, and read all queues."""
 
 import threading
 import time
@@ -17,17 +17,17 @@ from tests.workloads.history import Calm, Drained, History, Log, Record, Stand, 
 GROUPS = ("workers", "audit")
 DECIDED_S = 240.0
 MOVED_S = 240.0
-"""Groups get on within this time, however far behind they are: that is up to the load, and to the machine."""
+"""Groups must make progress within this time. Their total backlog depends on the load and the machine."""
 DRAINED_S = 900.0
 CALL_S = 30.0
 PAUSE_S = 1.0
-"""Between looks, each of which costs the nodes about as much as a few messages."""
+"""The polling interval. Each poll costs the nodes about as much as a few messages."""
 BROWSE_MAX = 1_000
 CHECK_GAP_US_MAX = 60_000_000
 
 
 class Settled:
-    """A cluster at rest: what it holds, as events of a history. Only what is whole is asked."""
+    """Records the final state of a healed cluster as history events."""
 
     def __init__(self, field: Field, topic: str, queues: int, load: Load) -> None:
         self.field = field
@@ -36,10 +36,10 @@ class Settled:
         self.load = load
         self.events: list[History] = []
         self.done = 0
-        """How many messages groups had done when last looked at."""
+        """The number of messages that the groups had acknowledged at the last poll."""
 
     def settle(self) -> None:
-        """Waits, and reads. Raises TimeoutError where something never comes to rest."""
+        """Stop the load, wait for the cluster to settle and read its state. Raises TimeoutError."""
         self.field.wait_whole()
         began = now_us()
         self.load.stop()
@@ -56,7 +56,7 @@ class Settled:
                 yield admin_pb2_grpc.AdminStub(channel)
 
     def _is_decided(self) -> bool:
-        """On every node, for a copy may be behind, but none is ahead."""
+        """Return whether no node has a transaction in doubt. Ask all nodes, since a replica may lag."""
         self.load.expect_running()
         try:
             for admin in self._admins():
@@ -78,7 +78,7 @@ class Settled:
         return ends
 
     def _read_queue(self, queue: int, shard: int) -> Log | None:
-        """All of one queue; None where its shard has just been handed to another leader."""
+        """Read one whole queue. Return None if its shard's leader has just changed."""
         leader = self.field.wait_whole()[shard]
         with self.field.cluster.node(leader).channel() as channel:
             try:
@@ -89,7 +89,7 @@ class Settled:
         return None
 
     def _drain(self, ends: list[int]) -> None:
-        """Waits for every group to be done. Raises TimeoutError where they do not get on, or take very long."""
+        """Wait until every group is drained. Raises TimeoutError if they stall or take too long."""
         began = moved = time.monotonic()
         done, pause = 0, threading.Event()
         while not self._is_drained(ends):
@@ -101,7 +101,7 @@ class Settled:
             pause.wait(PAUSE_S)
 
     def _is_drained(self, ends: list[int]) -> bool:
-        """True once every group stands at the end of every queue; then it is noted."""
+        """Return whether every group is at the end of every queue, and if so record that."""
         self.load.expect_running()
         events: list[History] = []
         floors = [self._floors(group, events) for group in GROUPS]
@@ -114,7 +114,7 @@ class Settled:
         return True
 
     def _floors(self, group: str, events: list[History]) -> dict[int, int]:
-        """Below which offset a group is done on each queue, by the copies of who leads the metadata: none is ahead."""
+        """Return a group's ack watermark on each queue, as the metadata leader sees it. It may lag but never leads."""
         began = now_us()
         floors: dict[int, int] = {}
         for admin in self._admins():
@@ -133,7 +133,7 @@ class Settled:
 
 
 def read_queue(admin: admin_pb2_grpc.AdminStub, topic: str, queue: int) -> Log:
-    """Everything on one queue."""
+    """Read all records of one queue."""
     began, offset, first = now_us(), 0, None
     records: list[Record] = []
     while True:
@@ -152,7 +152,7 @@ def read_queue(admin: admin_pb2_grpc.AdminStub, topic: str, queue: int) -> Log:
 
 
 def gather(histories: Iterable[Path], events: Iterable[History], whole: Path) -> None:
-    """Writes one history of many."""
+    """Merge history files and further events into one file."""
     with whole.open("wb") as file:
         for path in histories:
             for event in read(path):

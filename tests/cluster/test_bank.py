@@ -1,4 +1,4 @@
-"""Two banks send each other money over three nodes, everything is killed, and the books are right all the time."""
+"""Two banks exchange money over three nodes while every component is killed, and their books always balance."""
 
 import contextlib
 import random
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.needs_postgres, pytest.mark.needs_ma
 TRANSFERS = 2_000
 ROUNDS = 2
 SETTLE_S = 600.0
-"""Ten times what is promised on a machine of one's own: this one is shared with a whole cluster and two databases."""
+"""Ten times the guarantee for a dedicated machine, since this one also runs a cluster and two databases."""
 
 
 @pytest.mark.alone
@@ -40,7 +40,7 @@ PAY_IT = "UPDATE account SET balance = balance + (SELECT amount FROM receipt WHE
 
 
 def test_a_yuan_too_few_or_a_credit_too_many_is_seen_and_is_the_exit_code(tmp_path: Path) -> None:
-    """The control of the one above and of `make bank`: by their own look at the real databases."""
+    """A negative control for the test above and `make bank`: their audit detects tampering with the databases."""
     looks: list[int] = []
 
     def meddle(banks: Run) -> None:
@@ -55,7 +55,7 @@ def test_a_yuan_too_few_or_a_credit_too_many_is_seen_and_is_the_exit_code(tmp_pa
         do(here, "UPDATE account SET balance = balance - 1 WHERE id = 7")
         look()
         do(here, "UPDATE account SET balance = balance + 1 WHERE id = 7")
-        # A transfer that was refused, credited all the same, in books that are sound by themselves.
+        # Credit a declined transfer, keeping this bank's own books consistent.
         do(here, "INSERT INTO receipt (number, amount) VALUES (20, 5)")
         do(here, "UPDATE account SET balance = balance + 5 WHERE id = 7")
         look()

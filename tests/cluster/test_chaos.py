@@ -1,4 +1,4 @@
-"""Nothing that was acknowledged is lost, twice or wrong, whatever happens to machines, disks, clocks and network.
+"""No acknowledged message is lost, duplicated or corrupted under machine, disk, clock and network faults.
 
 CI runs one seeded sample of faults. `make soak` runs the other tests, which draw and print their seeds, and
 `make chaos MINUTES=60` runs for as long as asked.
@@ -31,17 +31,17 @@ pytestmark = [
 RUN_S = 1_500
 HOLD_S = "4"
 FAULTS = 5
-"""At least, each of another kind; where the machine has nothing else to do there are two or three times as many."""
+"""The minimum, each of a different kind. An idle machine runs two or three times as many."""
 CLOCKS = ",".join(name for name, kind in NEMESES.items() if kind.needs_clocks)
 OTHERS = ",".join(name for name, kind in NEMESES.items() if not kind.needs_clocks)
-"""Apart from each other: a node whose clock can be set takes half as much CPU again. `make chaos` mixes them."""
+"""Clock faults run separately because a fake clock costs a node 50% more CPU. `make chaos` mixes all faults."""
 MISSED = re.compile(r" lost: |tallymqd: .*(?:run `tallymq node replace |The store could not )")
-"""What says that something is missing: the checker, a node that does not start with what it finds, or ends over it."""
+"""Output that shows data loss: a checker anomaly, or a node that fails to start or exits over missing data."""
 MANY = ("--nemesis", OTHERS, "--faults", str(FAULTS), "--hold-s", HOLD_S)
 
 
 def chaos(folder: Path, *arguments: str) -> tuple[int, str]:
-    """Runs it; returns its exit code and what it said."""
+    """Run the chaos program and return its exit code and output."""
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     ran = subprocess.run(
         [sys.executable, "-m", "tests.cluster.chaos", "--out", str(folder / "chaos"), *arguments],
@@ -53,7 +53,7 @@ def chaos(folder: Path, *arguments: str) -> tuple[int, str]:
 
 
 def kinds(said: str) -> int:
-    """How many kinds of faults there were."""
+    """Count the kinds of faults named in the output."""
     return sum(f" {name}: " in said for name in NEMESES)
 
 
@@ -88,7 +88,7 @@ def test_nodes_come_and_go_while_other_things_go_wrong(tmp_path: Path) -> None:
 @pytest.mark.parametrize("control", ["no-sync", "lying-sync"])
 @pytest.mark.soak
 def test_disks_that_do_not_keep_their_word_are_noticed(tmp_path: Path, control: str) -> None:
-    """The control: the same run finds what is lost when syncs do nothing."""
+    """A negative control: the same run detects lost data when syncs do nothing."""
     code, said = chaos(tmp_path, "--control", control, "--minutes", "0.1", "--nemesis", "power-all")
     assert code == 1
     assert MISSED.search(said), "it failed, but not because anything was missing"
@@ -96,7 +96,7 @@ def test_disks_that_do_not_keep_their_word_are_noticed(tmp_path: Path, control: 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_room_that_was_given_back_stays_so_over_a_power_cut(tmp_path: Path, kind: str) -> None:
-    """Of the runs' own disks: a full one that was freed would be full for ever, and its node refuse for ever."""
+    """Test the harness's disks: if a power cut undid `free`, the node would reject writes forever."""
     with LoopFileSystem(tmp_path / "disk", kind, 384 << 20) as disk:
         disk.fill()
         os.sync()

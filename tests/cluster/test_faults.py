@@ -23,7 +23,7 @@ STORED_MESSAGES = 1_000_000
 START_S_MAX = 5.0
 START_RSS_BYTES_MAX = 300_000_000
 START_READ_BYTES_MAX = 2 * 268_435_456
-"""Twice `flush_log_bytes`: a flush is asked for at that, and takes its time."""
+"""Twice `flush_log_bytes`, because the log keeps growing while the flush requested at that size runs."""
 MESSAGE_BYTES = 1_024
 
 
@@ -89,7 +89,7 @@ async def test_a_power_cut_of_one_of_three_nodes_loses_nothing_acknowledged(tmp_
     with LoopFileSystem(tmp_path / "disk") as disk, Cluster.create(tmp_path / "cluster") as cluster:
         async with power_cut_under_load(cluster, disk) as load:
             assert stored(cluster, load).is_whole
-            # The node that lost its power must now carry the majority with one other.
+            # The node that lost power is now needed for a majority.
             cluster.nodes[1].kill()
             assert stored(cluster, load).is_whole
             assert len(load.acknowledged) >= 2 * MESSAGES
@@ -110,7 +110,7 @@ async def test_a_node_whose_disk_goes_ends_by_itself_and_says_why(tmp_path: Path
 @pytest.mark.needs_root
 @pytest.mark.needs_eatmydata
 async def test_without_its_syncs_a_power_cut_loses_what_was_acknowledged(tmp_path: Path) -> None:
-    """The control of the two above: they would see a loss."""
+    """A negative control for the power cut tests above: they would detect a loss."""
     with LoopFileSystem(tmp_path / "disk") as disk, Cluster.create(tmp_path / "cluster", 1) as cluster:
         victim = cluster.nodes[0]
         victim.environment = {"LD_PRELOAD": "libeatmydata.so"}
@@ -122,7 +122,7 @@ async def test_without_its_syncs_a_power_cut_loses_what_was_acknowledged(tmp_pat
             disk.unmount()
             disk.mount()
             victim.start()
-            # It says that something is missing, or serves without it.
+            # The node either reports missing data or serves without it.
             if refuses_to_start(victim):
                 assert "tallymqd: " in victim.tail(1)
             else:
@@ -132,7 +132,7 @@ async def test_without_its_syncs_a_power_cut_loses_what_was_acknowledged(tmp_pat
 
 
 def refuses_to_start(node: Node) -> bool:
-    """Whether a node that was started ends by itself."""
+    """Return whether a started node exits instead of becoming ready."""
     try:
         node.wait_ready()
     except RuntimeError:
@@ -160,7 +160,7 @@ async def begin_on(cluster: Cluster, disk: LoopFileSystem) -> Publishing:
 
 @asynccontextmanager
 async def power_cut_under_load(cluster: Cluster, disk: LoopFileSystem) -> AsyncIterator[Publishing]:
-    """The power of the first node, whose data lies on this disk, was cut and is back; the load has ended."""
+    """Cut and restore the power of the first node, whose data is on this disk, then stop the load and yield it."""
     victim = cluster.nodes[0]
     load = await begin_on(cluster, disk)
     try:
@@ -174,14 +174,14 @@ async def power_cut_under_load(cluster: Cluster, disk: LoopFileSystem) -> AsyncI
         await load.stop()
         yield load
     finally:
-        # Before the disk is taken away from under it.
+        # Kill the node before its disk is unmounted.
         victim.kill()
 
 
 @pytest.mark.soak
 @pytest.mark.alone
 async def test_a_node_with_a_million_messages_starts_quickly(tmp_path: Path) -> None:
-    """Promised are 5 s; where others want the cores too, what counts is its own time. Not all of the log is read."""
+    """Startup reads only part of the log. The 5 s limit is checked against CPU time, since the machine may be busy."""
     with Cluster.create(tmp_path / "cluster", 1) as cluster:
         cluster.start()
         cluster.create_topic(TOPIC)
@@ -191,7 +191,7 @@ async def test_a_node_with_a_million_messages_starts_quickly(tmp_path: Path) -> 
             frames = {"records": 256, "body_bytes": MESSAGE_BYTES, "in_flight": 6}
             load = Options("publish", node.client_address, TOPIC, **frames, seconds=2.0, warm_up_s=0.0, rate=0.0)
             stored += int((await produce(load))["operations"])
-        # Killed first: after a stop there is nothing to read.
+        # Kill first: after a clean stop there is no log to replay.
         for end in (node.kill, node.stop):
             end()
             began = time.monotonic()

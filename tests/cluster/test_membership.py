@@ -1,4 +1,4 @@
-"""Operators change the nodes of a running cluster through the command line, under load, whatever dies meanwhile."""
+"""Change the membership of a running cluster through the CLI, under load and with crashes."""
 
 import asyncio
 import re
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.long
 
 CALLERS = 4
 LIVELY = 100
-"""Messages that are acknowledged between two changes: that many more must be stored while nothing is wrong."""
+"""The number of messages that must be acknowledged between two changes."""
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def operated(tmp_path: Path) -> Iterator[Operated]:
 
 @asynccontextmanager
 async def load(operated: Operated, *ports: int) -> AsyncIterator[Publishing]:
-    """Publishes all the while, also to nodes that come at these ports; at the end all acknowledged is there, once."""
+    """Publish throughout, also to new nodes on `ports`. Then assert that each acknowledged message is stored once."""
     addresses = [node.client_address for node in operated.cluster.nodes] + [f"127.0.0.1:{port}" for port in ports]
     publishing = Publishing(addresses, TOPIC, CALLERS)
     await publishing.start()
@@ -114,7 +114,7 @@ def join_among_kills(operated: Operated, words: tuple[str, ...], port: int) -> N
     operated.cluster.nodes.append(node)
     kill_at(node, "certificates/node-key.pem")
     kill_at(node, "node.toml")
-    # It has joined and is away, so its copies wait: this kill cannot come too late, as those below may.
+    # The new node has joined and is down, so the operation cannot finish before this kill, unlike those below.
     kill_the_leader(operated)
     assert operated.ask("operation", "show", str(operation))["stage"] == "running"
     kill_at(node, "node.json")
@@ -124,7 +124,7 @@ def join_among_kills(operated: Operated, words: tuple[str, ...], port: int) -> N
     end(watching, signal.SIGKILL)
     kill_the_leader(operated)
     if words[0] == "replace":
-        # Whose place it takes may be gone, or going, or a voter yet.
+        # The replaced node may be removed, leaving or still a voter.
         operated.cluster.node("node-3").kill()
         operated.cluster.node("node-3").start()
     operated.wait(operation)
@@ -153,7 +153,7 @@ async def test_whoever_is_killed_on_the_way_a_node_that_is_removed_goes(operated
 
 
 def remove_among_kills(operated: Operated, step: str) -> None:
-    """The program that asks is killed as soon as it was heard; then a leader, and the node that is to go."""
+    """Kill the CLI as soon as its request is accepted, then a leader or the node being removed."""
     operation = kill_who_asks(operated, "remove", "node-3")
     if step == "begun":
         kill_the_leader(operated)
@@ -168,7 +168,7 @@ def remove_among_kills(operated: Operated, step: str) -> None:
 
 
 def kill_who_asks(operated: Operated, *words: str) -> int:
-    """kill -9 of the program that asks for the first change, as soon as it was heard; returns the operation."""
+    """Request the cluster's first change, kill the CLI once it is accepted, and return the operation ID."""
     asking = subprocess.Popen(
         operated.command("node", *words, "--yes"), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     )
@@ -178,21 +178,21 @@ def kill_who_asks(operated: Operated, *words: str) -> int:
 
 
 def kill_at(node: Node, file: str) -> None:
-    """Starts a machine that joins; kill -9 once it has written this file of its data directory."""
+    """Start a joining node and kill it once it has written this file in its data directory."""
     node.start()
     wait_for(f"{file} of {node.name}", lambda: has_come_to(node, node.data / file), END_S)
     node.kill()
 
 
 def kill_the_leader(operated: Operated) -> None:
-    """kill -9 of whoever leads the metadata, which is started again at once."""
+    """Kill the metadata leader and restart it at once."""
     leader = operated.cluster.node(operated.cluster.wait_leaders()[0])
     leader.kill()
     leader.start()
 
 
 def watch(operated: Operated, operation: int, *servers: str) -> "subprocess.Popen[str]":
-    """The program that tells a person how far an operation is, told of these nodes alone if there are any."""
+    """Start `tallymq operation wait`, connected only to `servers` if any are given."""
     server = ",".join(servers) or operated.cluster.addresses
     words = [sys.executable, "-m", "tallymq.cli", "--server", server, "operation", "wait", str(operation)]
     with (operated.folder / "watching.txt").open("wb") as said:
@@ -230,11 +230,11 @@ def test_progress_survives_ctrl_c_and_the_death_of_the_node_it_talked_to(operate
 
 
 PROGRESS = re.compile(r"[0-4] of 4 shards, \d+ %, about \S+ \S+ of \S+ \S+")
-"""Shards, share, bytes; how long it will take is said once something moved (`tests/cli/test_operations.py`)."""
+"""Shards, percentage and bytes. The time estimate appears only after progress (`tests/cli/test_operations.py`)."""
 
 
 def has_come_to(node: Node, mark: Path) -> bool:
-    """Whether a machine that joins has written a file; it may not end by itself before that."""
+    """Return whether a joining node has written a file, asserting that it has not exited before that."""
     assert mark.exists() or node.is_running, node.tail()
     return mark.exists()
 
@@ -318,14 +318,14 @@ def test_a_copied_and_an_emptied_data_directory_are_heard_by_nobody(operated: Op
     (copy.folder / "node.toml").write_text(text, encoding="utf-8")
     said_bytes = {node.log: node.log.stat().st_size for node in others}
     original.start()
-    # Whoever has not met this start of the original would take the copy for it.
+    # A peer that has not seen this start of the original would mistake the copy for it.
     for log, size in said_bytes.items():
         wait_for(
             "node-1 to be met", lambda log=log, size=size: b"connected with node node-1" in log.read_bytes()[size:]
         )
     original.wait_ready()
     before = operated.voters()
-    # It is told, and ends; the second time it refuses its directory before it runs.
+    # The first time, a peer rejects the copy and it exits. The second time, it rejects its directory at startup.
     for how in ("the node stopped: The data directory", "tallymqd: The data directory"):
         copy.start()
         assert copy.process is not None
@@ -352,7 +352,7 @@ def test_a_copied_and_an_emptied_data_directory_are_heard_by_nobody(operated: Op
 
 @pytest.mark.soak
 def test_a_node_that_moves_is_found_and_entered_where_it_is(operated: Operated) -> None:
-    """The others are to dial it, and know nothing of where: so it dials them."""
+    """The peers normally dial this node but do not know its new address, so it dials them."""
     node = operated.cluster.node("node-3")
     node.stop()
     file = node.folder / "node.toml"

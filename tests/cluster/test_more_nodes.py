@@ -1,4 +1,4 @@
-"""Seven nodes, more than may vote in a shard, and their operator."""
+"""Operate a cluster of seven nodes, more than a shard can have as voters."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,7 +21,7 @@ def operated(tmp_path: Path) -> Iterator[Operated]:
 
 
 def metadata(operated: Operated) -> tuple[set[str], set[str]]:
-    """Who votes in the metadata shard and who listens, as its leader says."""
+    """Return the metadata shard's voters and learners according to its leader."""
     report = operated.led().get(0, admin_pb2.ShardReport())
     return set(report.voters), set(report.learners)
 

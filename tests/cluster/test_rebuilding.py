@@ -1,4 +1,4 @@
-"""A real node whose log is damaged is rebuilt by the others while traffic goes on; nobody types anything."""
+"""A real node with a damaged log is rebuilt from its peers under load, without operator action."""
 
 import asyncio
 from pathlib import Path
@@ -17,7 +17,7 @@ CALLS = 100
 
 
 async def test_a_node_whose_log_is_damaged_is_rebuilt_under_load_and_counts_again(tmp_path: Path) -> None:
-    # Nothing is flushed meanwhile, so that what is damaged is not in the store either.
+    # Disable flushes, so that the damaged entry is not in the store either.
     with Cluster.create(tmp_path / "cluster", settings={"flush_interval_ms": 3_600_000}) as cluster:
         cluster.start()
         cluster.create_topic(TOPIC)
@@ -31,11 +31,11 @@ async def test_a_node_whose_log_is_damaged_is_rebuilt_under_load_and_counts_agai
         await load.until(MESSAGES)
         victim.start()
         async with asyncio.timeout(REBUILT_S_MAX):
-            # That is when none of its shards is being rebuilt any more.
+            # The node is ready once none of its shards is being rebuilt.
             while not victim.is_ready():
                 await load.until(CALLS)
         assert "shard 1: this node's copy was damaged" in victim.log.read_text(encoding="utf-8")
-        # Its word counts: without one of the others it is needed for a majority.
+        # With another node down, the rebuilt one is needed for a majority.
         next(node for node in cluster.nodes if node is not victim).kill()
         await load.until(MESSAGES)
         await load.stop()

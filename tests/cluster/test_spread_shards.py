@@ -1,4 +1,4 @@
-"""Five nodes with three copies of each shard, and their operator: whoever is asked answers for all shards."""
+"""Operate five nodes with three replicas per shard. Every node answers for all shards."""
 
 import shutil
 from collections.abc import Iterator
@@ -24,12 +24,12 @@ def operated(tmp_path: Path) -> Iterator[Operated]:
 
 
 def voters(operated: Operated) -> dict[int, set[str]]:
-    """Who counts in each shard, as its leader says."""
+    """Return the voters of each shard that has no learners, according to its leader."""
     return {number: set(shard.voters) for number, shard in operated.led().items() if not shard.learners}
 
 
 def wait_spread(operated: Operated, *names: str) -> None:
-    """Wait until every shard is on those of the nodes that are to have it."""
+    """Wait until every shard has its desired placement on these nodes."""
     places = [NodePlace(name) for name in names]
     wished = {shard: set(desired_voters(places, shard, COPIES)) for shard in range(SHARDS)}
     wait_for(f"the shards to be spread over {names}", lambda: voters(operated) == wished, END_S)

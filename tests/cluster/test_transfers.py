@@ -1,4 +1,4 @@
-"""The main job, with every part of it killed again and again."""
+"""Bank transfers are applied exactly once while every component is killed."""
 
 import random
 from pathlib import Path
@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_postgres, pytest.mark.needs_ma
 TRANSFERS = 700
 KILLS = len(PARTS)
 """One kill of each part. `make demo-cluster` runs more."""
-# Ten times what is promised on a machine of one's own: this one is shared with a whole cluster and two databases.
+# Ten times the guarantee for a dedicated machine, since this one also runs a cluster and two databases.
 SETTLE_S = 10 * PROMISED_S
 
 
@@ -48,7 +48,7 @@ THEFTS = [
 
 @pytest.mark.soak
 def test_a_missing_yuan_or_a_second_credit_is_seen_and_is_the_exit_code(tmp_path: Path) -> None:
-    """The control of the one above and of make demo-cluster: their own look at the real databases."""
+    """A negative control for the test above and `make demo-cluster`: they detect tampering with the databases."""
     looks: list[bool] = []
 
     def meddle(bank: Bank) -> None:
