@@ -1,1 +1,1 @@
-"""Fuzzers of everything that reads bytes of a peer, of a client or of a disk."""
+"""Fuzzers for all code that decodes bytes from a peer, a client or a disk."""

@@ -1,6 +1,6 @@
-"""`python -m tests.fuzz [TARGET ...] --executions N`: each target in a process of its own, one after the other.
+"""`python -m tests.fuzz [TARGET ...] --executions N` fuzzes each target in turn in its own process.
 
-What is found lies in build/fuzz: a file `crash-...` whose bytes fail, for `--replay TARGET FILE`.
+Failing inputs are saved in build/fuzz. Reproduce one with `python -m tests.fuzz TARGET --replay FILE`.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from tests.fuzz.targets import TARGETS
 ROOT = Path(__file__).resolve().parents[2]
 FOUND = ROOT / "build" / "fuzz"
 RSS_MIB_MAX = 768
-"""Of a whole fuzzing process; a decoder that lets its input decide how much it takes goes over it."""
+"""The memory limit of a fuzzing process. It catches a decoder whose input controls its allocations."""
 EXECUTION_S_MAX = 10
 INSTRUMENTED = ["tallymq.raftlog", "tallymq.txn", "tallymq.service"]
 
 
 def fuzz_here(name: str, corpus: Path, executions: int) -> None:
-    """Fuzzes one target in this process, which ends with it."""
-    import atheris  # wanted only where it fuzzes
+    """Fuzz one target in this process, which exits afterwards."""
+    import atheris  # needed only in the fuzzing process
 
     for loaded in [module for module in sys.modules if module.startswith(("tallymq", "tests"))]:
         del sys.modules[loaded]
@@ -42,7 +42,7 @@ def fuzz_here(name: str, corpus: Path, executions: int) -> None:
         f"-timeout={EXECUTION_S_MAX}",
         f"-artifact_prefix={FOUND}/{name}-",
         "-print_final_stats=1",
-        # What a library in C decodes shows no coverage: without it all sound values but one would be thrown away.
+        # Decoders in C libraries report no coverage, so without this all valid seeds but one would be discarded.
         "-keep_seed=1",
     ]
     atheris.Setup([sys.argv[0], *options, str(corpus)], target.run)
@@ -50,7 +50,7 @@ def fuzz_here(name: str, corpus: Path, executions: int) -> None:
 
 
 def fuzz(name: str, executions: int) -> bool:
-    """Fuzzes one target in a process of its own; True if nothing was found."""
+    """Fuzz one target in a child process and return whether it passed."""
     corpus = Path(tempfile.mkdtemp(prefix=f"tallymq-fuzz-{name}-"))
     try:
         command = [sys.executable, "-m", "tests.fuzz", name, "--here", str(corpus), "--executions", str(executions)]
@@ -66,7 +66,7 @@ def fuzz(name: str, executions: int) -> bool:
 
 
 def main() -> int:
-    """Exit 1 where any target found something."""
+    """Return exit code 1 if any target failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz")
     parser.add_argument("targets", nargs="*", metavar="TARGET", help=f"of {', '.join(TARGETS)}; none: all")
     parser.add_argument("--executions", type=int, default=100_000, help="of each target")

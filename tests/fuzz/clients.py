@@ -1,4 +1,4 @@
-"""Targets that read what a client sent."""
+"""Fuzz targets for client requests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tallymq.service.fronts.native.decoding import batches_of
 
 
 def read_batches(data: bytes) -> None:
-    """A publish frame of any client, in both ways of looking at records."""
+    """Decode a publish frame, with and without record validation."""
     try:
         request = frames_pb2.PublishRequest.FromString(data)
     except ProtobufDecodeError:
@@ -71,7 +71,7 @@ def batch_seeds() -> list[bytes]:
 
 @cache
 def _requests() -> list[tuple[type[Message], Callable[..., int]]]:
-    """Every request there is, and how its packed lists of one item are counted."""
+    """Return every request type, with the function that counts its single-item packed lists."""
     frames: dict[str, tuple[type[Message], Callable[..., int]]] = {
         "Publish": (frames_pb2.PublishRequest, fields.singles_of_frame),
         "Prepare": (frames_pb2.PrepareRequest, fields.singles_of_frame),
@@ -83,7 +83,7 @@ def _requests() -> list[tuple[type[Message], Callable[..., int]]]:
 
 
 def read_request(data: bytes) -> None:
-    """A request of the kind that the first byte says: refused, or the same when it is encoded again."""
+    """Decode a request whose type the first byte selects. It must be rejected or round-trip."""
     kind, singles = _requests()[data[0] % len(_requests()) if data else 0]
     try:
         request = fields.decode(kind, data[1:], singles)
@@ -98,7 +98,7 @@ def request_seeds() -> list[bytes]:
 
 
 def _filled(message: Message) -> Message:
-    """Set each field of a message; of those that exclude each other the last one stays."""
+    """Set every field of a message. Within a oneof, the last field wins."""
     simple = {FieldDescriptor.CPPTYPE_STRING: "orders", FieldDescriptor.CPPTYPE_BOOL: True}
     for field in message.DESCRIPTOR.fields:
         place = getattr(message, field.name)

@@ -1,4 +1,4 @@
-"""Targets that read what a disk gave back."""
+"""Fuzz targets for data read from disk."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ SETTINGS = LogSettings(draw_salt=lambda: SALT, segment_bytes=SEGMENT_BYTES, open
 
 
 def read_record(data: bytes) -> None:
-    """Bytes where a record should be: none, an incomplete one, or one that lies wholly within them."""
+    """Parse a log record. The result must be invalid, incomplete, or a record that lies within the input."""
     for salt in (SALT, 0):
         found = verify_next(salt, 4096, 0, data, 0, 1 << 20)
         assert found is None or isinstance(found, Record) or found > len(data)
@@ -53,7 +53,7 @@ def read_record(data: bytes) -> None:
 
 
 def record_seeds() -> list[bytes]:
-    """Sound ones."""
+    """Return valid records."""
     seeds = []
     for salt, kind in ((SALT, Kind.ENTRY), (0, Kind.HARD_STATE)):
         header, _ = encode_header(salt, 0, 4096, kind, (b"payload",), 7, shard=1, term=2, index=3)
@@ -62,9 +62,10 @@ def record_seeds() -> list[bytes]:
 
 
 def recover_bytes(data: bytes) -> None:
-    """A log some of whose bytes are others: its node starts, or says that the log is damaged.
+    """Recover a log with overwritten bytes. Recovery must succeed or report damage.
 
-    Three bytes say each change. One more at the end: no other node has the shards, so none may be given up.
+    Every three input bytes describe one change. One extra byte means that no other node has the shards, so none may be
+    discarded.
     """
     first = segment_name(1, SALT)
     content = bytearray(_sound_node()[0][first])
@@ -75,7 +76,7 @@ def recover_bytes(data: bytes) -> None:
 
 
 def recover_records(data: bytes) -> None:
-    """A log whose records are sound, and say anything at all: its node starts, or says why it does not."""
+    """Recover a log of well-formed records with arbitrary contents. Recovery must succeed or fail cleanly."""
     _recover({segment_name(1, SALT): _log_of(data)})
 
 
@@ -99,11 +100,11 @@ def _recover(files: Mapping[str, bytes], pairs: Pairs = (), *, may_lose: bool = 
 
 
 def _log_of(data: bytes) -> bytes:
-    """One segment, one round, and the records that `data` describes: kind, shard, term, index, payload length.
+    """Build a segment with one group commit of the records in `data`: kind, shard, term, index and payload length.
 
-    An index has one byte, so that two of them often meet; the last ones stand for indexes far behind all others, where
-    a log keeps no more of what is applied. Rounds have none such: a start notes each round up to the number that it
-    reads, which took nearly all of the time.
+    An index is one byte, so that indexes often collide. The highest values map to indexes far beyond the others, past
+    the applied entries that a log keeps. Group commit numbers are not mapped, because recovery tracks every number up
+    to the one it reads, which would take nearly all of the time.
     """
     start = SegmentStart(1, 1, Position(0, 0), 0, Position(0, 0))
     payload = payloads.encode_segment(start)
@@ -132,13 +133,13 @@ def _log_of(data: bytes) -> bytes:
 
 
 def _any_kind(kind: int) -> Kind:
-    """The kind of a record; numbers that nobody knows pass for what they are."""
+    """Return the record kind for a number, passing unknown numbers through."""
     return KINDS.get(kind, kind)  # type: ignore[return-value]  # what a later version may write
 
 
 @cache
 def _sound_node() -> tuple[Mapping[str, bytes], Pairs]:
-    """The segments of a node that lived a little, and what its store had when it was flushed."""
+    """Return the segments and the flushed store of a node with a short valid history."""
     disk = MemoryDisk()
     log = NodeLog.open(disk, MemoryStore(), SETTINGS)
     for shard in (0, 1):
@@ -160,19 +161,19 @@ def _sound_node() -> tuple[Mapping[str, bytes], Pairs]:
 
 
 def read_store(data: bytes) -> None:
-    """A store one of whose values, which the first byte names, is another: its node starts, or says why it does not."""
+    """Replace the store value that the first byte selects. Recovery must succeed or fail cleanly."""
     files, pairs = _sound_node()
     place = data[0] % len(pairs) if data else 0
     _recover(files, [*pairs[:place], (pairs[place][0], data[1:]), *pairs[place + 1 :]])
 
 
 def store_seeds() -> list[bytes]:
-    """Every value as it is."""
+    """Return each original value."""
     return [bytes([place]) + value for place, (_, value) in enumerate(_sound_node()[1])]
 
 
 def log_byte_seeds() -> list[bytes]:
-    """No change, one in the first block, several, and one in an entry: with others who have it, and without."""
+    """Return no change, one in the first block, several, and one in an entry with and without other replicas."""
     several = b"".join(struct.pack("<HB", 4096 * n + 17, n) for n in range(1, 5))
     entry = struct.pack("<HB", _sound_node()[0][segment_name(1, SALT)].index(b"payload 3"), 0)
     return [b"", struct.pack("<HB", 10, 1), several, entry, entry + b"\0"]
@@ -197,7 +198,7 @@ def log_record_seeds() -> list[bytes]:
         described(Kind.REPEAT, 0, 1, 1, b"payload"),
         described(Kind.LOSS, 2, 2, 5, payloads.encode_loss(0x1122334455667788, Base(5, 2, 1, b"configuration"))),
     ]
-    # No version writes this: a later state that ends sooner.
+    # No version writes this: a later generation with a lower base index.
     backwards = described(Kind.BASE, 0, 2, FAR_FROM, payloads.encode_base(Base(generation=1)))
     backwards += described(Kind.BASE, 0, 2, 1, payloads.encode_base(Base(generation=2)))
     backwards += described(Kind.ENTRY, 0, 2, 2, b"payload")
@@ -205,7 +206,7 @@ def log_record_seeds() -> list[bytes]:
 
 
 def read_payload(data: bytes) -> None:
-    """Payloads of the log's own records."""
+    """Decode the payloads of the log's control records."""
     decoders = (
         payloads.decode_segment,
         payloads.decode_group_commit,
@@ -220,7 +221,7 @@ def read_payload(data: bytes) -> None:
 
 
 def payload_seeds() -> list[bytes]:
-    """One of each."""
+    """Return valid payloads of each kind."""
     return [
         payloads.encode_segment(SegmentStart(1, 2, Position(1, 4096), 7, Position(1, 2048))),
         payloads.encode_group_commit(400, Position(1, 4096)),
@@ -233,7 +234,7 @@ def payload_seeds() -> list[bytes]:
 
 
 def read_mark(data: bytes) -> None:
-    """The log's mark in the store: refused, or what it says when it is encoded again."""
+    """Decode the store's flush mark. It must be rejected or round-trip."""
     try:
         mark = decode_checkpoint(data)
     except (DirectoryFormatUnknown, struct.error, UnicodeDecodeError):
@@ -242,7 +243,7 @@ def read_mark(data: bytes) -> None:
 
 
 def mark_seeds() -> list[bytes]:
-    """Without shards and with two."""
+    """Return marks with no shards and with two."""
     shards = {0: ShardCheckpoint(7, 3, "node-2", Base()), 5: ShardCheckpoint(9, 4, "", Base(4, 2, 1, b"configuration"))}
     return [
         encode_checkpoint(Checkpoint(Position(2, 8192), 40, 99, Position(2, 4096), known)) for known in ({}, shards)
@@ -250,7 +251,7 @@ def mark_seeds() -> list[bytes]:
 
 
 def read_location(data: bytes) -> None:
-    """Where an entry lies."""
+    """Decode an entry's location."""
     try:
         location = decode_location(data)
     except struct.error:
@@ -259,31 +260,31 @@ def read_location(data: bytes) -> None:
 
 
 def location_seeds() -> list[bytes]:
-    """Of an entry, and of a copy of its body."""
+    """Return the locations of an entry and of a copied body."""
     return [encode_location(Location(3, 8192, 700, 5)), encode_location(Location(3, 8192, 700, 5, 40))]
 
 
 def read_stage(data: bytes) -> None:
-    """How far a snapshot has come: nothing that can be gone on with, or what it says when it is encoded again."""
+    """Decode a snapshot's saved progress. It must be discarded or round-trip."""
     stage = decode_stage(data)
     assert stage is None or encode_stage(stage) == data
 
 
 def stage_seeds() -> list[bytes]:
-    """While its bodies come, and while its pairs do."""
+    """Return progress in the bodies phase and in the key-value phase."""
     bodies = Stage(900, 4, 1, 77, 1_700_000_000_000, b"configuration")
     return [encode_stage(bodies), encode_stage(msgspec.structs.replace(bodies, bodies_after=900, pairs_after=b"key"))]
 
 
 @cache
 def _shapes() -> tuple[type[msgspec.Struct], ...]:
-    """Every shape that a shard's state is made of."""
+    """Return every struct type of a shard's state."""
     found = [one for one in vars(state).values() if isinstance(one, type) and issubclass(one, state.Struct)]
     return tuple(sorted((one for one in found if one is not state.Struct), key=lambda one: one.__name__))
 
 
 def read_state(data: bytes) -> None:
-    """A value of the store, as any shape of the rules' state: refused, or encoded again to the same."""
+    """Decode a store value as each state struct. It must be rejected or round-trip."""
     for shape in _shapes():
         try:
             value = draft.decode(data, shape)
@@ -293,19 +294,19 @@ def read_state(data: bytes) -> None:
 
 
 def state_seeds() -> list[bytes]:
-    """One value of every shape."""
+    """Return one value of each struct type."""
     return [msgspec.msgpack.encode(sample(shape)) for shape in _shapes()]
 
 
 @cache
 def _folder() -> Path:
-    """A folder in memory where the machine has one."""
+    """Return a temporary folder, in memory if possible."""
     memory = Path("/dev/shm")
     return Path(tempfile.mkdtemp(prefix="tallymq-fuzz-", dir=memory if memory.is_dir() else None)) / "data"
 
 
 def read_identity(data: bytes) -> None:
-    """node.json: this node's, or refused with a sentence."""
+    """Read node.json. It must identify this node or raise DirectoryRefused."""
     folder = _folder()
     folder.mkdir(exist_ok=True)
     (folder / "node.json").write_bytes(data)
@@ -318,7 +319,7 @@ def read_identity(data: bytes) -> None:
 
 
 def read_starts(data: bytes) -> None:
-    """starts.json: one start more than it says, or refused with a sentence."""
+    """Read starts.json. The start must be counted, or raise DirectoryRefused and leave the file unchanged."""
     folder = _folder().parent
     (folder / STARTS_FILE).write_bytes(data)
     try:
@@ -328,7 +329,7 @@ def read_starts(data: bytes) -> None:
 
 
 def start_seeds() -> list[bytes]:
-    """What the second start finds, the last one there can be, and one on an old copy."""
+    """Return the file after one start, near the maximum count, and in a stale copy of the directory."""
     folder = _folder().parent
     (folder / STARTS_FILE).unlink(missing_ok=True)
     count_start(folder)
@@ -338,7 +339,7 @@ def start_seeds() -> list[bytes]:
 
 
 def identity_seeds() -> list[bytes]:
-    """This node's, and those that lack something."""
+    """Return a complete identity and two with missing fields."""
     return [
         b'{"format": 1, "cluster": "tests", "node": "node-1", "shard_count": 4, "founders": ["node-1"]}',
         b'{"format": 1, "cluster": "tests", "node": "node-1", "shard_count": 4}',

@@ -1,4 +1,4 @@
-"""Targets that read what a machine that joins says, and what it is answered by whoever that is."""
+"""Fuzz targets for the requests of a joining node and the untrusted replies that it receives."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.grpc.status import to_status
 
 KEY = ec.derive_private_key(12_345, ec.SECP256R1())
-"""Of the machine, and of the cluster's authority: nobody here has a secret."""
+"""A fixed test key, used for both the joining node and the CA."""
 
 
 def _armoured(kind: str, encoded: bytes) -> str:
-    """Return a file in PEM, so that what is found are not faults of its base64."""
+    """Wrap bytes as PEM, so that the fuzzer exercises the parser rather than base64 errors."""
     return f"-----BEGIN {kind}-----\n{base64.encodebytes(encoded).decode()}-----END {kind}-----\n"
 
 
 def read_token(data: bytes) -> None:
-    """The line that lets a machine in: refused, or the very line that was shown."""
+    """Parse a join token. It must be rejected or round-trip."""
     try:
         text = data.decode()
         assert tokens.parse(text).text == text.strip()
@@ -37,14 +37,14 @@ def read_token(data: bytes) -> None:
 
 
 def token_seeds() -> list[bytes]:
-    """Of clusters with TLS, without it for clients, and without an authority."""
+    """Return tokens for clusters with TLS, without client TLS, and without a CA."""
     secret, authority = bytes(range(32)), bytes(range(100, 132))
     known = [(authority, True), (authority, False), (b"", False)]
     return [tokens.Token("node-4", secret, pin, is_tls=is_tls).text.encode() for pin, is_tls in known]
 
 
 def read_signing_request(data: bytes) -> None:
-    """What a new machine asks to have signed: refused, or of a name and a key."""
+    """Parse a certificate signing request. It must be rejected or yield a key digest."""
     for pem in (data, _armoured("CERTIFICATE REQUEST", data).encode()):
         try:
             assert len(SigningRequest.parse(pem).key_digest) == 32
@@ -53,7 +53,7 @@ def read_signing_request(data: bytes) -> None:
 
 
 def signing_request_seeds() -> list[bytes]:
-    """By a key that this version signs, and by one that it does not."""
+    """Return requests with a supported and an unsupported key type."""
     builder = x509.CertificateSigningRequestBuilder().subject_name(certificates.named("node-4"))
     keys = (KEY, ec.derive_private_key(12_345, ec.SECP384R1()))
     return [builder.sign(key, hashes.SHA256()).public_bytes(Encoding.DER) for key in keys]
@@ -66,7 +66,7 @@ def _authority() -> x509.Certificate:
 
 
 def read_answer(data: bytes) -> None:
-    """The certificates that a machine is answered with, its own and its authority's: refused, or meant for it."""
+    """Validate the node and CA certificates in a join reply. Only JoinFailed may be raised."""
     sound = _armoured("CERTIFICATE", _authority().public_bytes(Encoding.DER))
     token = tokens.Token("node-4", bytes(32), fingerprint_of(_authority()), is_tls=True)
     given = _armoured("CERTIFICATE", data)
@@ -81,18 +81,18 @@ def read_answer(data: bytes) -> None:
 
 
 def answer_seeds() -> list[bytes]:
-    """The machine's own, and the authority's."""
+    """Return the node's certificate and the CA's."""
     own = certificates.leaf(_authority(), KEY, KEY.public_key(), "node-4", ["10.0.0.4"])
     return [each.public_bytes(Encoding.DER) for each in (own, _authority())]
 
 
 def read_details(data: bytes) -> None:
-    """What a status says beside its text: a refusal of ours, or nothing."""
+    """Decode the details of a gRPC status. The result must be a TallyMQ error or None."""
     info = decode_details(data)
     assert info is None or isinstance(info.metadata["hint"], str)
 
 
 def details_seeds() -> list[bytes]:
-    """With the address of a leader, and without."""
+    """Return errors with and without a leader address."""
     refusals = Refused("NOT_LEADER", "shard 0", "10.0.0.1:7070"), Refused("TOKEN_UNKNOWN")
     return [to_status(each).SerializeToString() for each in refusals]

@@ -1,4 +1,4 @@
-"""Sound values for a fuzzer to begin from, made from their annotations."""
+"""Build valid seed values from type annotations."""
 
 from __future__ import annotations
 

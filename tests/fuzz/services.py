@@ -1,4 +1,4 @@
-"""Targets that read what the service of another node said."""
+"""Fuzz targets for messages from another node's service."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from tests.support.view import Shard
 NOW_MS = 1_700_000_000_000
 PEER, GROUP, TOPIC, INSTANCE = "node-2", "bank", "transfers", 7
 HOME, HERE, AWAY = 0, 1, 2
-"""Shards: this node leads the first two, of which one has a coordinator and the other its participant."""
+"""This node leads HOME, which has a coordinator, and HERE, which has its participant. The peer leads AWAY."""
 COORDINATOR = Coordinator(HOME, INSTANCE, 2, NOW_MS + 60_000)
 PARTICIPANT = Participant(HERE, 2, 0)
 ASKED = OpenCheck(HERE, 3, 0, INSTANCE, 3, 0b11)
@@ -51,12 +51,12 @@ RESOLVE = Resolve((Resolution(PARTICIPANT.index, 0, COORDINATOR, GROUP, "", comm
 INQUIRE = Inquire((Question(PARTICIPANT, COORDINATOR, GROUP, ""),))
 QUERIES = [QueryCodec(each) for _, each in wiring.QUERIES]
 WIRE_NAMES = {each: name for name, each in wiring.QUERIES}
-"""What nodes ask each other; to find out anew each time of what kinds the arguments are took half of the time."""
+"""The peer queries, built once because inspecting their argument types took half of the run time."""
 
 
 @cache
 def _stored() -> dict[int, Shard]:
-    """What the two shards have in doubt: a transaction over both, and two messages that are checked by themselves."""
+    """Return two shards with an in-doubt cross-shard transaction and two ordinary in-doubt messages."""
     shards = {number: Shard(NOW_MS, metadata_shard=number == HOME) for number in (HOME, HERE)}
     for shard in shards.values():
         shard.do(EnsureQueue(TOPIC, 1, 0, 1, 0, 0))
@@ -69,7 +69,7 @@ def _stored() -> dict[int, Shard]:
 
 
 class _Node:
-    """One node's service: it has a session, the other node has one, and that was asked something and told an errand."""
+    """A node's service with a local and a remote session, and a check, a query and a resolve RPC in flight."""
 
     def __init__(self) -> None:
         host = InstantHost("node-1", 3, lambda: NOW_MS)
@@ -99,7 +99,7 @@ class _Node:
         self.checks.sessions.add(Session(SessionOptions(GROUP, 0), "", "node-1", 64))
 
     async def begin(self) -> None:
-        """Let all be under way that another node may have an answer to."""
+        """Start every kind of request that the peer could respond to."""
         self.checks.relay.peer_connected(PEER)
         opened = relay_pb2.Opened(session=5, producer_group=GROUP, instance=INSTANCE, checks_max=64)
         self.hears(relay_pb2.Relay(news=relay_pb2.News(opened=[opened])).SerializeToString())
@@ -111,16 +111,16 @@ class _Node:
         await asyncio.sleep(0)
 
     async def _ask(self) -> None:
-        """An answer that is none is refused, as one that does not come."""
+        """Send a peer query. An invalid answer raises Refused, as a missing one does."""
         with suppress(Refused):
             await self.elsewhere.ask(replica_queries.members, self._away, ())
 
     def hears(self, said: bytes) -> None:
-        """Take what the other node says."""
+        """Handle a message from the peer."""
         dispatch_peer_message(PEER, said, self.checks.relay, self.rpc, self.elsewhere)
 
     async def end(self) -> None:
-        """Return when all that followed is done."""
+        """Wait for all work that the message triggered, then close the service."""
         waiting = {self._errand, self._query, asyncio.current_task()}
         while left := asyncio.all_tasks() - waiting:
             await asyncio.wait(left)
@@ -134,12 +134,12 @@ class _Node:
 
 @cache
 def _metrics() -> Metrics:
-    """Making one takes longer than all the rest."""
+    """Cache the metrics, which take longer to create than all the rest."""
     return Metrics()
 
 
 def read_service(data: bytes) -> None:
-    """What another node's service says: done, passed over or refused; nothing fails of it, here or in the rules."""
+    """Handle a peer's message. It may be processed, ignored or rejected, but must raise no unhandled error."""
     failed: list[object] = []
     with capture_logs() as logged:
         asyncio.run(_told(data, failed))
@@ -148,7 +148,7 @@ def read_service(data: bytes) -> None:
 
 
 async def _told(data: bytes, failed: list[object]) -> _Node:
-    """Return a node that was told this; `failed` is given what its loop could only report."""
+    """Deliver a message to a new node and return the node. Exceptions reported by the loop go to `failed`."""
     asyncio.get_running_loop().set_exception_handler(lambda _, context: failed.append(context.get("exception")))
     node = _Node()
     await node.begin()
@@ -158,7 +158,7 @@ async def _told(data: bytes, failed: list[object]) -> _Node:
 
 
 def service_seeds() -> list[bytes]:
-    """One of each kind: answers are to what this node asks."""
+    """Return one message of each kind, with responses that match this node's requests."""
     told = [relay_pb2.Relay.FromString(said) for said in asyncio.run(_told(b"", [])).heard]
     question = next(each.question for each in told if each.HasField("question"))
     errand = next(each.errand for each in told if each.HasField("errand"))
@@ -188,13 +188,13 @@ def service_seeds() -> list[bytes]:
         for name, arguments in asked
     ]
     once = [each.SerializeToString() for each in said]
-    # Merged with itself a message has each item of its lists twice, which mutations seldom bring about.
+    # Merging a message with itself duplicates its list items, which mutation rarely achieves.
     twice = [relay_pb2.Relay.FromString(each + each).SerializeToString() for each in once]
     return list(dict.fromkeys(once + twice))
 
 
 def read_question(data: bytes) -> None:
-    """Arguments and answer of the question that the first byte names: refused, or of the right kinds and put to use."""
+    """Decode the input as the answer and arguments of the query that the first byte selects, and run it if valid."""
     question = QUERIES[data[0] % len(QUERIES) if data else 0]
     with suppress(Refused):
         question.decode_answer(PEER, data[1:])
@@ -207,7 +207,7 @@ def read_question(data: bytes) -> None:
 
 
 def question_seeds() -> list[bytes]:
-    """Sound arguments and a sound answer of each."""
+    """Return valid arguments and a valid answer for each query."""
     return [
         bytes([number]) + _sample_of(decoder)
         for number, question in enumerate(QUERIES)

@@ -1,4 +1,4 @@
-"""All fuzzers by name: what each reads, and what it begins from."""
+"""All fuzz targets by name, with their seed inputs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.fuzz import clients, disk, joining, services, wire
 
 
 class Target(NamedTuple):
-    """`run` returns, or raises what nobody planned. `length_max` bounds what the fuzzer makes, in bytes."""
+    """A fuzz target. Any exception from `run` is a finding. `length_max` limits generated inputs, in bytes."""
 
     run: Callable[[bytes], None]
     seeds: Callable[[], list[bytes]]

@@ -1,6 +1,6 @@
-"""What reads bytes of a peer, a client or a disk refuses by name what it cannot use: a short run of every fuzzer.
+"""A short run of every fuzz target: decoders must reject invalid input with their documented errors.
 
-The long ones are `make fuzz EXECUTIONS=n`; what they found stays here.
+`make fuzz EXECUTIONS=n` does the long runs. Inputs that they found are kept here as regression cases.
 """
 
 import random
@@ -14,7 +14,7 @@ from tests.fuzz.targets import TARGETS
 MUTATIONS = 150
 GROWTH_KIB_MAX = 256 * 1024
 FOUND: dict[str, list[bytes]] = {
-    # A sound hard state record whose vote is no text, in the form that the target reads.
+    # A well-formed hard state record whose vote is not valid UTF-8, in the target's input format.
     "log-records": [b"\x05\x00\x01\x00\x06no\xe4e-1"],
 }
 """By target: inputs that once failed."""

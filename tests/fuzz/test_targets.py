@@ -1,4 +1,4 @@
-"""A decoder without a fuzzer is noticed: each that the server has is run by what some target begins from."""
+"""Every decoder in the server is exercised by the seeds of some fuzz target."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PACKAGES = ("proto", "raftlog", "service", "txn")
 NAMED_SO = re.compile(r"_?decode(_|$)")
 PARSERS = {"FromString", "MergeFromString", "ParseFromString"}
 WITHOUT = {
-    # Records that the node itself has stored, after `check_frame` had looked at them.
+    # Reads only records that the node stored after `check_frame` validated them.
     "tallymq.service.fronts.native.admin_replies.message",
 }
 """Decoders that need no fuzzer, and why."""
@@ -25,7 +25,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def is_decoder(function: Function) -> bool:
-    """Whether it is called one, or has protobuf read bytes."""
+    """Return whether a function is named like a decoder or parses protobuf."""
     parses = any(isinstance(node, ast.Attribute) and node.attr in PARSERS for node in ast.walk(function))
     return parses or NAMED_SO.match(function.name) is not None
 

@@ -1,4 +1,4 @@
-"""Targets that read what a peer sent over its link."""
+"""Fuzz targets for data received on a peer link."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ FOUNDER = replace(IDENTITY, copies=3, founders=b"these founded it")
 
 
 def read_frames(data: bytes) -> None:
-    """The stream of a peer, in pieces of a size that the first byte says: the same frames, however it was cut."""
+    """Read a stream in chunks whose size the first byte selects. The frames must not depend on the chunking."""
     size = data[0] * 16 + 1 if data else 1
     whole, pieces = _frames(data[1:], len(data) + 1), _frames(data[1:], size)
     assert (whole is None) == (pieces is None), "whether a stream is refused depends on how it was cut"
@@ -68,7 +68,7 @@ def read_frames(data: bytes) -> None:
 
 
 def _frames(data: bytes, size: int) -> list[tuple[int, int, bytes]] | None:
-    """The frames of a stream; None where it was refused."""
+    """Return the frames of a stream, or None if it is rejected."""
     reader = FrameReader(FRAME_PAYLOAD_MAX)
     frames: list[Frame] = []
     at = 0
@@ -97,7 +97,7 @@ def frame_seeds() -> list[bytes]:
 
 
 def read_message(data: bytes) -> None:
-    """A message of consensus: refused, or exactly what it says when it is encoded again."""
+    """Decode a Raft message. It must be rejected or round-trip."""
     try:
         shard, message = codec.decode_addressed(data)[:2]
     except codec.DecodeError:
@@ -120,7 +120,7 @@ def message_seeds() -> list[bytes]:
 
 
 def read_entry(data: bytes) -> None:
-    """The payload of an entry, of a peer or of the log."""
+    """Decode an entry's payload, as received from a peer or read from the log."""
     try:
         codec.decode_entry(7, data)
     except (codec.DecodeError, codec.UnknownEntry):
@@ -128,7 +128,7 @@ def read_entry(data: bytes) -> None:
 
 
 def entry_seeds() -> list[bytes]:
-    """Entries with a publish, a prepare, decisions and what has no bodies."""
+    """Return entries with a publish, a prepare, a decision and other commands without bodies."""
     identity = FrameIdentity(0x1122334455667788, 5, 1_700_000_060_000)
     batch = Batch("orders", 1, 4, 2, 0, 6, 99, (0, 1_700_000_090_000))
     publish = commands.Publish(identity, "", "", (batch, Batch("orders", 2, 4, 1, 0, 3, 98)))
@@ -144,7 +144,7 @@ def entry_seeds() -> list[bytes]:
 
 
 def read_hello(data: bytes) -> None:
-    """A peer's first frame: refused, or of another node than this one, which is the one of its certificate."""
+    """Check a peer's handshake. It must be rejected, or name another node that matches its certificate."""
     for identity, certified in product((IDENTITY, FOUNDER), (None, "node-2")):
         try:
             node = identity.check(data, certified, None).node
@@ -155,7 +155,7 @@ def read_hello(data: bytes) -> None:
 
 
 def hello_seeds() -> list[bytes]:
-    """Hellos of a member, of a node that is none, of a founder with shards on some of the nodes, and of a stranger."""
+    """Return handshakes of a member, a non-member, a bootstrap member with partial placement, and another cluster."""
     return [
         Identity("tests", "node-2", 4, "1", ("node-1",)).hello("node-1"),
         Identity("tests", "node-9", 4, "1", ("node-1",)).hello("node-1"),
@@ -165,20 +165,20 @@ def hello_seeds() -> list[bytes]:
 
 
 def read_turned_away(data: bytes) -> None:
-    """What a node says that does not take the other end for the node it calls itself: a reason, or refused."""
+    """Decode a handshake rejection. It must yield a reason or raise HelloRefused."""
     with suppress(HelloRefused):
         reason_of(data)
 
 
 def turned_away_seeds() -> list[bytes]:
-    """For another data directory, for other founders, and for a reason that this version does not know."""
+    """Return rejections for a wrong data directory, for different bootstrap members, and for an unknown reason."""
     directory = encode_turned_away(OtherDirectory())
     assert reason_of(directory) == OtherDirectory.reason
     return [directory, encode_turned_away(BootstrapMismatch()), directory.replace(b"\x01", b"\x63")]
 
 
 def read_snapshot(data: bytes) -> None:
-    """A frame about snapshots whose checksum is right: refused, or what it says when it is encoded again."""
+    """Decode a snapshot frame with a valid checksum. It must be rejected or round-trip."""
     try:
         envelope = decode_snapshot(google_crc32c.value(data).to_bytes(4, "little") + data)
     except codec.DecodeError:
@@ -205,7 +205,7 @@ def snapshot_seeds() -> list[bytes]:
 
 
 def read_configuration(data: bytes) -> None:
-    """Who the members of a shard are, from a peer or the disk: refused, or the same when it is encoded again."""
+    """Decode a shard configuration from a peer or the disk. It must be rejected or round-trip."""
     try:
         configuration = decode_configuration(data)
     except ConfigurationDamaged:
@@ -214,7 +214,7 @@ def read_configuration(data: bytes) -> None:
 
 
 def configuration_seeds() -> list[bytes]:
-    """Of one node, and of a shard whose members come and go."""
+    """Return a single-node configuration and one in the middle of a membership change."""
     alone, other = Place("node-1", "node-1", "10.0.0.1", 7071), Place("node-2", "node-2", "db.example", 7071)
     came = Place("node-3+17", "node-3", "10.0.0.3", 7071, 0x1122334455667788, returning=True, directory=bytes(16))
     return [encode_configuration(each) for each in (founding((alone,)), Configuration((alone, other), (came,)))]
