@@ -1,1 +1,1 @@
-"""Deliberate bugs, one at a time, that the tests must notice."""
+"""Mutation testing: inject deliberate bugs one at a time and check that the tests catch each."""

@@ -15,13 +15,13 @@ from tests.mutants.catalogue import ROOT, Mutant, load
 from tests.mutants.site import Site
 
 AIMED_SECONDS = 300.0
-"""For the aimed tests of one mutant, however busy the machine is. The slowest take a tenth of it."""
+"""The timeout for one mutant's targeted tests, about ten times what the slowest take."""
 BROKEN_SEED = re.compile(r"^seed (\d+): ", re.MULTILINE)
-"""How the simulator tells of a run that broke a promise."""
+"""Matches the simulator's report of a failing seed."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Return 0 if every mutant was noticed and the sound source passes the same tests."""
+    """Return 0 if every mutant is killed and the unmodified source passes the same tests."""
     options = _options(arguments)
     mutants = choose(load(), options.only, options.sample, _commits())
     with tempfile.TemporaryDirectory(prefix="mutants-") as folder:
@@ -47,7 +47,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def choose(mutants: Sequence[Mutant], only: str, sample: int, commits: int) -> list[Mutant]:
-    """Return the mutants asked for; ValueError for a name that is none. `commits` makes the sample rotate."""
+    """Return the requested mutants, rotating the sample with `commits`. Raises ValueError for an unknown name."""
     wanted = {name for name in only.split(",") if name}
     unknown = wanted - {mutant.name for mutant in mutants} - {mutant.group for mutant in mutants}
     if unknown:
@@ -60,7 +60,7 @@ def choose(mutants: Sequence[Mutant], only: str, sample: int, commits: int) -> l
 
 
 def _commits() -> int:
-    """How many commits there are; 0 where this is no clone, or there is no git."""
+    """Return the number of commits, or 0 without git or outside a clone."""
     if shutil.which("git") is None:
         return 0
     counted = subprocess.run(
@@ -77,7 +77,7 @@ def _sound(site: Site, mutants: Sequence[Mutant]) -> bool:
 
 
 def _verdict(site: Site, mutant: Mutant, minutes: float) -> str:
-    """Return what noticed the mutant, "" if nothing did."""
+    """Return what killed the mutant, or "" if it survived."""
     site.put(mutant)
     try:
         verdict, seeds, seconds = _judge(site, mutant, minutes)
@@ -89,7 +89,7 @@ def _verdict(site: Site, mutant: Mutant, minutes: float) -> str:
 
 
 def _judge(site: Site, mutant: Mutant, minutes: float) -> tuple[str, str, float]:
-    """Return which aimed test noticed the mutant, else what the simulator said of broken seeds; and the seconds."""
+    """Return the targeted tests' verdict, the simulator's output if they passed and it failed, and the seconds."""
     code, output, seconds = site.run_tests(mutant.aimed, AIMED_SECONDS)
     if code == 1:
         failed = [line.split()[1] for line in output.splitlines() if line.startswith("FAILED ")]
@@ -97,7 +97,7 @@ def _judge(site: Site, mutant: Mutant, minutes: float) -> tuple[str, str, float]
     if code is None:
         return "killed by standing still", "", seconds
     if code != 0:
-        # Neither green nor red: the tests could not be run, which says nothing about the mutant.
+        # The tests could not run, which says nothing about the mutant.
         print(output)
         return "", "", seconds
     code, output, more = site.run_seeds(minutes)
@@ -107,7 +107,7 @@ def _judge(site: Site, mutant: Mutant, minutes: float) -> tuple[str, str, float]
 
 
 def _by_seed(site: Site, output: str) -> str:
-    """Return which of the seeds that broke a promise keeps all in the sound source: any other proves nothing."""
+    """Name a failing seed that passes on the unmodified source. A seed that fails on both proves nothing."""
     for seed in dict.fromkeys(BROKEN_SEED.findall(output)):
         code, replayed, _ = site.run(("tests.simulator", "--seed", seed), AIMED_SECONDS)
         if code == 0:

@@ -1,7 +1,7 @@
-"""The list of mutants: TOML files beside this one, a table for each mutant.
+"""Load the mutants from the TOML files in this folder, one table per mutant.
 
-A mutant is a piece of source text, which must occur once in its file, and what stands in its place. `aimed` are the
-tests that exist for it; the simulator's seeds are the second line.
+A mutant replaces a piece of source text that must occur exactly once in its file. `aimed` lists the tests that should
+catch it; simulator seeds are the fallback.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ import msgspec
 FOLDER = Path(__file__).parent
 ROOT = FOLDER.parents[1]
 LEAST = {"raft": 12, "storage": 8, "transactions": 10, "queues": 6, "membership": 4, "clients": 2}
-"""How many mutants of each group there must be."""
+"""The minimum number of mutants in each group."""
 
 
 class Mutant(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One deliberate bug: `find` becomes `replace` in `file`, and `says` what is wrong then."""
+    """One deliberate bug: `find` becomes `replace` in `file`, and `says` describes the resulting fault."""
 
     name: str
     group: str
@@ -30,7 +30,7 @@ class Mutant(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     aimed: tuple[str, ...]
 
     def source(self, root: Path) -> str:
-        """The file's text with the bug in it. ValueError where the catalogue is not of this source."""
+        """Return the mutated file. Raises ValueError unless `find` occurs exactly once."""
         text = (root / self.file).read_text(encoding="utf-8")
         if text.count(self.find) != 1:
             raise ValueError(

@@ -1,4 +1,4 @@
-"""A copy of the project in which a mutant can live, and the commands that judge it there."""
+"""A copy of the project in which mutants are applied and tested."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ COPIED = (*PACKAGES, "benchmarks", "sdk", "tests", "pyproject.toml")
 
 
 def withheld_s(process: int) -> float:
-    """Return for how long a process could have gone on and was given no processor; 0 where the system does not say."""
+    """Return how long a process has been runnable but waiting for a CPU, or 0 if the system does not report it."""
     try:
         return int(Path(f"/proc/{process}/schedstat").read_text(encoding="ascii").split()[1]) / 1e9
     except OSError:
@@ -26,7 +26,7 @@ def withheld_s(process: int) -> float:
 
 
 class Site:
-    """Copies of all that the tests read. Importing from it finds its packages, not the installed ones."""
+    """A copy of everything that the tests read. Its packages take precedence over the installed ones."""
 
     def __init__(self, folder: Path) -> None:
         self.root = folder / "project"
@@ -47,30 +47,30 @@ class Site:
             (package / name).symlink_to(self.root / name)
 
     def put(self, mutant: Mutant) -> None:
-        """Let the bug in."""
+        """Apply a mutant."""
         self._write(mutant.file, mutant.source(ROOT))
 
     def restore(self, mutant: Mutant) -> None:
-        """Put the file back as it is in the project."""
+        """Restore the original file."""
         self._write(mutant.file, (ROOT / mutant.file).read_text(encoding="utf-8"))
 
     def _write(self, file: str, source: str) -> None:
-        """Give each version a second of its own: while that and the size stay, Python runs what it compiled before."""
+        """Write a file with a later mtime. Python reuses cached bytecode if the size and the second are unchanged."""
         path = self.root / file
         changed_s = path.stat().st_mtime + 1
         path.write_text(source, encoding="utf-8")
         os.utime(path, (changed_s, changed_s))
 
     def run(self, arguments: Sequence[str], seconds: float) -> tuple[int | None, str, float]:
-        """Run `python -m ...` here; return its exit code (None: out of time), what it printed, seconds it took.
+        """Run `python -m ...` in the copy. Return its exit code (None on timeout), its output and the elapsed seconds.
 
-        Its time is what it computes and what it waits for: on a busy machine it has as much longer.
+        Time spent waiting for a CPU does not count towards the timeout.
         """
         environment = {
             **os.environ,
             "PYTHONPATH": os.pathsep.join((str(self._packages), str(self.root))),
             "PYTHONSAFEPATH": "1",
-            # To compile all anew for each mutant takes longer than most of their tests.
+            # Cache bytecode: recompiling everything for each mutant takes longer than most of the tests.
             "PYTHONDONTWRITEBYTECODE": "",
             "PYTHONHASHSEED": "0",
         }
@@ -88,7 +88,7 @@ class Site:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 output, _ = process.communicate(timeout=left_s)
                 return process.returncode, output, time.monotonic() - began
-        # A session of its own: what the tests started goes with them.
+        # The process has its own session, so this also kills whatever the tests started.
         os.killpg(process.pid, 9)
         output, _ = process.communicate()
         return None, output, time.monotonic() - began

@@ -1,4 +1,4 @@
-"""The list of mutants is of this source, large enough, and noticed."""
+"""The mutants apply to the current source, are numerous enough, and are killed."""
 
 import subprocess
 import sys
@@ -42,7 +42,7 @@ while time.process_time() < end:
 for rival in rivals:
     os.kill(rival, 9)
 """
-"""Gets a quarter of a processor: it takes 1.2 s for 0.3 s of computing."""
+"""A program that gets a quarter of a CPU, so 0.3 s of computing takes 1.2 s."""
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
@@ -52,7 +52,7 @@ def test_a_mutant_is_of_this_source(mutant: Mutant) -> None:
 
 @pytest.mark.long
 def test_every_aimed_test_is_there() -> None:
-    """By its whole name: one whose parameters have other names now would be red for that, whatever the bug."""
+    """Match full test IDs: a test whose parameters were renamed would fail to run regardless of the mutant."""
     aimed = sorted({test for mutant in MUTANTS for test in mutant.aimed})
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "no:cacheprovider", *aimed]
     collected = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600, check=False)
@@ -84,13 +84,13 @@ def test_a_sample_rotates_with_the_commits_and_leaves_none_out() -> None:
 def test_who_stands_still_is_out_of_time_and_who_gets_no_processor_is_not(
     tmp_path: Path, program: str, code: int | None
 ) -> None:
-    """Else a busy machine would kill mutants that nothing noticed."""
+    """Otherwise a busy machine would report surviving mutants as killed."""
     ended, said, _ = Site(tmp_path).run(("timeit", "-n1", "-r1", program), 1.0)
     assert ended == code, said
 
 
 def test_a_mutant_is_what_runs_until_it_is_taken_out_though_its_file_was_compiled(tmp_path: Path) -> None:
-    """Of the same size, and within the same second: else a sound file would be judged, or a mutant left in."""
+    """The mutant has the same size and mtime second, so stale bytecode could hide it or keep it active."""
     site = Site(tmp_path)
 
     def first_word() -> str:
@@ -106,7 +106,7 @@ def test_a_mutant_is_what_runs_until_it_is_taken_out_though_its_file_was_compile
 
 @pytest.mark.soak
 def test_all_aimed_tests_can_be_loaded_where_mutants_live(tmp_path: Path) -> None:
-    """A sample meets the one that cannot only on its day, and a run of all mutants would not begin."""
+    """A sample hits an unloadable test only occasionally, and a run of all mutants would not start."""
     aimed = sorted({test for mutant in MUTANTS for test in mutant.aimed})
     code, said, _ = Site(tmp_path).run_tests(["--collect-only", *aimed], 300.0)
     assert code == 0, said
@@ -123,7 +123,7 @@ def test_a_mutant_that_changes_nothing_is_a_survivor(
 
 @pytest.mark.parametrize(("failing", "verdict"), [({"7"}, "killed by seed 9"), ({"7", "9"}, "")])
 def test_a_seed_that_fails_without_the_mutant_too_kills_nothing(failing: set[str], verdict: str) -> None:
-    # No seed is known that fails in the sound source.
+    # Fake the replay, because no known seed fails on the unmodified source.
     site = SimpleNamespace(run=lambda arguments, _: (int(arguments[-1] in failing), "", 0.0))
     told = "".join(line_of(Report(seed, Figures(*[0] * 8), "liveness")) + "\n" for seed in (7, 9))
     assert _by_seed(cast("Site", site), f"from seed 5, 2 processes\n{told}") == verdict
