@@ -1,4 +1,4 @@
-"""`pytest tests/scenarios --rewrite` writes what the rules answer into the scenario files; the diff is the review."""
+"""`pytest tests/scenarios --rewrite` writes the actual output into the scenario files, for review as a diff."""
 
 import pytest
 

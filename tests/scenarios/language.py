@@ -1,4 +1,4 @@
-"""The words of scenario files: one line is one command to the rules.
+"""The commands of state machine scenario files, one per line.
 
 frame      publish 1:7 pay/0*3 pay/1*2@5s,0s [deadline=60s] [queues=2] [group=G] [principal=P] [crc=N]
            (instance:sequence, then topic/queue*records, with delivery times after @); prepare the same, [check=6s];
@@ -14,7 +14,7 @@ lease      lease G pay/0 [consumer=1] [records=100] [bytes=100000] [lease=30s] [
 range      acknowledge G pay/0 2:5-7 3:9-9 (token:first-last); nack, extend the same [delay=] [reason=] [dead] [lease=]
            [begin]; release the same
 queue      ensure pay/0 [id=1] [queues=2] [keep=7d] [metadata=0] [ordered]; drop pay/0 [id=1] [limit=100] [metadata=0]
-           (limit 0 marks only; metadata is how far the proposer had applied the metadata shard)
+           (limit 0 only marks the queue; metadata is the proposer's applied index of the metadata shard)
            trim pay/0 to=5 [id=1] [limit=100]
 group      group G [attempts=3] [lease=30s] [backoff=1s..8s] [new] [deletion=N]; delete-group G
            policy G pay [attempts=3] [lease=0s] [backoff=1s..8s] [remove]; group G policies=pay,mail (1 attempt each)
@@ -89,7 +89,7 @@ def duration_ms(text: str) -> int:
 
 
 class Words:
-    """The words of one line: those that stand alone in order, and those with a name."""
+    """The arguments of one line: positional ones in order, and named ones."""
 
     def __init__(self, line: str, now_ms: int) -> None:
         words = shlex.split(line)
@@ -113,13 +113,13 @@ def place(text: str) -> tuple[str, int]:
 
 
 def pair(text: str, mark: str) -> tuple[int, int]:
-    """Two numbers around a mark."""
+    """Parse two numbers separated by `mark`."""
     first, second = text.split(mark)
     return int(first), int(second)
 
 
 def bit_set(text: str) -> int:
-    """The set of "0,2"; "all" is the first three, which is what most scenarios send."""
+    """Parse a bit set such as "0,2". "all" means the first three bits, as most scenarios send three records."""
     return 0b111 if text == "all" else sum(1 << int(bit) for bit in text.split(",") if bit)
 
 
@@ -366,4 +366,4 @@ VERBS: dict[str, Callable[[Words], Command]] = {
     "cancel": lambda words: CancelOperation(int(words.alone[0]), "han"),
     "end": _end,
 }
-"""How each command is written."""
+"""The parser of each command."""

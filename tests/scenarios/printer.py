@@ -1,4 +1,4 @@
-"""How answers are written in scenario files: short, and with times counted from the start."""
+"""The output format of state machine scenarios, with times relative to the start."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ START_MS = 1_000_000
 
 
 def clock(time_ms: int) -> str:
-    """When, from the start; "never" for 0."""
+    """Format a time relative to the start, or "never" for 0."""
     if time_ms == 0:
         return "never"
     if time_ms == REFUND_DUE_MS:
@@ -56,7 +56,7 @@ def bit_text(bits: int) -> str:
 
 
 def result_lines(result: Result) -> list[str]:
-    """What one command was answered."""
+    """Format the result of one command."""
     if isinstance(result, Rejection):
         return [f"refused {result.value}"]
     if isinstance(result, Done):
@@ -111,7 +111,7 @@ def _outcome(outcome: DecisionOutcome) -> str:
 
 
 def piece_line(piece: LeasedRun, lease: str = "lease") -> str:
-    """One piece, leased or looked at. `lease`: what its number is called; a token where it is one of its keys too."""
+    """Format a leased or browsed range. `lease` labels its number: "token" if that also fences its keys."""
     held = f" attempt {piece.attempt} {lease} {piece.lease} until {clock(piece.lease_until_ms)}" if piece.lease else ""
     held += " suspect" if piece.suspect else ""
     reference = piece.reference
@@ -121,7 +121,7 @@ def piece_line(piece: LeasedRun, lease: str = "lease") -> str:
 
 
 def notice_line(effect: Effect) -> str:
-    """One thing the rules announced."""
+    """Format one notification from the state machine."""
     if isinstance(effect, QueueGrew):
         return f"! {effect.topic}/{effect.queue} has more" + (f" for {effect.group}" if effect.group else "")
     if isinstance(effect, ChecksDue):
@@ -135,7 +135,7 @@ def notice_line(effect: Effect) -> str:
 
 
 def half_lines(half: HalfInfo) -> list[str]:
-    """A half batch, with who decided what."""
+    """Format a half batch and its decisions."""
     states = (
         f"in doubt {bit_text(half.in_doubt)}, committed {bit_text(half.committed)}, "
         f"rolled back {bit_text(half.rolled_back)}"
@@ -161,7 +161,7 @@ def half_lines(half: HalfInfo) -> list[str]:
 
 
 def queue_line(queue: QueueInfo) -> str:
-    """A queue."""
+    """Format a queue."""
     return (
         f"{queue.topic}/{queue.queue} id {queue.topic_id} of {queue.queue_count}: offsets {queue.first_offset} to "
         f"{queue.next_offset}, in doubt {queue.in_doubt}, delayed {queue.delayed}, {queue.record_bytes} bytes"
@@ -171,7 +171,7 @@ def queue_line(queue: QueueInfo) -> str:
 
 
 def group_line(group: GroupQueueInfo) -> str:
-    """A group on a queue."""
+    """Format a group's position on a queue."""
     return (
         f"{group.group} on {group.topic}/{group.queue}: floor {group.floor_offset}, next {group.next_offset}, "
         f"leased {group.leased}, waiting {group.waiting}, dead {group.dead_letters}"
@@ -180,7 +180,7 @@ def group_line(group: GroupQueueInfo) -> str:
 
 
 def dead_line(letter: DeadLetterInfo) -> str:
-    """A dead letter."""
+    """Format a dead letter."""
     return (
         f"offset {letter.offset}: {letter.instance}:{letter.sequence}:{letter.position} after {letter.attempts} "
         f"attempts, {letter.reason!r} {clock(letter.time_ms)}"
@@ -188,7 +188,7 @@ def dead_line(letter: DeadLetterInfo) -> str:
 
 
 def message_line(message: MessageInfo) -> str:
-    """Where a message is."""
+    """Format a message's location."""
     reference = message.reference
     where = f"record {message.record} of {reference.index}.{reference.batch}"
     state = "" if message.half is None else f", {message.half.state(message.record).name}"
@@ -196,7 +196,7 @@ def message_line(message: MessageInfo) -> str:
 
 
 def node_line(node: NodeInfo) -> str:
-    """A node of the registry."""
+    """Format a node of the registry."""
     where = f" at {node.client_address} and {node.peer_host}:{node.peer_port}" if node.peer_host else ""
     token = f", token until {clock(node.expires_ms)}" if node.expires_ms else ""
     key = f", key {node.key_digest.decode()}" if node.key_digest else ""
@@ -204,7 +204,7 @@ def node_line(node: NodeInfo) -> str:
 
 
 def operation_line(operation: OperationInfo) -> str:
-    """An operation."""
+    """Format a membership operation."""
     by = f" by {operation.by}" if operation.by else ""
     ended = f" {clock(operation.ended_ms)}" if operation.ended_ms else ""
     goals = (("wants", operation.wants), ("unwanted", operation.unwanted), ("waits for", operation.waits_for))

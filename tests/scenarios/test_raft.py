@@ -1,4 +1,4 @@
-"""Raft in files: blocks of commands, a line of dashes, and all that the real nodes then do. See raft/README.md."""
+"""Run the Raft scenario files: blocks of commands, a line of dashes, and the expected output. See raft/README.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FILES = sorted(FOLDER.glob("*.txt"))
 
 
 def play(text: str) -> str:
-    """Return the scenario with what happens as it is now."""
+    """Run a scenario and return its text with the actual output."""
     world: World | None = None
     written = []
     for asked, _ in blocks(text):

@@ -1,7 +1,7 @@
-"""Scenario files: blocks of commands, a line of dashes, and what the rules answer.
+"""Run the state machine scenario files: blocks of commands, a line of dashes, and the expected output.
 
-The lines of a block are one entry. `wait 5s` lets time pass, `show ...` asks without changing anything; each is a
-block of its own. Lines that begin with # are for people.
+The commands of a block form one entry. `wait 5s` advances time and `show ...` queries the state; each needs a block of
+its own. Lines that begin with # are comments.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def show_lines(shard: Shard, words: Words) -> list[str]:
 
 
 def show_joint(shard: Shard, words: Words) -> list[str]:
-    """Who is to be told, and who asks when."""
+    """List the undelivered cross-shard decisions and the scheduled inquiries."""
     found = []
     for to in cross_shard.shards_with_undelivered(shard.view):
         for one in cross_shard.undelivered_decisions(shard.view, 0, to, 100):
@@ -86,7 +86,7 @@ def show_joint(shard: Shard, words: Words) -> list[str]:
 
 
 def show_rules(shard: Shard, words: Words) -> list[str]:
-    """The version that all members know."""
+    """Show the state machine version that all members support."""
     return [str(cross_shard.recorded_version(shard.view))]
 
 
@@ -167,7 +167,7 @@ SHOW: dict[str, Callable[[Shard, Words], list[str]]] = {
 
 
 def run_block(shard: Shard, lines: list[str]) -> list[str]:
-    """Answer the lines of one block."""
+    """Run one block and return its output."""
     words = [Words(line, shard.now_ms) for line in lines]
     if words[0].verb == "wait":
         shard.now_ms += duration_ms(words[0].alone[0])
@@ -191,7 +191,7 @@ def blocks(text: str) -> Iterator[tuple[list[str], list[str]]]:
 
 
 def play(text: str) -> str:
-    """Return the scenario with the answers as they are now."""
+    """Run a scenario and return its text with the actual output."""
     shard = Shard(printer.START_MS)
     written = []
     for asked, _ in blocks(text):
