@@ -1,1 +1,1 @@
-"""Figures of this machine: the product on three nodes, and a bare trial of the same path beside it."""
+"""Benchmarks of TallyMQ on three local nodes, and of a minimal baseline (the trial) of the same data path."""

@@ -18,7 +18,7 @@ BUILD = Path(__file__).resolve().parent.parent / "build" / "bench"
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse and validate the command line."""
     parser = argparse.ArgumentParser(prog="make bench ARGS=", description=__doc__)
     parser.add_argument("--only", default="", help="keys of rows, separated by commas (--list names them)")
     parser.add_argument("--list", action="store_true", help="name the rows and end")
@@ -40,7 +40,7 @@ def parse() -> argparse.Namespace:
 
 
 def objections(options: argparse.Namespace) -> Iterator[str]:
-    """What speaks against a command line: found later, it would cost the minutes that were measured until then."""
+    """Yield each invalid option, so that it is reported before minutes are spent on measuring."""
     for name, seconds in (("--seconds", options.seconds), ("--idle-s", options.idle_s)):
         if not 0 < seconds < math.inf:
             yield f"{name} is {seconds:g}: it must be a finite number above 0"
@@ -59,18 +59,18 @@ def objections(options: argparse.Namespace) -> Iterator[str]:
 
 
 def takes_files(folder: Path) -> bool:
-    """Whether something can be made in it."""
+    """Return whether `folder` is a writable directory."""
     return os.access(folder, os.W_OK | os.X_OK) and folder.is_dir()
 
 
 def can_be_saved(path: Path) -> bool:
-    """Whether a run can be written there; the folders that are missing are made then."""
+    """Return whether a file can be written at `path` once its missing parents are created."""
     nearest = next(place for place in (path, *path.absolute().parents) if os.access(place, os.F_OK))
     return os.access(path, os.W_OK) and not path.is_dir() if nearest == path else takes_files(nearest)
 
 
 def main() -> int:
-    """Exit code 1 where a row failed, 2 where there is no such row."""
+    """Return exit code 1 if a benchmark failed, or 2 for an unknown benchmark or an unreadable saved run."""
     options = parse()
     console = report.make_console()
     try:
@@ -90,7 +90,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="tallymq-bench-", dir=options.folder) as folder:
         for row in Runs(Path(folder), options, console).rows(works):
             rows.append(row)
-            # After each: what was measured before something failed is not lost.
+            # Save after each row, so that a later failure does not lose it.
             report.save(report.as_json(rows, settings), path)
     report.print_table(rows, console)
     console.print(f"saved as {path}")

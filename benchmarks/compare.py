@@ -7,8 +7,8 @@ from benchmarks.report import load, make_console, print_comparison
 
 
 def main() -> int:
-    """Exit code 2 where the files are not two runs."""
-    # For an A or a B that is not given, make passes an empty word.
+    """Return exit code 2 unless the arguments are two saved runs."""
+    # make passes an empty argument if A or B is not set.
     if len(sys.argv) != 3 or not all(sys.argv[1:]):
         print("usage: make bench-compare A=OLD.json B=NEW.json", file=sys.stderr)
         return 2

@@ -13,7 +13,7 @@ BUILD_S = 600
 
 @functools.cache
 def build_unary(folder: Path) -> Path | None:
-    """The program, or None where there is no Go. Raises RuntimeError where it cannot be built."""
+    """Build the program and return its path, or None without Go. Raises RuntimeError if the build fails."""
     go = find_program("go")
     if go is None:
         return None

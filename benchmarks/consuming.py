@@ -1,4 +1,4 @@
-"""Load that consumes: a backlog as fast as it goes, and the way of single messages from end to end."""
+"""Consumer benchmarks: backlog throughput and the end-to-end latency of single messages."""
 
 import asyncio
 import os
@@ -18,16 +18,16 @@ CREDIT_RECORDS = 65_536
 CREDIT_BYTES = 64 << 20
 LEASE_MS = 60_000
 WARM_UP_PART = 5
-"""Of a backlog the first fifth is not measured: by count, so that as much is left however fast it goes."""
-# Without a single record in it, a run has come to a stand.
+"""The first fifth of a backlog is warm-up. It is set by count, so the measured part is the same at any speed."""
+# A run has stalled if no record arrives for this long.
 STILL_S = 60.0
 
 
 class Subscription:
     """A subscribe stream to one leader.
 
-    As the SDK does, it has one acknowledgement of a queue under way, joins all that comes meanwhile into the next, and
-    grants credit again in pieces of half of all.
+    Like the SDK, it keeps one acknowledgement per queue in flight, batches later deliveries into the next one, and
+    renews credit when half of it is used.
     """
 
     def __init__(self, address: str, topic: str, group: str, earliest: bool) -> None:
@@ -43,7 +43,7 @@ class Subscription:
         self._writing = asyncio.create_task(self._write())
 
     def start(self) -> None:
-        """Says what is wanted and grants the first credit."""
+        """Send the start request and the initial credit."""
         start = messaging_pb2.SubscribeStart(
             consumer_group=self._group,
             topic=self._topic,
@@ -57,7 +57,7 @@ class Subscription:
 
     @property
     def is_settled(self) -> bool:
-        """True if every acknowledgement is answered."""
+        """Whether no acknowledgement is in flight."""
         return not self._under_way
 
     async def replies(self) -> AsyncIterator[frames_pb2.Delivery | None]:
@@ -94,7 +94,7 @@ class Subscription:
             self._used = messaging_pb2.Credit()
 
     def _acknowledge(self, queue: int) -> None:
-        """What came of this queue; by queue, for a request is about one shard. Its number tells whose the answer is."""
+        """Acknowledge a queue's deliveries. A request covers one shard, and the queue is its correlation ID."""
         if queue not in self._under_way and (ranges := self._done.pop(queue, [])):
             self._under_way.add(queue)
             request = messaging_pb2.AcknowledgeRequest(consumer_group=self._group, ranges=ranges)
@@ -121,8 +121,10 @@ async def subscribe(address: str, topic: str, group: str, earliest: bool) -> lis
 async def consume(
     address: str, topic: str, records: int, body_bytes: int, announce: Callable[[str], float]
 ) -> dict[str, object]:
-    """Reads and acknowledges this many records of a backlog. The time begins with the first delivery after the warm-up,
-    which is not counted itself. Raises TimeoutError where they stop coming."""
+    """Consume and acknowledge a backlog of `records`. Raises TimeoutError if delivery stalls.
+
+    Timing starts at the first delivery after the warm-up, which is itself not counted.
+    """
     subscriptions = await subscribe(address, topic, f"bench-{os.urandom(4).hex()}", earliest=True)
     window, come = Window(), 0
     cpu = begin = 0.0
@@ -145,7 +147,7 @@ async def consume(
 def read_all(
     subscriptions: list[Subscription], note: Callable[[frames_pb2.Delivery], None], is_all: Callable[[], bool]
 ) -> tuple[list[asyncio.Task[None]], asyncio.Event]:
-    """Starts reading; the event comes once all is there and every acknowledgement is answered."""
+    """Start the readers. The event is set once everything has arrived and been acknowledged."""
     done = asyncio.Event()
 
     async def read(subscription: Subscription) -> None:
@@ -162,7 +164,7 @@ def read_all(
 async def wait_for_all(
     readers: list[asyncio.Task[None]], done: asyncio.Event, progress: Callable[[], str], still_s: float = STILL_S
 ) -> None:
-    """Waits for the event, as long as progress() goes on changing. Raises what a reader raised, or TimeoutError."""
+    """Wait for `done` while `progress()` keeps changing. Raises a reader's exception, or TimeoutError."""
     stopped = asyncio.create_task(done.wait())
     ended: set[asyncio.Task[Any]] = set()
     before = None
@@ -178,7 +180,7 @@ async def wait_for_all(
 
 
 async def end_all(readers: list[asyncio.Task[None]], subscriptions: list[Subscription]) -> None:
-    """Ends the streams and what reads them."""
+    """Close the streams and cancel their readers."""
     for subscription in subscriptions:
         await subscription.close()
     for reader in readers:
@@ -189,9 +191,10 @@ async def end_all(readers: list[asyncio.Task[None]], subscriptions: list[Subscri
 async def end_to_end(
     address: str, topic: str, rate: float, warm_up_s: float, seconds: float, announce: Callable[[str], float]
 ) -> dict[str, object]:
-    """Publishes single messages of 1 KiB at this rate to a topic of its own, and measures from when each was due until
-    its consumer has it. Those of the warm-up, in which the group is made, do not count. Raises TimeoutError where some
-    never come."""
+    """Publish 1 KiB messages at `rate` to a dedicated topic, and time each from its scheduled start to its delivery.
+
+    The warm-up, during which the group is created, is not counted. Raises TimeoutError if a message never arrives.
+    """
     subscriptions = await subscribe(address, topic, f"bench-{os.urandom(4).hex()}", earliest=True)
     warm_up = int(rate * warm_up_s)
     count = warm_up + int(rate * seconds)
@@ -236,7 +239,7 @@ async def end_to_end(
 
 
 async def drain(call: "grpc.aio.StreamStreamCall[bytes, bytes]") -> None:
-    """Reads the replies of a produce stream. Raises RuntimeError at the first refusal."""
+    """Read the replies of a produce stream. Raises RuntimeError at the first error."""
     while (encoded := await call.read()) is not grpc.aio.EOF:
         reply = messaging_pb2.ProduceReply.FromString(encoded)
         if reply.HasField("refusal"):

@@ -42,16 +42,18 @@ LOOK_S, TELL_LOOKS, RESOLVE_S_MAX = 0.5, 120, 3_600.0
 GROWN_MB_MAX = 150.0
 SHARE_MIN = 0.7
 ROUND_S, STEADY_S = 10.0, 20.0
-"""After UNKNOWN a half batch is asked about again within 10 s (`check_backoff`): one round, then it is measured."""
+"""After UNKNOWN, a half batch is checked again within 10 s (`check_backoff`). Measuring starts after one round."""
 STORM = 3.0
-"""So many times the median of a second is a storm. The wait after UNKNOWN is drawn evenly from 5 to 10 s: even what was
-asked about in one and the same second comes back over 5 s, at 1.5 times the pace of its mean, 7.5 s. Where more is in
-doubt than the producer can answer meanwhile, its answers set the pace (`shard_checks` asks as it has room),
-and every second is alike. As much again is for a machine that others use as well."""
+"""A second with this many times the median number of checks is a storm.
+
+The backoff after UNKNOWN is uniform from 5 to 10 s, so even checks sent in the same second return over 5 s, at 1.5
+times the rate for the 7.5 s mean. If more is in doubt than the producer can answer in that time, its answers set a
+steady pace. A further factor of two allows for a busy machine.
+"""
 
 
 def say(stage: str, **figures: object) -> None:
-    """Prints one line."""
+    """Print one line of JSON."""
     print(json.dumps({"stage": stage, **figures, "load": round(psutil.getloadavg()[0], 1)}), flush=True)
 
 
@@ -61,7 +63,7 @@ def memory_mb(node: Node) -> float:
 
 
 def peak_mb(node: Node) -> float:
-    """The most resident memory that the node ever had."""
+    """Return the node's peak resident memory."""
     assert node.process is not None
     status = Path(f"/proc/{node.process.pid}/status").read_text(encoding="utf-8")
     return round(int(status.partition("VmHWM:")[2].split()[0]) / 2**10, 1)
@@ -79,17 +81,17 @@ async def metric(node: Node, name: str) -> float:
 
 
 class HalfDecided(FrameMaker):
-    """Of its frames every other transaction is committed, and nobody says what became of the rest."""
+    """Commits every other transaction of a frame and leaves the rest in doubt."""
 
     def commit_all(self, correlation: int, reply: messaging_pb2.PrepareReply) -> bytes:
-        """The frame that commits all that is ever decided."""
+        """Return the frame that commits every other transaction."""
         request = M.ProduceRequest.FromString(super().commit_all(correlation, reply))
         request.decide.decisions[0].commit_bits = DECIDED.to_bytes(2, "little")
         return request.SerializeToString()
 
 
 async def send(kind: str, address: str, queues: int, in_flight: int, wanted: Callable[[int], bool]) -> int:
-    """Sends frames, so many at a time, while more than were sent are wanted; returns how many."""
+    """Send frames, `in_flight` at a time, while `wanted(sent)` holds. Return the number sent."""
     stream, sent = Produce(address, kind), 0
     makers = [HalfDecided(TOPIC, queue, queues, [bytes(BODY_BYTES)] * RECORDS, GROUP) for queue in range(queues)]
 
@@ -104,10 +106,9 @@ async def send(kind: str, address: str, queues: int, in_flight: int, wanted: Cal
 
 
 async def publish(stage: str, node: Node, queues: int, meanwhile: Awaitable[object]) -> float:
-    """Publishes as fast as it goes until this is done; prints, and returns, records a second.
+    """Publish at full speed until `meanwhile` completes. Print and return the records per second.
 
-    Records for a second of the node's own CPU are printed beside it: they say what the work of the stage costs, however
-    much of the machine others take.
+    Records per second of node CPU time are printed too, as a measure that does not depend on the machine's other load.
     """
     until, began, cpu_s = asyncio.ensure_future(meanwhile), time.monotonic(), node.cpu_s()
     frames = await send("publish", node.client_address, queues, PUBLISH_IN_FLIGHT, lambda _: not until.done())
@@ -120,7 +121,7 @@ async def publish(stage: str, node: Node, queues: int, meanwhile: Awaitable[obje
 
 
 class Producer:
-    """Answers every check at once: with UNKNOWN, and as soon as it `knows`, with roll back."""
+    """Answers every check at once: with UNKNOWN, or with a rollback once `knows` is set."""
 
     def __init__(self) -> None:
         self.knows = False
@@ -128,7 +129,7 @@ class Producer:
         self._asked: Counter[int] = Counter()
 
     async def answer(self, address: str, checks_max: int) -> None:
-        """For ever."""
+        """Answer checks until cancelled."""
         async with open_channel(address) as channel, asyncio.TaskGroup() as tasks:
             call = channel.stream_stream("/tallymq.v1.Messaging/Session")()
             said: asyncio.Queue[messaging_pb2.SessionRequest] = asyncio.Queue()
@@ -150,12 +151,12 @@ class Producer:
             raise RuntimeError("the node ended the producer's session")
 
     def paces(self) -> list[int]:
-        """Half batches that it was asked about in each whole second until now."""
+        """Return the number of checks received in each whole second so far."""
         return [self._asked[second] for second in range(int(time.monotonic() - self._began))]
 
 
 async def resolved(node: Node) -> None:
-    """Returns when nothing is in doubt any more, or after an hour."""
+    """Wait until nothing is in doubt, for at most an hour."""
     for look in range(1, int(RESOLVE_S_MAX / LOOK_S)):
         left = await metric(node, IN_DOUBT)
         if not left:
@@ -166,12 +167,12 @@ async def resolved(node: Node) -> None:
 
 
 def spread(paces: Sequence[int]) -> dict[str, float]:
-    """Half batches in a second."""
+    """Return the minimum, median and maximum checks per second."""
     return {"least": min(paces), "median": statistics.median(paces), "most": max(paces)} if paces else {}
 
 
 async def in_doubt(node: Node, options: argparse.Namespace) -> tuple[dict[str, float], list[int]]:
-    """The stages: the rate of publishing while all stays in doubt, and the paces of checks answered UNKNOWN."""
+    """Run the in-doubt stages. Return their publish rates, and the checks per second while answering UNKNOWN."""
     rates, queues = {}, options.queues
     unanswered = await metric(node, UNANSWERED)
     rates["nobody to ask"] = await publish("nobody to ask", node, queues, asyncio.sleep(options.seconds))
@@ -186,9 +187,9 @@ async def in_doubt(node: Node, options: argparse.Namespace) -> tuple[dict[str, f
         say("asked", halves_per_s=spread(unknown[first:]), each_s=unknown)
         producer.knows = True
         resolving, began = tasks.create_task(resolved(node)), time.monotonic()
-        # No longer than the others: a million take many minutes, and what is published meanwhile fills the disk.
+        # Publish no longer than in other stages: resolving a million takes minutes, which would fill the disk.
         meanwhile = asyncio.wait({resolving}, timeout=options.seconds)
-        # Told and not judged: so many decisions are work of their own, at the pace that the producer sets.
+        # Reported but not checked: the decisions are extra work, at a pace that the producer sets.
         await publish("rolled back", node, queues, meanwhile)
         await resolving
         took_s = round(time.monotonic() - began, 1)
@@ -198,7 +199,7 @@ async def in_doubt(node: Node, options: argparse.Namespace) -> tuple[dict[str, f
 
 
 def faults(grown_mb: float, empty: Sequence[float], rates: Mapping[str, float], paces: Sequence[int]) -> Iterator[str]:
-    """What is not as promised."""
+    """Yield each missed target."""
     if grown_mb >= GROWN_MB_MAX:
         yield f"memory grew by {grown_mb} MB; promised are less than {GROWN_MB_MAX:.0f}"
     for stage, rate in rates.items():
@@ -213,7 +214,7 @@ def faults(grown_mb: float, empty: Sequence[float], rates: Mapping[str, float], 
 
 
 async def run(node: Node, options: argparse.Namespace) -> list[str]:
-    """All stages; returns what is not as promised."""
+    """Run all stages and return the missed targets."""
     empty = [await publish("empty", node, options.queues, asyncio.sleep(options.seconds))]
     before_mb = memory_mb(node)
     frames, began = options.transactions * 2 // RECORDS, time.monotonic()
@@ -233,7 +234,7 @@ async def run(node: Node, options: argparse.Namespace) -> list[str]:
 
 
 def main() -> int:
-    """Starts a node in a folder of its own, measures, and judges."""
+    """Start a node in a temporary folder, run the benchmark and return the exit code."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--transactions", type=int, default=1_000_000, help="in doubt at the end of filling")
     parser.add_argument("--queues", type=int, default=4)

@@ -47,7 +47,7 @@ class Sampled(Runs):
             for node, process in zip(cluster.nodes, processes, strict=True):
                 how = ["--native", "--format", "raw", "--rate", str(self.options.rate)]
                 begun.append(record(process.pid, seconds, OUT / f"{work.key}-{node.name}.txt", how))
-            # Only one at a time may stop a process: this one does not, and so sees Python's frames alone.
+            # Only one sampler may pause a process. This one does not pause it, so it sees only Python frames.
             begun.append(record(processes[0].pid, seconds, OUT / f"{work.key}.svg", ["--nonblocking"]))
 
         timer = threading.Timer(after_s, begin)
@@ -78,7 +78,7 @@ class Sampled(Runs):
 
 
 def record(process: int, seconds: float, path: Path, how: list[str]) -> subprocess.Popen[bytes]:
-    """Begin to sample a process. A graph has the command as its title, so that names no folder."""
+    """Start py-spy on a process. The command becomes the graph's title, so keep directory names out of it."""
     command = ["py-spy", "record", "--pid", str(process), "--function", "--duration", str(int(seconds)), *how]
     program = Path(sys.executable).parent / command[0]
     return subprocess.Popen(
@@ -87,7 +87,7 @@ def record(process: int, seconds: float, path: Path, how: list[str]) -> subproce
 
 
 def budget(work: Work, figures: Figures) -> dict[str, float]:
-    """Microseconds by stage for an operation, over the nodes."""
+    """Return the CPU microseconds per operation in each stage, summed over the nodes."""
     spent: Counter[str] = Counter()
     for number, cpu_us in enumerate(figures.cpu_us_servers, 1):
         with (OUT / f"{work.key}-node-{number}.txt").open(encoding="utf-8") as lines:
@@ -98,12 +98,12 @@ def budget(work: Work, figures: Figures) -> dict[str, float]:
 
 
 def has_frames(work: Work) -> bool:
-    """Whether it comes in frames of so many records; what is consumed is cut otherwise."""
+    """Return whether the workload sends fixed frames of several records. Deliveries are batched differently."""
     return work.records > 1 and work.kind in ("transactions", "publish")
 
 
 def print_budgets(found: dict[str, tuple[Work, Figures, dict[str, float]]]) -> None:
-    """A line for an operation of each work, and one for a frame where that has many."""
+    """Print each workload's cost per operation, and per frame if a frame has several."""
     console = make_console()
     title = f"Microseconds of CPU by stage, three nodes together, {commit()}"
     table = Table("work", *(Column(name, justify="right") for name in (*STAGES, "the nodes", "client")), title=title)
@@ -118,7 +118,7 @@ def print_budgets(found: dict[str, tuple[Work, Figures, dict[str, float]]]) -> N
 
 
 def parse(words: Sequence[str]) -> argparse.Namespace:
-    """Return the options, with those that `Runs` wants and nobody chooses here."""
+    """Parse the command line, adding defaults for the other options that `Runs` needs."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.flames", description=__doc__)
     parser.add_argument("--only", default=KEYS, help="keys of rows of make bench (all that have TLS)")
     parser.add_argument("--seconds", type=float, default=15.0, help="sampled time of each (15)")

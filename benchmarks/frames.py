@@ -1,7 +1,7 @@
-"""Frames of a load generator: what is the same in all of them is serialised once.
+"""Build a load generator's frames, serializing their constant part only once.
 
-Fields of a protobuf message may be serialised apart and joined, so a frame is its identity, which changes, followed by
-its batch, which does not.
+Protobuf fields can be serialized separately and concatenated, so a frame is its changing identity followed by its
+constant batch.
 """
 
 import os
@@ -10,13 +10,13 @@ from collections.abc import Callable, Sequence
 
 from tallymq.proto import frames_pb2, messaging_pb2
 
-# How long a frame may be on its way before the service must refuse it.
+# How long a frame may be in flight before the service must reject it.
 DEADLINE_MS = 60_000
 LENGTH_DELIMITED = 2
 
 
 def varint(number: int) -> bytes:
-    """A number as protobuf writes it."""
+    """Encode a protobuf varint."""
     encoded = bytearray()
     while number > 0x7F:
         encoded.append(number & 0x7F | 0x80)
@@ -26,7 +26,7 @@ def varint(number: int) -> bytes:
 
 
 def field_head(number: int, length: int) -> bytes:
-    """What stands before the content of a length-delimited field."""
+    """Encode the tag and length of a length-delimited field."""
     return varint(number << 3 | LENGTH_DELIMITED) + varint(length)
 
 
@@ -41,9 +41,9 @@ def unix_ms() -> int:
 
 
 class FrameMaker:
-    """Makes publish, prepare and decide frames of one batch for one queue, as bytes for a produce stream.
+    """Builds encoded publish, prepare and decide frames of one batch for one queue.
 
-    `wall_ms` is the clock of their deadlines, the service's own where that one's time is virtual.
+    `wall_ms` is the clock for their deadlines. Pass the service's clock if it runs on virtual time.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What a load generator measured, as it tells it."""
+"""The measurements of a load generator and the format in which it reports them."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -7,7 +7,7 @@ from tallymq.load.latency import Latencies
 
 
 def percentile(sorted_values: Sequence[float], fraction: float) -> float:
-    """The value below which this fraction lies; 0 where there is none."""
+    """Return the value at quantile `fraction`, or 0 if there are no values."""
     if not sorted_values:
         return 0.0
     return sorted_values[min(len(sorted_values) - 1, int(len(sorted_values) * fraction))]
@@ -15,21 +15,21 @@ def percentile(sorted_values: Sequence[float], fraction: float) -> float:
 
 @dataclass
 class Window:
-    """Counts and latencies between begin and end of the measured time. Latencies are in seconds, one for each frame."""
+    """The counts and latencies of the measurement window. Latencies are in seconds, one per frame."""
 
     operations: int = 0
     body_bytes: int = 0
     latencies: Latencies = field(default_factory=Latencies)
 
     def note(self, operations: int, body_bytes: int, latency: float | None) -> None:
-        """One frame is answered; None: nothing was waited for."""
+        """Record a completed frame. `latency` is None if it has none."""
         self.operations += operations
         self.body_bytes += body_bytes
         if latency is not None:
             self.latencies.note(latency)
 
     def summary(self, seconds: float, cpu_seconds: float) -> dict[str, object]:
-        """As `tallymq.load` says it."""
+        """Return the results in the format of `tallymq.load`."""
         return {
             "operations": self.operations,
             "body_bytes": self.body_bytes,

@@ -1,6 +1,6 @@
-"""A load generator, in a process of its own: `python -m benchmarks.load KIND ADDRESS TOPIC [options]`.
+"""A load generator process: `python -m benchmarks.load KIND ADDRESS TOPIC [options]`.
 
-Says "begin" on its output when the measured time begins and "end" when it ends, then one line of JSON.
+It prints "begin" and "end" around the measurement window, and then one line of JSON.
 """
 
 import argparse
@@ -23,14 +23,13 @@ from tallymq.load.pace import One, closed_loop, open_loop
 from tallymq.proto import messaging_pb2
 
 GROUP = "bench-producers"
-# With a rate: more than the service takes of one stream is not under way.
+# In open-loop mode, keep no more frames in flight than the service accepts on one stream.
 IN_FLIGHT_MAX = 250
 
 
 @dataclass
 class Options:
-    """What the load is. `rate` 0 means: as fast as `in_flight` frames at a time go. With a `count` it ends after so
-    many records, whatever the time."""
+    """The load. `rate` 0 means a closed loop of `in_flight` frames. A `count` of records overrides the duration."""
 
     kind: str
     address: str
@@ -45,12 +44,12 @@ class Options:
 
 
 class RefusedError(Exception):
-    """The service refused a frame of the load: the figures would mean nothing."""
+    """The service rejected a frame, which invalidates the measurement."""
 
 
 @dataclass
 class Pending:
-    """A frame that is on its way."""
+    """A frame in flight."""
 
     maker: FrameMaker
     since: float
@@ -58,8 +57,11 @@ class Pending:
 
 
 class Produce:
-    """A produce stream to one leader. A frame counts as answered when it is published, or prepared and committed; of
-    halves when it is prepared, and nobody ever decides it."""
+    """A produce stream to one leader.
+
+    A frame is complete when it is published, or prepared and committed. For the kind `halves` it is complete when it is
+    prepared, and is never decided.
+    """
 
     def __init__(self, address: str, kind: str) -> None:
         self._kind = kind
@@ -72,7 +74,7 @@ class Produce:
         self._reading = asyncio.create_task(self._read())
 
     async def send(self, maker: FrameMaker, since: float) -> None:
-        """Returns when the frame is answered."""
+        """Send a frame and wait until it is complete."""
         self._last += 1
         pending = Pending(maker, since, asyncio.get_running_loop().create_future())
         self._pending[self._last] = pending
@@ -118,7 +120,7 @@ class Produce:
 
 
 def announce(word: str) -> float:
-    """Tells the process that samples the nodes, and returns the time."""
+    """Print a marker for the process that samples the nodes, and return the current time."""
     print(word, flush=True)
     return time.perf_counter()
 
@@ -161,8 +163,11 @@ async def produce(options: Options) -> dict[str, Any]:
 
 
 async def drive(options: Options, one: One, wanted: Callable[[], bool]) -> list[tuple[float, int]]:
-    """Closed loop: each of so many callers sends its next frame when its last is answered. With a rate: frames start by
-    the clock, and a late one counts from when it should have started. Returns when those were due that never were."""
+    """Drive a closed loop, or an open loop if there is a rate. Return the due times of frames that were never sent.
+
+    In a closed loop, each caller sends a frame when its previous one completes. In an open loop, frames start on a
+    schedule and latency counts from the scheduled time.
+    """
     if options.rate > 0:
         return await open_loop(options.rate, IN_FLIGHT_MAX, one, wanted)
     await closed_loop(options.in_flight, one, wanted)
@@ -170,7 +175,7 @@ async def drive(options: Options, one: One, wanted: Callable[[], bool]) -> list[
 
 
 def parse() -> Options:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.load")
     parser.add_argument("kind", choices=["transactions", "publish", "halves", "consume", "end-to-end"])
     parser.add_argument("address")
@@ -196,7 +201,7 @@ async def run(options: Options) -> dict[str, Any]:
 
 
 def main() -> None:
-    """Prints begin, end and the figures."""
+    """Run the load and print its results."""
     options = parse()
     print(json.dumps(run_generator(run(options), by_clock=options.rate > 0)), flush=True)
 

@@ -1,4 +1,4 @@
-"""The event loop of a load generator: what that takes, or is late by, would count as the service's."""
+"""Choose a load generator's event loop, whose overhead and timer error would be attributed to the service."""
 
 import asyncio
 import selectors
@@ -11,9 +11,9 @@ T = TypeVar("T")
 
 
 def run_generator(load: Coroutine[Any, Any, T], *, by_clock: bool) -> T:
-    """Run the load to its end; `by_clock`: its operations begin at set times, and are timed from those.
+    """Run the load. `by_clock` means that operations start on a schedule and are timed from it.
 
-    Timers of uvloop, and of asyncio's usual selector, count whole milliseconds; those of `select` count microseconds.
+    That needs `select`, which has microsecond timers. uvloop and asyncio's default selector round to milliseconds.
     """
     with asyncio.Runner(loop_factory=_exact_loop if by_clock else uvloop.new_event_loop) as runner:
         return runner.run(load)

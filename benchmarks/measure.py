@@ -1,4 +1,4 @@
-"""Runs a load generator and samples the processes it works on."""
+"""Run a load generator and sample the server processes that it loads."""
 
 import json
 import statistics
@@ -15,20 +15,20 @@ from benchmarks.sampling import Sample, Used
 from benchmarks.works import Work
 from tallymq.load.result import joined
 
-# A run during which others used more than this many cores is marked.
+# A run counts as disturbed if other processes used more than this many cores.
 OTHERS_CORES_MAX = 0.1
 
 
 @dataclass
 class Figures:
-    """What one run measured, or the medians of several. Rates are a second.
+    """The results of one run, or the medians of several. Rates are per second.
 
-    CPU, written bytes and context switches are those of each server in the order of the nodes; CPU is microseconds and
-    switches are a number for each operation, `written` bytes for each byte of a body. Percentiles are safe from
-    coordinated omission: of an open loop each operation is timed from when it was due, of a closed loop what it left
-    out is put in (`Latencies.corrected`). That can lower a percentile, for what is put in is not as late as what was
-    seen: then what was seen counts. `p50_seen_ms` and `p99_seen_ms` are always that. `spread` is the difference of the
-    highest rate and the lowest, as a part of the median.
+    Lists have one value per server, in node order. CPU is in microseconds per operation, `switches` in context switches
+    per operation, and `written` in bytes per body byte. `spread` is the range of the rates divided by their median.
+
+    Percentiles avoid coordinated omission: an open loop times each operation from its scheduled start, and a closed
+    loop adds the omitted samples (`Latencies.corrected`). If the added samples lower a percentile, the observed value
+    is used. `p50_seen_ms` and `p99_seen_ms` are always the observed values.
     """
 
     name: str
@@ -54,7 +54,7 @@ class Figures:
     histogram: str = ""
 
     def to_json(self) -> dict[str, object]:
-        """As it is saved."""
+        """Return the fields as a dict for JSON."""
         return asdict(self)
 
 
@@ -86,7 +86,7 @@ def generator(work: Work, address: str, topic: str, seconds: float, warm_up_s: f
 
 
 def limit_s(seconds: float) -> float:
-    """After how long a run that is to measure for so many seconds is taken to hang."""
+    """Return the timeout for a run that measures for `seconds`."""
     return 30 * seconds + 120
 
 
@@ -98,12 +98,14 @@ def run_load(
     line: str = "",
     closed: bool = True,
 ) -> Figures:
-    """Runs a load generator, which is given this line, says begin and end, and tells what it found; samples the servers
-    between. Raises RuntimeError if it fails."""
+    """Run a load generator with `line` on stdin, sampling the servers between its "begin" and "end".
+
+    Raises RuntimeError if it fails.
+    """
     load = subprocess.Popen(command, stdout=subprocess.PIPE, stdin=subprocess.PIPE, text=True)
     assert load.stdout is not None
     assert load.stdin is not None
-    # Whatever hangs, hangs no longer than this: its output ends, and what is expected of it does not come.
+    # Kill a hung generator, which closes its output and makes the reads below fail.
     watchdog = threading.Timer(timeout_s, load.kill)
     watchdog.start()
     try:
@@ -126,7 +128,7 @@ def run_load(
 
 
 def figures_of(name: str, summary: Mapping[str, Any], used: Used, closed: bool, load_average: float) -> Figures:
-    """What a load generator said and what the servers used meanwhile, as figures."""
+    """Combine a load generator's summary with the servers' resource use."""
     found = joined([summary], closed=closed)
     operations, body_bytes = max(1, found.operations), max(1, found.body_bytes)
 
@@ -158,7 +160,7 @@ def figures_of(name: str, summary: Mapping[str, Any], used: Used, closed: bool, 
 
 
 def expect(load: "subprocess.Popen[str]", word: str) -> None:
-    """Reads this word from the load generator. Raises RuntimeError if it says something else or ends."""
+    """Read a line from the load generator. Raises RuntimeError unless it is `word`."""
     assert load.stdout is not None
     line = load.stdout.readline()
     if line.strip() != word:

@@ -26,12 +26,12 @@ from tests.support.ports import free_port
 from tests.workloads.publishing import Publishing
 
 CALLERS = 64
-"""That publish one after the other while the maximum is measured."""
+"""The closed-loop callers that measure the maximum rate."""
 SHARE = 0.25
 
 
 class Offering(Publishing):
-    """Offers messages at a rate, and keeps how long each took from when it was due."""
+    """Offers messages at a fixed rate and times each from its scheduled start."""
 
     def __init__(self, addresses: list[str]) -> None:
         super().__init__(addresses, TOPIC, callers=0)
@@ -41,7 +41,7 @@ class Offering(Publishing):
         self._sequence = 0
 
     async def maximum(self, seconds: float) -> float:
-        """Messages acknowledged a second by callers that wait for each."""
+        """Measure the closed-loop rate in messages per second."""
         end = time.perf_counter() + seconds
 
         async def call() -> int:
@@ -54,7 +54,7 @@ class Offering(Publishing):
         return sum(await asyncio.gather(*[call() for _ in range(CALLERS)])) / seconds
 
     async def offer(self, rate: float, until: Awaitable[object]) -> dict[str, float]:
-        """Offer until that has happened, and wait for the answers; return what was found."""
+        """Offer messages until `until` completes, wait for the acknowledgements, and return the statistics."""
         self.latencies, begin, offered = [], time.perf_counter(), 0
         ended, under_way = asyncio.ensure_future(until), set[asyncio.Task[None]]()
         while not ended.done():
@@ -86,7 +86,7 @@ class Offering(Publishing):
 
 
 def add(operated: Operated, ports: dict[str, int]) -> None:
-    """Add these nodes, one after the other, and wait until they count everywhere."""
+    """Add these nodes one at a time, and wait until they vote in every shard."""
     for name, port in ports.items():
         operation, joining = operated.begin("add", name)
         node = operated.machine(name, joining, client_port=port)
@@ -104,7 +104,7 @@ def remove(operated: Operated, names: list[str]) -> None:
 
 
 async def run(operated: Operated, seconds: float) -> list[dict[str, object]]:
-    """All phases; prints each as it ends."""
+    """Run all phases, printing each as it ends."""
     ports = {name: free_port() for name in ("node-4", "node-5")}
     addresses = [node.client_address for node in operated.cluster.nodes]
     offering = Offering(addresses + [f"127.0.0.1:{port}" for port in ports.values()])
@@ -118,7 +118,7 @@ async def run(operated: Operated, seconds: float) -> list[dict[str, object]]:
         psutil.cpu_times_percent()
         figures = await offering.offer(rate, until)
         shares = psutil.cpu_times_percent()
-        # Only Linux tells these two.
+        # Only Linux reports these two.
         waiting, stolen = getattr(shares, "iowait", 0.0), getattr(shares, "steal", 0.0)
         figures |= {"idle_percent": round(shares.idle + waiting, 1), "stolen_percent": stolen}
         found.append({"phase": name, "maximum_per_s": round(maximum, 1), **figures})
@@ -134,7 +134,7 @@ async def run(operated: Operated, seconds: float) -> list[dict[str, object]]:
 
 
 def share_of_bound(seconds: float) -> float:
-    """Run it once, on new nodes; return p99 once five are up over its bound: twice its value before, or 50 ms."""
+    """Run once on new nodes. Return the five-node p99 divided by its bound: max(2 x the earlier p99, 50 ms)."""
     with tempfile.TemporaryDirectory() as folder, operating(Path(folder)) as operated:
         found = asyncio.run(run(operated, seconds))
     p99_ms = {str(each["phase"]): float(str(each["p99_ms"])) for each in found}
@@ -142,7 +142,7 @@ def share_of_bound(seconds: float) -> float:
 
 
 def main() -> int:
-    """Run it; 1 where the median of the repeats is over the bound."""
+    """Return exit code 1 if the median of the repeats exceeds the bound."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.members", description=__doc__)
     parser.add_argument("--seconds", type=float, default=15.0, help="of each phase that ends by the clock")
     parser.add_argument("--repeats", type=int, default=5, choices=range(1, 100), metavar="N", help="the median counts")

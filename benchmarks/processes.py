@@ -31,7 +31,7 @@ from tests.support.ports import free_port_before
 TOPIC = "bench"
 OPTIONS = ("--set", f"balance_interval_ms={BALANCE_MS}")
 BALANCE_LOOKS = 4
-"""So often each node has looked whether it leads more than its share, before the load begins."""
+"""The number of leader balancing intervals to wait before the load starts."""
 PROCESSES = (1, 2, 3, 4, 6, 8)
 CORES = sorted(os.sched_getaffinity(0))
 HEAD = (
@@ -54,7 +54,7 @@ def main() -> None:
             machine(Path(folder), free_port_before(*distances), count, *OPTIONS) as made,
         ):
             create_topic(made, count * SHARDS_EACH)
-            # How even it gets depends on where the copies lie, and is part of what is measured.
+            # The resulting balance depends on replica placement, and is part of what is measured.
             time.sleep(BALANCE_LOOKS * BALANCE_MS / 1000)
             runs: dict[int, list[Figures]] = {cores: [] for cores in doubling_to(len(CORES))}
             for _ in range(given.repeats):
@@ -70,22 +70,22 @@ def doubling_to(last: int) -> list[int]:
 
 
 def confine(processes: Sequence[psutil.Process], cores: Sequence[int]) -> None:
-    """Keep all threads of these processes on these cores, and with that whatever they start."""
+    """Pin all threads of these processes, and any that they start later, to these cores."""
     for process in processes:
         for thread in process.threads():
-            with suppress(ProcessLookupError):  # It has ended since it was listed.
+            with suppress(ProcessLookupError):  # The thread exited after it was listed.
                 os.sched_setaffinity(thread.id, cores)
 
 
 def create_topic(made: Machine, queues: int) -> None:
-    """Make the topic, or end the program with why it could not be made."""
+    """Create the topic, or exit with the CLI's error."""
     ran = typed(f"tallymq --server 127.0.0.1:{made.port} topic create {TOPIC} --queues {queues}")
     if ran.returncode:
         raise SystemExit(ran.stderr)
 
 
 def measured(made: Machine, count: int, cores: int, seconds: float) -> Figures:
-    """One run on so many cores, with as many frames in flight for each node as the first row has for each of three."""
+    """Run once on `cores` cores, with as many frames in flight per node as the first benchmark has."""
     nodes = list(made.nodes.values()) or [psutil.Process(made.process.pid)]
     confine([psutil.Process(), *nodes], CORES[:cores])
     work = replace(SMALL, in_flight=SMALL.in_flight * max(count, NODES) // NODES)
@@ -94,7 +94,7 @@ def measured(made: Machine, count: int, cores: int, seconds: float) -> Figures:
 
 
 def line_of(count: int, cores: int, repeats: list[Figures], on_one_core: list[Figures]) -> str:
-    """The medians of these runs, under `HEAD`. Growth is of each run against that on one core just before it."""
+    """Format the medians as a line under `HEAD`. Growth compares each run with the preceding one-core run."""
     figures = medians(repeats)
     pairs = zip(repeats, on_one_core, strict=True)
     growth = statistics.median(each.operations_per_s / before.operations_per_s for each, before in pairs)

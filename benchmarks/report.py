@@ -1,4 +1,4 @@
-"""A run as a table for people and as JSON for programs, and two runs side by side."""
+"""Format a benchmark run as a table or as JSON, and compare two runs."""
 
 import functools
 import json
@@ -19,21 +19,21 @@ from benchmarks.runs import Row
 
 FORMAT = 2
 FORMATS_READ = (1, 2)
-"""The first had one run of each row, and no facts: what is compared stood where it stands now."""
+"""Format 1 had one run per row and no facts, but the compared fields are in the same place."""
 COMPARED = ("operations_per_s", "p99_ms", "cpu_us")
-# In a file or a pipe there is no width to fit into.
+# The output width for a file or pipe.
 COLUMNS_MIN = 210
 Run = Mapping[str, Any]
 
 
 def make_console() -> Console:
-    """Where the tables go."""
+    """Return the console for tables."""
     console = Console()
     return console if console.is_terminal else Console(width=max(console.width, COLUMNS_MIN))
 
 
 def processor() -> str:
-    """What the machine calls its processor."""
+    """Return the CPU's model name."""
     try:
         for line in Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines():
             if line.startswith("model name"):
@@ -45,7 +45,7 @@ def processor() -> str:
 
 @functools.cache
 def commit() -> str:
-    """The commit that is measured, with a + where files differ from it; empty where git does not know."""
+    """Return the current commit, with a + if files are modified, or "" if git cannot tell."""
     command = ["git", "describe", "--always", "--dirty=+", "--abbrev=12"]
     folder = Path(__file__).resolve().parent
     try:
@@ -56,7 +56,7 @@ def commit() -> str:
 
 
 def as_json(rows: Sequence[Row], settings: Mapping[str, object]) -> dict[str, object]:
-    """What is saved of a run."""
+    """Return the saved form of a run."""
     return {
         "format": FORMAT,
         "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
@@ -80,7 +80,7 @@ def save(run: Run, path: Path) -> None:
 
 
 def load(path: Path) -> dict[str, Any]:
-    """Reads a run. Raises ValueError where the file is none."""
+    """Read a saved run. Raises ValueError if the file is not one."""
     run = json.loads(path.read_text(encoding="utf-8"))
     if not isinstance(run, dict) or run.get("format") not in FORMATS_READ:
         raise ValueError(f"{path} is not a run of benchmarks of format {FORMATS_READ[-1]} or before")
@@ -93,7 +93,7 @@ def load(path: Path) -> dict[str, Any]:
 
 
 def is_row(row: object) -> bool:
-    """Whether it has what a comparison reads: a name, all of the figures or no rate, and facts that are numbers."""
+    """Return whether a row has a name, numeric facts, and either all compared figures or no `cpu_us`."""
     if not (isinstance(row, dict) and isinstance(row.get("name"), str) and isinstance(row.get("facts", {}), dict)):
         return False
     figures = [row.get(key) for key in COMPARED] if "cpu_us" in row else []
@@ -107,7 +107,7 @@ COLUMNS = (
 
 
 def print_table(rows: Sequence[Row], console: Console) -> None:
-    """One line a row, and one for the trial of it; then the facts beside them."""
+    """Print one line per row and one for its trial, followed by the additional facts."""
     table = Table(title="Three nodes, fsync on each, one machine; medians")
     table.add_column("work")
     for name in COLUMNS:
@@ -128,7 +128,7 @@ def print_table(rows: Sequence[Row], console: Console) -> None:
 
 
 def facts_of(row: Row) -> list[str]:
-    """What is to be said of a row beside its line."""
+    """Return the notes to print for a row below the table."""
     facts = [f"{name} {value:,g}" for name, value in row.facts.items()]
     if row.ratios:
         pairs = f"{len(row.ratios)} of {len(row.trial)} pairs undisturbed"
@@ -170,7 +170,7 @@ def print_comparison(old: Run, new: Run, console: Console) -> None:
         table.add_column(name, justify="right")
     before = {row["name"]: row for row in old["rows"]}
     for row in new["rows"]:
-        # What has facts alone, as idle nodes have, has no rate.
+        # Rows with only facts, such as the idle benchmarks, have no rate.
         if "cpu_us" in row and "cpu_us" in before.get(row["name"], {}):
             cells = []
             for key in COMPARED:

@@ -1,7 +1,6 @@
-"""How long callers wait when a node comes back that has missed many entries: `python -m benchmarks.returning`.
+"""Measure write stalls when a node returns after missing many entries: `python -m benchmarks.returning`.
 
-Its log is up to date in a moment, applying takes far longer, and the others want to give it its share of the shards
-meanwhile.
+Its log catches up quickly, but applying takes far longer, and meanwhile its peers try to transfer leadership to it.
 """
 
 import argparse
@@ -16,14 +15,14 @@ from tests.workloads.publishing import Publishing, longest_silence
 
 TOPIC = "returning"
 BALANCE_MS = 300
-"""A hundredth of the usual, so that a minute away stands for a hundred."""
+"""A hundredth of the default, so that one minute of absence simulates a hundred."""
 CALLERS = 16
 AFTERWARDS = 500
 MISSING_S_MAX = 1_800.0
 
 
 async def measure(cluster: Cluster, messages: int) -> tuple[float, float]:
-    """Return the seconds until each node leads its share again, and the longest that a queue had no answer."""
+    """Return the seconds until leadership is balanced again, and the longest write stall on any queue."""
     away = cluster.nodes[-1]
     away.stop()
     publishing = Publishing([node.client_address for node in cluster.nodes], TOPIC, CALLERS)

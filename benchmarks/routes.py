@@ -1,4 +1,4 @@
-"""Where the queues of a topic are led, and the channels to their leaders."""
+"""Find the leaders of a topic's queues and open channels to them."""
 
 import asyncio
 
@@ -16,7 +16,7 @@ ROUTE_PAUSE_S = 0.1
 
 
 def open_channel(address: str) -> grpc.aio.Channel:
-    """A plain channel: the nodes of a benchmark listen on loopback."""
+    """Open a plaintext channel, since benchmark nodes listen on loopback."""
     return grpc.aio.insecure_channel(address, options=CHANNEL_OPTIONS)
 
 

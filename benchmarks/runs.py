@@ -1,4 +1,4 @@
-"""Measures each row: the product on three nodes, and the bare trial of the same shape right after it."""
+"""Run each benchmark on three nodes, followed by the baseline trial with the same load."""
 
 from __future__ import annotations
 
@@ -28,46 +28,46 @@ FILL_RECORDS = 1024
 FILL_IN_FLIGHT = 6
 FILL_S_MAX = 600.0
 FILL_AT_ONCE = 100_000
-"""So much more than wanted lies there at most, where a leader changed while it was laid down."""
+"""The records per fill step, which bounds the surplus if a leader change forces a retry."""
 ATTEMPTS_MAX = 3
-"""Of one run. Where a leader changes it ends, and what it found would mean nothing."""
+"""The attempts per run. A leader change ends a run and invalidates its results."""
 BALANCE_MS = 2_000
-"""Who stood still leads nothing, and in half a minute each its share again: it is waited for, so that need not be."""
+"""Frozen nodes lose leadership. Rebalance faster than the default half minute, since each run waits for it."""
 SETTLE_S = 3.0
-"""After a start, before it counts as idle."""
+"""The delay after startup before nodes count as idle."""
 
 
 @dataclass(frozen=True)
 class Repeat:
-    """One run of the product, and the trial's right after it, where there is one."""
+    """One run of TallyMQ, and the trial run that followed it, if any."""
 
     product: Figures
     trial: Figures | None = None
 
     @property
     def is_disturbed(self) -> bool:
-        """Whether other work took too much beside either."""
+        """Whether other processes used too much CPU during either run."""
         return max(self.product.others_cores, (self.trial or self.product).others_cores) > OTHERS_CORES_MAX
 
     def to_json(self) -> dict[str, object]:
-        """As it is saved where it does not count."""
+        """Return the saved form of a discarded repeat."""
         return {"product": self.product.to_json(), "trial": self.trial and self.trial.to_json()}
 
 
 @dataclass
 class Row:
-    """What was found of one work. `facts` are figures that stand beside the usual ones, or alone."""
+    """The results of one benchmark. `facts` holds figures in addition to the standard ones, or instead of them."""
 
     work: Work
     repeats: list[Figures] = field(default_factory=list)
     trial: list[Figures] = field(default_factory=list)
     left_out: list[Repeat] = field(default_factory=list)
-    """Repeats that were disturbed, and in whose place others count."""
+    """Disturbed repeats that were replaced by others."""
     failed_runs: list[str] = field(default_factory=list)
-    """What ended each run after which the row went on; one that ended the row is its `failure`."""
+    """The errors of failed runs that did not end the benchmark. An error that did is in `failure`."""
     facts: dict[str, float] = field(default_factory=dict)
     failure: str = ""
-    """Why there is no more of it, for example that a leader changed meanwhile: the figures would mean nothing."""
+    """Why the benchmark was abandoned, for example because leader changes invalidated its runs."""
 
     @property
     def figures(self) -> Figures | None:
@@ -76,7 +76,7 @@ class Row:
 
     @property
     def ratios(self) -> list[float]:
-        """Each repeat's rate as a part of the trial's that ran right after it, where other work disturbed neither."""
+        """Each repeat's rate divided by its trial's rate, for the pairs in which neither run was disturbed."""
         return [
             one.operations_per_s / bare.operations_per_s
             for one, bare in zip(self.repeats, self.trial, strict=False)
@@ -85,11 +85,11 @@ class Row:
 
     @property
     def ratio(self) -> float:
-        """The median of them; 0 without any."""
+        """The median ratio, or 0 if there is none."""
         return round(statistics.median(self.ratios), 3) if self.ratios else 0.0
 
     def to_json(self) -> dict[str, object]:
-        """As it is saved: the medians, and each run."""
+        """Return the saved form: the medians and each run."""
         figures = self.figures
         return {
             **(figures.to_json() if figures else {}),
@@ -108,7 +108,7 @@ class Row:
 
 @contextmanager
 def standing_still(cluster: Cluster) -> Iterator[None]:
-    """The nodes do nothing meanwhile: what they still have to do after a load would slow the trial down."""
+    """Freeze the nodes, so that their background work after a load does not slow the trial."""
     try:
         for node in cluster.nodes:
             node.freeze()
@@ -120,7 +120,7 @@ def standing_still(cluster: Cluster) -> Iterator[None]:
 
 
 class Runs:
-    """Runs of one invocation. Nodes of one configuration serve all the work that wants it, one after the other."""
+    """The benchmarks of one invocation. Those that need the same configuration run in turn on one cluster."""
 
     def __init__(self, folder: Path, options: argparse.Namespace, console: Console) -> None:
         self.folder = folder
@@ -132,7 +132,7 @@ class Runs:
         self._kinds: dict[str, Callable[[Cluster, Work], Row]] = {"consume": self._filled, "idle": self._idle}
 
     def rows(self, works: Sequence[Work]) -> Iterator[Row]:
-        """Yield each row as it is measured, grouped by what nodes they want."""
+        """Yield each row as it is measured, grouped by cluster configuration."""
         alone = [work for work in works if work.kind == "start" or work.is_compared]
         shared = [work for work in works if work not in alone]
         for tls, shards, light in dict.fromkeys((work.tls, work.shards, work.light) for work in shared):
@@ -144,7 +144,7 @@ class Runs:
             yield self._tried(work, self._start if work.kind == "start" else self._compared)
 
     def _tried(self, work: Work, measure: Callable[[Work], Row]) -> Row:
-        """Measure one row; what fails of it does not take the others along."""
+        """Measure one row, recording a failure instead of raising it."""
         self.console.print(f"{work.name} ...")
         self._failed_runs = []
         try:
@@ -184,13 +184,13 @@ class Runs:
         return row
 
     def _medians(self, work: Work, load: Callable[[], Figures]) -> Figures:
-        """Medians of work that is not a row itself, but what one goes by."""
+        """Return the medians of a reference workload that has no row of its own."""
         row = Row(work)
         self._repeat(row, lambda: Repeat(load()))
         return medians(row.repeats)
 
     def _compared(self, work: Work) -> Row:
-        """Work beside its cost on empty nodes, with a topic of the usual size."""
+        """Measure a workload and compare its cost with that on empty nodes with a standard topic."""
         usual = replace(work, stored=0, in_doubt=0, queues=0, shards=SHARDS)
         before = self._medians(usual, partial(self._load_on_new_nodes, usual))
         with self._cluster(work.tls, work.shards) as cluster:
@@ -200,12 +200,12 @@ class Runs:
         return row
 
     def _load_on_new_nodes(self, work: Work) -> Figures:
-        """Nodes are empty only once: a repeat leaves them a million messages, on whatever topic."""
+        """Run on a fresh cluster, since each repeat leaves about a million messages on its nodes."""
         with self._cluster(work.tls) as cluster:
             return self._load(cluster, work)
 
     def _filled(self, cluster: Cluster, work: Work) -> Row:
-        """Work on one topic, once there lies on it what is to be stored or in doubt."""
+        """Measure a workload on one topic, after filling it with the stored or in-doubt records."""
         row, topic = Row(work), self._topic(cluster, work)
         if work.stored or work.in_doubt:
             row.facts["filled_s"] = self._fill(cluster, work, topic)
@@ -213,9 +213,9 @@ class Runs:
         return row
 
     def _repeat(self, row: Row, once: Callable[[], Repeat]) -> None:
-        """Repeat until enough repeats were undisturbed, or the extra ones are used up; the least disturbed count.
+        """Repeat until enough runs were undisturbed or the extra repeats are used up, and keep the least disturbed.
 
-        What a repeat has found plays no part in that.
+        The selection never depends on a repeat's results.
         """
         wanted, made = self.options.repeats, list[Repeat]()
         for _ in range(wanted + self.options.extra_repeats):
@@ -231,10 +231,10 @@ class Runs:
                 break
         trials = sorted((one.trial for one in made if one.trial), key=lambda trial: trial.others_cores)
         if len(trials) > wanted:
-            # The trial is given its quietest runs as the product is, or what goes by it would be too easy.
+            # Select the trial's least disturbed runs too, or targets relative to it would be too easy.
             row.facts["quietest_trial_per_s"] = medians(trials[:wanted]).operations_per_s
         while len(made) > wanted:
-            # By the product's run: a disturbed trial must not take a sound one of them along.
+            # Rank by TallyMQ's run, so that a disturbed trial does not discard a clean one.
             worst = max(made, key=lambda one: (one.is_disturbed, one.product.others_cores))
             made.remove(worst)
             row.left_out.append(worst)
@@ -250,9 +250,9 @@ class Runs:
             return Repeat(product, run_trial(self.folder / "trial", f"trial: {work.name}", *shape))
 
     def _load(self, cluster: Cluster, work: Work, topic: str = "") -> Figures:
-        """One run of the load generator that this kind of work has; again where it failed.
+        """Run the workload's load generator once, retrying on failure.
 
-        Where no topic is given each attempt has a new one: a new group would get what lies there from those before.
+        Without `topic`, each attempt uses a new one, because a new group would receive the earlier attempts' messages.
         """
         return self._until_it_works(
             cluster, lambda: self._load_once(cluster, work, topic or self._topic(cluster, work))
@@ -295,7 +295,7 @@ class Runs:
         return generator(work, cluster.nodes[0].client_address, topic, self.options.seconds, self.options.warm_up_s)
 
     def _fill(self, cluster: Cluster, work: Work, topic: str) -> float:
-        """Lay down what is to be stored or in doubt; return the seconds it took."""
+        """Write the stored or in-doubt records and return the seconds taken."""
         kind, count = ("halves", work.in_doubt) if work.in_doubt else ("publish", work.stored)
         records = min(FILL_RECORDS, 262_144 // work.body_bytes)
         command = self._generator(cluster, Work("fill", "fill", kind, records, work.body_bytes, FILL_IN_FLIGHT), topic)
@@ -306,7 +306,7 @@ class Runs:
         return round(time.monotonic() - began, 1)
 
     def _idle(self, cluster: Cluster, work: Work) -> Row:
-        """What nodes use that have nothing to do."""
+        """Measure the resource use of idle nodes."""
         row = Row(work)
         time.sleep(SETTLE_S)
         processes = cluster.processes()
@@ -326,7 +326,7 @@ class Runs:
         return row
 
     def _start(self, work: Work) -> Row:
-        """From the start of the programs until each node says it is ready and each shard has a leader, twice."""
+        """Time startup until all nodes are ready and all shards have leaders, on new and on existing data."""
         row = Row(work)
         new: list[float] = []
         again: list[float] = []

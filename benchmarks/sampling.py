@@ -1,4 +1,4 @@
-"""What processes use, as the system counts it."""
+"""Sample the resource use of processes, as reported by the operating system."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import psutil
 
 @dataclass(frozen=True)
 class Use:
-    """Of one process so far. `written_bytes` are those it made the disk write, pages that were dirtied by it."""
+    """A process's cumulative resource use. `written_bytes` counts the pages that it dirtied for the disk to write."""
 
     cpu_s: float
     written_bytes: int
@@ -21,7 +21,7 @@ class Use:
 
     @classmethod
     def of(cls, process: psutil.Process) -> Use:
-        """Look at a process."""
+        """Sample a process."""
         with process.oneshot():
             times = process.cpu_times()
             return cls(
@@ -32,14 +32,14 @@ class Use:
             )
 
     def switches_since(self, before: Use) -> int:
-        """Context switches of the threads that are there now."""
+        """Return the context switches since `before` of the threads that still exist."""
         return sum(
             count - before.switches_by_thread.get(thread, 0) for thread, count in self.switches_by_thread.items()
         )
 
 
 def _switches_by_thread(process: psutil.Process) -> dict[int, int]:
-    # What Linux says of a process is that of its first thread alone.
+    # Linux reports a process's context switches for its main thread only.
     found = {}
     for thread in process.threads():
         with suppress(psutil.NoSuchProcess):
@@ -57,13 +57,13 @@ class Sample:
 
     @classmethod
     def of(cls, processes: Sequence[psutil.Process]) -> Sample:
-        """Look at them all."""
+        """Sample the processes and the machine."""
         return cls(time.monotonic(), busy_seconds(), tuple(Use.of(process) for process in processes))
 
 
 @dataclass(frozen=True)
 class Used:
-    """What was used between two samples; lists have a place for each process."""
+    """The resource use between two samples. Lists have one value per process."""
 
     seconds: float
     busy_s: float
@@ -74,7 +74,7 @@ class Used:
 
     @classmethod
     def between(cls, first: Sample, last: Sample) -> Used:
-        """The difference; memory as it was at the end."""
+        """Return the difference of two samples, with the memory of the last."""
         pairs = list(zip(first.each, last.each, strict=True))
         return cls(
             last.time_s - first.time_s,

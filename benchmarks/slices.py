@@ -1,10 +1,9 @@
-"""How long a snapshot keeps a node's loop at a time: `python -m benchmarks.slices [--messages 4000]`.
+"""Measure how long snapshot work blocks a node's event loop: `python -m benchmarks.slices [--messages 4000]`.
 
-Two real nodes hold messages of up to 3 KiB, and transactions, on all shards, and have forgotten the beginning of their
-logs; a third one, with an empty disk, is built from snapshots, while messages are published all the while. Every piece
-of that work that takes the loop, on either side, is timed in CPU time of the loop's own thread: what the machine takes
-is not counted. A turn is what the loop does of it before anybody else has it again: the pieces of all shards. Prints a
-line of JSON for each kind of piece, milliseconds; exit code 1 where one took more than 5 ms.
+Two real nodes hold transactions and messages of up to 3 KiB on all shards, and have compacted their logs. A third,
+empty node is built from snapshots while publishing continues. Each slice of that work, on sender and receiver, is timed
+in CPU time of the loop's thread, which excludes the machine's other load. A turn is all shards' slices in one loop
+iteration. Prints one line of JSON per kind of slice, in milliseconds, and exits with 1 if any took more than 5 ms.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ BUILT_S = 600.0
 
 
 class Slices:
-    """Times the work of snapshots on the hosts that it is shown."""
+    """Times the snapshot work of the hosts passed to `watch`."""
 
     def __init__(self) -> None:
         self.taken_ms: defaultdict[str, list[float]] = defaultdict(list)
@@ -44,7 +43,7 @@ class Slices:
         gc.callbacks.append(self._collected)
 
     def _collected(self, phase: str, _facts: dict[str, int]) -> None:
-        """Leave out what the collector took: it comes to whoever allocates next, and stands in its own measure."""
+        """Track garbage collection time in order to exclude it: it hits whichever code allocates next."""
         if phase == "start":
             self._began_s = time.thread_time()
         else:
@@ -55,7 +54,7 @@ class Slices:
         snapshots, do, turn = host.snapshots, host.snapshots._do, host.snapshots._turn
 
         def timed(action: Callable[[Snapshots], None], *numbers: int) -> None:
-            # What is asked for within a method of the host has no name but that method's.
+            # Name a lambda after the host method that defines it.
             kind = action.__qualname__.partition(".<locals>")[0].rpartition(".")[2]
             self._time(f"{name} {kind}", lambda: do(action, *numbers))
 
@@ -68,7 +67,7 @@ class Slices:
         self.taken_ms[kind].append((time.thread_time() - began_s) * 1000 - (self.collected_ms - collected_ms))
 
     def lines(self) -> list[dict[str, object]]:
-        """What was found, by kind and over all."""
+        """Return the statistics per kind of slice and overall."""
         found = {kind: sorted(taken) for kind, taken in sorted(self.taken_ms.items())}
         found["all"] = sorted(itertools.chain.from_iterable(found.values()))
         return [
@@ -84,7 +83,7 @@ class Slices:
 
 
 async def filled(cluster: Cluster, messages: int) -> None:
-    """So many messages on each shard, and as many transactions."""
+    """Write `messages` messages and as many transactions to each shard, then compact the logs."""
     for shard in range(SHARDS):
         first = shard * 1_000_000
         for at in range(first, first + messages, AT_ONCE):
@@ -94,7 +93,7 @@ async def filled(cluster: Cluster, messages: int) -> None:
 
 
 async def built(folder: Path, messages: int) -> list[dict[str, object]]:
-    """Build the third node; return what the slices took."""
+    """Build the third node from snapshots and return the slice statistics."""
     slices, loading = Slices(), True
     async with a_cluster(folder, ("n1", "n2")) as cluster:
         await filled(cluster, messages)
@@ -119,7 +118,7 @@ async def built(folder: Path, messages: int) -> list[dict[str, object]]:
 
 
 def main() -> int:
-    """Run it."""
+    """Run the benchmark and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.slices")
     parser.add_argument("--messages", type=int, default=4_000, help="on each of the four shards")
     messages = parser.parse_args().messages

@@ -1,4 +1,4 @@
-"""What a sampled stack is at: the stages of a frame's way."""
+"""Classify sampled stacks by the stage of frame processing that they belong to."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ STAGES = (
     "consensus",
     "loop and rest",
 )
-"""In the order of the way; consensus is what the Raft library and our part of it reckon, once for a round."""
+"""In processing order. "consensus" is Raft's own computation, done once per group commit."""
 WAITING = re.compile(
     r"epoll_p?wait|acquire_lock|_queue_SimpleQueue_get|cond_(timed)?wait|futex|poll\b.*libc|fdatasync|nanosleep"
 )
-"""What a thread is in that waits for work or for the disk: it takes no CPU."""
+"""Matches the frames of a thread that is blocked on work or the disk and uses no CPU."""
 LEAVES_LOOKED_AT = 3
 SERVICE, RAFTLOG = r"\(tallymq/service/", r"\(tallymq/raftlog/"
-# The first that fits a frame decides; a function that serves one stage stands before its file, which serves another.
+# The first matching pattern wins, so a function's pattern must precede its file's if their stages differ.
 PLACES: Sequence[tuple[str, re.Pattern[str]]] = tuple(
     (stage, re.compile(pattern))
     for stage, pattern in (
@@ -54,7 +54,7 @@ def is_waiting(stack: Sequence[str]) -> bool:
 
 
 def stage_of(stack: Sequence[str]) -> str:
-    """Return the stage: that of the innermost frame that belongs to one."""
+    """Return the stage of the innermost frame that has one."""
     for frame in reversed(stack):
         for stage, pattern in PLACES:
             if pattern.search(frame):
@@ -63,7 +63,7 @@ def stage_of(stack: Sequence[str]) -> str:
 
 
 def count(lines: Iterable[str]) -> Counter[str]:
-    """Return the samples of each stage, of lines as py-spy writes them raw: `frame;frame;frame NUMBER`."""
+    """Count the samples per stage in py-spy's raw format: `frame;frame;frame NUMBER`."""
     found: Counter[str] = Counter()
     for line in lines:
         text, _, number = line.rstrip("\n").rpartition(" ")

@@ -32,20 +32,20 @@ from tests.support.nodes import Cluster
 
 LIMIT_S = 0.050
 LOOKED_AT_S = 0.010
-"""From here on it is noted what a turn is at."""
+"""Iterations that take at least this long are recorded with their stack."""
 LOOK_EVERY_S = 0.005
 STEPS_S = (0.005, 0.010, 0.020, 0.050, 0.100)
 KEPT_MAX = 200
 FRAMES_SHOWN = 12
 WARM_UP_S = 2.0
 TOP_RATE_S = 10.0
-"""For so long the rate is measured of which half is then offered."""
+"""The duration of the run that measures the maximum rate, half of which is then offered."""
 OUT = "TALLYBENCH_STALLS"
-"""Environment: the file that a node writes what it found to."""
+"""The environment variable that names the file for a node's results."""
 
 
 class TimedSelector(selectors.DefaultSelector):
-    """Notes what lies between two waits: one turn of the loop."""
+    """Times each event loop iteration as the span between two `select` calls."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -57,7 +57,7 @@ class TimedSelector(selectors.DefaultSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if self.began_s:
-            # Before the first wait there was no loop yet.
+            # The first call ends no iteration.
             self._note(time.thread_time() - self._cpu_s)
         self.began_s = 0.0
         try:
@@ -90,7 +90,7 @@ class TimedSelector(selectors.DefaultSelector):
             self.collected_s += time.thread_time() * (1 if phase == "stop" else -1)
 
     def look(self) -> None:
-        """In a thread of its own: note what a long turn is at."""
+        """Sample the loop thread's stack during long iterations. Runs in its own thread."""
         main = threading.main_thread().ident
         assert main is not None
         while True:
@@ -102,7 +102,7 @@ class TimedSelector(selectors.DefaultSelector):
                 self.seen[" < ".join(reversed(places))] += 1
 
     def found(self) -> dict[str, object]:
-        """As it is written."""
+        """Return the results for the output file."""
         steps = {f"{step_s * 1e3:.0f} ms": self.by_step[step_s] for step_s in STEPS_S}
         return {"turns": self.turns, "at_least": steps, "longest": self.longest}
 
@@ -115,7 +115,7 @@ def node(arguments: Sequence[str]) -> int:
         def new_event_loop(self) -> asyncio.AbstractEventLoop:
             return asyncio.SelectorEventLoop(selector)
 
-    # The node takes asyncio's loop where this one is missing.
+    # Without uvloop, the node falls back to asyncio's loop.
     sys.modules["uvloop"] = None  # type: ignore[assignment]
     asyncio.set_event_loop_policy(Policy())
     threading.Thread(target=selector.look, daemon=True).start()
@@ -128,7 +128,7 @@ def node(arguments: Sequence[str]) -> int:
 
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, dict[str, object]]:
-    """What each node found, by its name."""
+    """Run the load and return each node's results, by name."""
     with Cluster.create(folder, node_count=3) as cluster:
         for one in cluster.nodes:
             out = folder / f"{one.name}.json"
@@ -151,9 +151,9 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, dict[str, ob
 
 
 def main() -> int:
-    """Exit code 1 where the loop's thread computed for longer than the limit in one turn."""
+    """Return exit code 1 if any loop iteration exceeded the CPU time limit."""
     if "--as-node" in sys.argv:
-        # What follows is the program's own command: `python -m tallymq.service ...`.
+        # The remaining arguments are the node's own command: `python -m tallymq.service ...`.
         return node(sys.argv[sys.argv.index("tallymq.service") + 1 :])
     parser = argparse.ArgumentParser(prog="python -m benchmarks.stalls", description=__doc__)
     parser.add_argument("--seconds", type=float, default=600.0, help="under half load (600)")

@@ -1,4 +1,4 @@
-"""The work that is measured: a row of the table each."""
+"""The benchmark workloads, one per row of the results table."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ IDLE_SHARDS = 100
 
 @dataclass(frozen=True)
 class Work:
-    """A row. `key` chooses it (`--only KEY,KEY`), `kind` says who measures it (`runs.py`).
+    """One benchmark. `key` selects it (`--only KEY,KEY`), and `kind` selects how `runs.py` measures it.
 
-    `records` are in a frame, `in_flight` frames or callers; `rate` is frames a second, 0 for a closed loop. `trial`:
-    the bare trial can do it too. `half_of`: offered at half of the rate that the row of this key reached. `stored`,
-    `in_doubt`: so many records lie on the topic. `light` work shares nodes with its like alone: those of the rest have
-    just taken gigabytes. `long` work is done only where it is asked for.
+    `records` is per frame, and `in_flight` counts frames or callers. `rate` is frames per second, or 0 for a closed
+    loop. `trial`: the baseline trial runs too. `half_of`: offer half the rate of the benchmark with this key. `stored`,
+    `in_doubt`: the records to put on the topic first. `light` benchmarks share nodes only with each other, because the
+    rest write gigabytes. `long` ones run only on request.
     """
 
     key: str
@@ -52,14 +52,14 @@ MILLION = 1_000_000
 WORKS: Sequence[Work] = (
     SMALL,
     LARGE,
-    # Right after the row whose rate it goes by: machines change theirs.
+    # Run right after the benchmark that sets its rate, because the machine's speed drifts.
     replace(LARGE, key="half", name=f"{LARGE.name}, half rate", half_of=LARGE.key, trial=False),
     Work("sdk", "transactions, 1 KiB, 256 callers of the SDK", "callers", in_flight=256),
     Work("unary", "transactions, 1 KiB, 256 in flight, unary calls from Go", "unary", in_flight=256),
     Work("publish", "publish, 1 KiB, frames of 256", "publish", 256, 1024, 8),
-    # Shows whether the row above is limited by how few frames are under way.
+    # Shows whether the previous benchmark is limited by its number of frames in flight.
     Work("publish-deep", "publish, 1 KiB, frames of 256, 32 in flight", "publish", 256, 1024, 32),
-    # Batches of 1 MiB, about what librdkafka makes unless it is told otherwise.
+    # Batches of 1 MiB, about librdkafka's default.
     Work("publish-wide", "publish, 1 KiB, frames of 1,024", "publish", 1024, 1024, 8),
     Work("consume", "consume a backlog, 1 KiB", "consume", 256, 1024, 8, stored=MILLION),
     ONE,
@@ -82,7 +82,7 @@ WORKS: Sequence[Work] = (
 
 
 def choose(only: str) -> list[Work]:
-    """The work of these keys, in the order of the table; without keys all that is not long. Raises ValueError."""
+    """Return the workloads with these keys in table order, or all but the long ones. Raises ValueError."""
     if not only:
         return [work for work in WORKS if not work.long]
     keys = [key.strip() for key in only.split(",")]

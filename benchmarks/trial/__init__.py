@@ -1,7 +1,6 @@
-"""A bare trial of the path of a transaction, to compare the product with.
+"""The trial: a minimal implementation of the transaction data path, as a baseline for TallyMQ.
 
-Three processes on this machine; the leader is fixed, nothing is recovered, nothing is indexed. A frame comes over a
-gRPC stream, its checksum is computed and its records are parsed, it is appended to a segment file on each node and
-synced there, and answered once a majority has it; then the frame of decisions goes the same way. What the product does
-beyond this costs more than this: the figure is the bound to aim at, not a claim.
+It runs three local processes with a fixed leader, no recovery and no indexes. A frame arrives on a gRPC stream, is
+checksummed and parsed, is appended and synced to a segment file on each node, and is acknowledged once a majority has
+it. The frame of decisions then takes the same path. TallyMQ does more, so the trial's rate is an upper bound to aim at.
 """

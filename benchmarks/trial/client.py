@@ -60,7 +60,7 @@ class Transactions:
 
 
 async def run(options: argparse.Namespace) -> dict[str, object]:
-    """So many callers, each with a frame at a time, for the stated time."""
+    """Run `in_flight` callers, each with one frame at a time, for the warm-up and the measurement."""
     transactions = Transactions(options.port, options.records, options.body_bytes)
     window = Window()
 
@@ -83,7 +83,7 @@ async def run(options: argparse.Namespace) -> dict[str, object]:
 
 
 def main() -> None:
-    """Prints begin, end and the figures, as the load generator of the product does."""
+    """Print "begin", "end" and the results, as `benchmarks.load` does."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.trial.client")
     parser.add_argument("port", type=int)
     parser.add_argument("--records", type=int, default=1024)

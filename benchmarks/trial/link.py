@@ -12,7 +12,7 @@ WRITE_BYTES_HIGH = 8 << 20
 
 
 class Link(asyncio.BufferedProtocol):
-    """Cuts what arrives into frames and hands them over, all that are complete at once."""
+    """Splits received bytes into frames and passes all complete ones to `on_frames` together."""
 
     def __init__(self, on_frames: Callable[[list[Frame]], None]) -> None:
         self._on_frames = on_frames
@@ -21,13 +21,13 @@ class Link(asyncio.BufferedProtocol):
         self.transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The connection is there."""
-        # uvloop's transports are none of asyncio's by class.
+        """Keep the transport and raise its write buffer limit."""
+        # uvloop's transports do not subclass asyncio's.
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(WRITE_BYTES_HIGH)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where the next bytes go."""
+        """Return the free part of the receive buffer, growing it if needed."""
         if len(self._buffer) - self._filled < ROOM_BYTES_MIN:
             larger = bytearray(2 * len(self._buffer))
             larger[: self._filled] = memoryview(self._buffer)[: self._filled]
@@ -35,7 +35,7 @@ class Link(asyncio.BufferedProtocol):
         return memoryview(self._buffer)[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes have come."""
+        """Deliver the complete frames and keep the remainder."""
         self._filled += nbytes
         frames, used = self._cut()
         if used:

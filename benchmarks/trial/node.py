@@ -14,7 +14,7 @@ from benchmarks.trial.segment import FRAME_HEADER, Frame, Segment, encode
 from tallymq.proto import messaging_pb2
 
 FRAME_BYTES_MAX = 16 << 20
-# A frame of the client: kind (1), correlation (8), then records, or index of the half (8) and bits.
+# A client frame: kind (1 byte), correlation (8), then either records or the half's index (8) and a bit set.
 PREPARE = b"P"
 COMMIT = b"C"
 RECORDS_AT = 9
@@ -22,7 +22,7 @@ BITS_AT = 17
 
 
 async def follow(path: Path) -> None:
-    """Appends what the leader sends, and answers with what is synced."""
+    """Append the leader's frames and acknowledge the highest synced number."""
     links: list[Link] = []
 
     def answer(synced: int) -> None:
@@ -62,7 +62,7 @@ class Leader:
             asyncio.get_running_loop().call_soon(self._flush)
 
     def acknowledged(self, member: int, synced: int) -> None:
-        """Member (0 is this one) has synced up to this number."""
+        """Record that a member (0 is the leader) has synced up to this number."""
         self._synced[member] = synced
         majority = sorted(self._synced)[len(self._synced) // 2]
         for number in range(self._majority + 1, majority + 1):
@@ -109,7 +109,7 @@ async def transact(leader: Leader, context: "grpc.aio.ServicerContext[bytes, byt
 
 
 async def lead(path: Path, follower_ports: list[int]) -> None:
-    """Serves clients; the followers run already."""
+    """Connect to the running followers and serve clients."""
     leader = Leader(path, len(follower_ports))
     for member, port in enumerate(follower_ports, start=1):
 

@@ -20,7 +20,7 @@ def start(role: str, path: Path, *ports: int) -> tuple[subprocess.Popen[str], in
 def run_trial(
     folder: Path, name: str, records: int, body_bytes: int, in_flight: int, seconds: float, warm_up_s: float
 ) -> Figures:
-    """The figures of one shape of load."""
+    """Run the trial with one shape of load and return its results."""
     folder.mkdir(parents=True, exist_ok=True)
     processes: list[subprocess.Popen[str]] = []
     try:

@@ -10,16 +10,16 @@ from pathlib import Path
 # Length of the payload, number of the frame.
 FRAME_HEADER = struct.Struct("<IQ")
 SEGMENT_BYTES = 1 << 30
-# The file is begun again before its end, so that nothing is ever extended.
+# Wrap around before the end of the file, so that it never grows.
 REWIND_BYTES = 1000 << 20
-# The kernel takes at most 1,024 pieces in one write.
+# The kernel accepts at most 1,024 buffers in one write.
 PIECES_MAX = 1000
 
 Frame = tuple[int, bytes]
 
 
 def encode(frames: Sequence[Frame]) -> list[bytes]:
-    """The pieces of these frames as they go to a file or a peer."""
+    """Encode frames as a list of buffers for a file or a peer."""
     pieces = []
     for number, payload in frames:
         pieces.append(FRAME_HEADER.pack(len(payload), number))
@@ -28,7 +28,7 @@ def encode(frames: Sequence[Frame]) -> list[bytes]:
 
 
 class Segment:
-    """Appends frames; a thread of its own syncs whatever is there and tells the loop up to which number."""
+    """Appends frames. A background thread syncs them and reports the highest synced number to the event loop."""
 
     def __init__(self, path: Path, on_synced: Callable[[int], None]) -> None:
         self._descriptor = os.open(path, os.O_CREAT | os.O_WRONLY)
@@ -41,7 +41,7 @@ class Segment:
         threading.Thread(target=self._sync_for_ever, name="sync", daemon=True).start()
 
     def append(self, frames: Sequence[Frame]) -> None:
-        """Hands frames to the file, without waiting for the disk."""
+        """Write frames without waiting for the sync."""
         pieces = encode(frames)
         for start in range(0, len(pieces), PIECES_MAX):
             self._offset += os.pwritev(self._descriptor, pieces[start : start + PIECES_MAX], self._offset)

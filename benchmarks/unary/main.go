@@ -1,6 +1,6 @@
-// A load generator as another language would be: each transaction is two unary calls of its own, Prepare and Commit.
+// A load generator for a client without the SDK: each transaction is two unary calls, Prepare and Commit.
 //
-// It speaks as benchmarks/load.py does: "begin" and "end" when the measured time does so, then one line of JSON. It is
+// Like benchmarks/load.py, it prints "begin" and "end" around the measurement window, then one line of JSON. It is
 // built by benchmarks/compiled.py, from the stubs of examples/go.
 package main
 
@@ -30,10 +30,10 @@ const (
 	callTimeout   = 30 * time.Second
 	routeAttempts = 300
 	routePause    = 100 * time.Millisecond
-	digit         = 10 // microseconds: latencies are rounded to this, so that their number stays small
+	digit         = 10 // microseconds: latencies are rounded to this, to keep the histogram small
 )
 
-// load is what is offered, and to whom.
+// load describes the workload and its target.
 type load struct {
 	topic    string
 	body     []byte
@@ -99,7 +99,7 @@ func run(address, topic string, inFlight, bodyBytes int, measured, warmUp time.D
 	})
 }
 
-// connect learns who leads each queue, and opens a connection to each of them.
+// connect finds each queue's leader and opens a connection to it.
 func (offered *load) connect(address string) error {
 	clients := map[string]tally.MessagingClient{}
 	at := func(address string) (tally.MessagingClient, error) {
@@ -161,7 +161,7 @@ func leadersOf(route *tally.RouteReply) []string {
 	return leaders
 }
 
-// offer lets so many callers do one transaction after the other for so long; the first failure ends it.
+// offer runs the callers, each with one transaction at a time, until the time is up or a call fails.
 func (offered *load) offer(inFlight int, lasting time.Duration) (found, error) {
 	end := time.Now().Add(lasting)
 	each, failures := make([]found, inFlight), make(chan error, inFlight)
@@ -235,7 +235,7 @@ func (offered *load) transact() error {
 // cpuSeconds is the user and system time of this process so far.
 func cpuSeconds() float64 {
 	var usage syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // fails for no process of ours
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // cannot fail with these arguments
 	return seconds(usage.Utime) + seconds(usage.Stime)
 }
 
