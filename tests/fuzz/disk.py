@@ -234,7 +234,7 @@ def payload_seeds() -> list[bytes]:
 
 
 def read_mark(data: bytes) -> None:
-    """Decode the store's flush mark. It must be rejected or round-trip."""
+    """Decode the store's checkpoint. It must be rejected or round-trip."""
     try:
         mark = decode_checkpoint(data)
     except (DirectoryFormatUnknown, struct.error, UnicodeDecodeError):

@@ -15,7 +15,7 @@ ROUNDS_SHARE = 0.2
 
 
 def decay(disk: SimulatedDisk, store: SimulatedStore, stated: Position, chance: Random) -> Position:
-    """Corrupt a record between the store's flush mark and `stated`. Return its position, or NOWHERE if none."""
+    """Corrupt a record between the store's checkpoint and `stated`. Return its position, or NOWHERE if none."""
     value = store.get(checkpoint_key())
     mark = BEGINNING if value is None else decode_checkpoint(value)
     segments = Segments(disk, 4)

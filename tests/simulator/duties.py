@@ -68,7 +68,7 @@ class Duties:
         self._flush()
 
     def _flush(self) -> None:
-        """Retry stalled writes, write the flush mark and start a flush, as the host's upkeep does."""
+        """Retry stalled writes, write the checkpoint and start a flush, as the host's upkeep does."""
         node = self._node
         # Retry every replica, even if an earlier one is still stalled.
         stalled = [shard for shard, replica in node.replicas.items() if not replica.flush_writes()]

@@ -82,7 +82,7 @@ class Node(Machine):
 
     @property
     def is_decayed(self) -> bool:
-        """Whether the next start may still read a corrupted record above the flush mark."""
+        """Whether the next start may still read a corrupted record above the checkpoint."""
         return self.decayed_at > NOWHERE
 
     def replace(self) -> None:

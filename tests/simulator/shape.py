@@ -109,7 +109,7 @@ KINDS: dict[str, int] = {
 
 
 DECAY = "decay"
-"""Corruption of log bytes above the store's flush mark and below the position recorded as synced."""
+"""Corruption of log bytes above the store's checkpoint and below the position recorded as synced."""
 
 TENDED: dict[str, int] = {"members": 6, "lost disk": 2}
 """Additional kinds for runs with a steward."""
