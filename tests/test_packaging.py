@@ -1,4 +1,4 @@
-"""What a user gets who installs the client."""
+"""Packaging: what an installation of the client contains and imports."""
 
 import importlib
 import importlib.metadata

@@ -1,4 +1,4 @@
-"""Tests run in several processes at once: a port that one was given is no other's, though nothing listens on it yet."""
+"""A port allocated to one test process is not allocated to another, even before anything listens on it."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""Who is called root is believed only after a file system was mounted."""
+"""The tests treat a user as root only if it can mount a file system."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""A database server of the tests that does not come up says why: its folder, with its log, is gone afterwards."""
+"""A test database server that fails to start reports its log, because its folder is deleted afterwards."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""The example unit is one that systemd takes, and its command is one that our program takes."""
+"""systemd accepts the example unit, and `tallymqd` accepts the unit's command line."""
 
 import configparser
 import re

@@ -1,4 +1,4 @@
-"""The house rules, where a machine can hold them."""
+"""The coding conventions that can be checked automatically."""
 
 import ast
 import io
