@@ -1,1 +1,1 @@
-"""The client: its parts, its databases, and the whole of it against real nodes."""
+"""Tests of the client: its components, its database adapters, and end to end against real nodes."""

@@ -1,4 +1,4 @@
-"""Every stack a user may bring, each as a sender and a receiver of one same bank: what differs between them is here."""
+"""A bank's sender and receiver for each database adapter. This module hides the differences between them."""
 
 from __future__ import annotations
 

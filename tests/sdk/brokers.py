@@ -1,4 +1,4 @@
-"""The same flows on a real node and on a broker in memory: what a flow may ask of either, so that it knows no more."""
+"""One interface to a real node and to the in-memory broker, so that the same test runs on both."""
 
 from __future__ import annotations
 

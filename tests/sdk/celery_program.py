@@ -1,4 +1,7 @@
-"""A Celery worker whose client is made, and used, before the pool forks. Wants BANK_URL, BANK_TOPIC, BANK_DATABASE."""
+"""A Celery worker that creates and uses its client before the pool forks.
+
+Reads BANK_URL, BANK_TOPIC and BANK_DATABASE from the environment.
+"""
 
 import os
 import sqlite3

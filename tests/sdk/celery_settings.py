@@ -1,4 +1,4 @@
-"""Celery through files: messages, control and results lie in the folder CELERY_FOLDER."""
+"""Celery settings that keep messages, control messages and results as files in CELERY_FOLDER."""
 
 import os
 from pathlib import Path

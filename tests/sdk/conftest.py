@@ -1,4 +1,4 @@
-"""A real node for the tests of a file, topics of their own, and sqlite databases as banks."""
+"""Fixtures: a real node shared by a file's tests, a topic per test, and SQLite bank databases."""
 
 import secrets
 import sqlite3

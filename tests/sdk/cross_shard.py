@@ -1,4 +1,4 @@
-"""What tests of several messages in one database transaction share."""
+"""Helpers for tests that send several messages in one database transaction."""
 
 import sqlite3
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A web application whose client is made, and used, before gunicorn forks. Wants BANK_URL and BANK_TOPIC."""
+"""A web application that creates and uses its client before gunicorn forks. Reads BANK_URL and BANK_TOPIC."""
 
 import os
 from collections.abc import Callable, Iterable

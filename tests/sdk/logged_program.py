@@ -1,4 +1,4 @@
-"""Uses every part of the client, failing ones too, and prints the logger of all that was said by it.
+"""Exercises every part of the client, including failures, and prints the names of the loggers that it used.
 
 Arguments: url, topic, database.
 """

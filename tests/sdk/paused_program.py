@@ -1,7 +1,7 @@
-"""A consumer that is stopped when a message has come and its database transaction not begun. Arguments: url, topic,
-database.
+"""A consumer that pauses between receiving a message and beginning its database transaction.
 
-It says "started", "about to begin" with the message, goes on when it is told a line, and says what became of it.
+Arguments: url, topic, database. It prints "started", then "about to begin" with the message, continues when it reads a
+line, and prints the outcome.
 """
 
 import logging

@@ -1,4 +1,4 @@
-"""A producer killed at a chosen point of its database's COMMIT, or not. Arguments: url, topic, database, point."""
+"""A producer that can be killed at a chosen point of its database COMMIT. Arguments: url, topic, database, point."""
 
 import os
 import signal

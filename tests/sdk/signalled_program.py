@@ -1,7 +1,6 @@
-"""A consumer whose handler is under way when a signal comes. Arguments: the client (Tally, AsyncTally), url, topic,
-folder, seconds to shut down in.
+"""A consumer whose handler is running when a signal arrives. The handler returns once the file `finish` exists.
 
-The handler ends when the file `finish` is there.
+Arguments: the client class (Tally or AsyncTally), url, topic, folder, shutdown timeout in seconds.
 """
 
 import asyncio

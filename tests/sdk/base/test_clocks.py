@@ -1,4 +1,4 @@
-"""A client whose machine has the wrong time is served like any other: deadlines are set by the service's time."""
+"""A client with a wrong clock works normally, because deadlines are computed in the service's time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compressed bodies, of our own producers and of any other on the wire: handlers see what was published."""
+"""Handlers receive the original body, whether this SDK or another producer compressed it."""
 
 import secrets
 import sqlite3

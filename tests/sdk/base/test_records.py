@@ -1,4 +1,4 @@
-"""What the service would refuse about one record is refused before it is joined with others."""
+"""The client rejects an invalid record before batching it with others."""
 
 from datetime import UTC, datetime, timedelta
 

@@ -1,4 +1,4 @@
-"""Threads for what blocks: each piece is run once or not at all, and whoever gave it knows which."""
+"""The thread pool for blocking work: each job runs once or never, and the caller learns which."""
 
 import threading
 

@@ -1,4 +1,4 @@
-"""Times are aware and UTC, whatever came over the wire and wherever the caller's clock is."""
+"""Returned times are timezone-aware and in UTC, whatever the wire value and the caller's time zone."""
 
 import dataclasses
 import secrets

@@ -1,4 +1,4 @@
-"""A consumer holds no more than it gave credit for, however often its connections break."""
+"""A consumer never holds more messages than its credit, however often its connections break."""
 
 import asyncio
 from collections.abc import AsyncIterator

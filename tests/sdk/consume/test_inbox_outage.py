@@ -1,4 +1,4 @@
-"""While a consumer's database is out of reach its messages wait: that is no attempt of theirs."""
+"""While a consumer's database is unreachable, its messages wait and use no attempts."""
 
 import contextlib
 import sqlite3

@@ -1,4 +1,4 @@
-"""Only the message that kills its consumer pays for the crash."""
+"""Only the message that kills its consumer is charged an attempt for the crash."""
 
 import asyncio
 import subprocess

@@ -1,4 +1,4 @@
-"""Consumers that are paused with a message of a key until others have gone on, on a real node and in memory."""
+"""Key locks fence a paused consumer after others have moved on with its key, on a real node and in memory."""
 
 import signal
 import sqlite3

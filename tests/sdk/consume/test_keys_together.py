@@ -1,4 +1,4 @@
-"""Several messages of a key, delivered together: handled in order, also where one of them fails."""
+"""Messages of one key that are delivered together are handled in order, even if one of them fails."""
 
 import sqlite3
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""While a shard is without a leader, what a consumer holds of the other shards is looked after as ever."""
+"""A leaderless shard does not affect a consumer's leases on the other shards."""
 
 import asyncio
 from collections.abc import AsyncIterator

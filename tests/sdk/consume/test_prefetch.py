@@ -1,4 +1,4 @@
-"""A consumer holds what its handlers can get through, and gives back what they cannot."""
+"""A consumer prefetches as much as its handlers can process, and releases the rest."""
 
 import asyncio
 import threading

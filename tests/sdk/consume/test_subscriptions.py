@@ -1,4 +1,4 @@
-"""A subscription does what its options say, or says why it cannot."""
+"""A subscription applies its options, or reports why it cannot."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What waits for the workers of a consumer: each key in its order, and none behind another."""
+"""A consumer's work queue keeps each key in order, and no key blocks another."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""What is promised of a database is promised with every stack: each test here runs with all of them."""
+"""The database guarantees hold for every adapter: each test here runs with all of them."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""aiosqlite: checks answered on its own connections, and an inbox, through the faults of a broker in memory."""
+"""aiosqlite: checks on separate connections and the inbox, under faults injected by the in-memory broker."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What clients leave for one another in a database is dated by its clock: their own may be wrong."""
+"""Rows that clients share are timestamped by the database's clock, because a client's clock may be wrong."""
 
 import pytest
 

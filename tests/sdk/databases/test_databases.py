@@ -1,4 +1,4 @@
-"""The main job on PostgreSQL and MariaDB: a transfer from one to the other, with every driver."""
+"""A transfer between PostgreSQL and MariaDB, with every driver."""
 
 import asyncio
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Django: its blocks and ours, its migration, its worker, on the three databases."""
+"""Django on all three databases: Django's and the SDK's atomic blocks, the migration and the worker."""
 
 import asyncio
 import io

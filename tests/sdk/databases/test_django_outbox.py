@@ -1,4 +1,4 @@
-"""FALLBACK holds under Django's own blocks too: each message goes its way when it is published."""
+"""FALLBACK also works in Django's own atomic blocks: a message's delivery path is chosen when it is published."""
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

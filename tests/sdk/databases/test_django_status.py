@@ -1,4 +1,4 @@
-"""Django with CHECK_BY="pg_xact_status": PostgreSQL says what became of the whole transaction, not of a savepoint."""
+"""Django with CHECK_BY="pg_xact_status": PostgreSQL reports the outcome of a transaction, not of a savepoint."""
 
 from collections.abc import Iterator
 

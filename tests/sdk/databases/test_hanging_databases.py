@@ -1,4 +1,4 @@
-"""A connection to the database that hangs holds up nothing but what it was opened for."""
+"""A hung database connection blocks only the work that it was opened for."""
 
 import contextlib
 import os

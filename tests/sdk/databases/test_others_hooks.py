@@ -1,4 +1,4 @@
-"""What the users hang on their databases, and the databases beside ours, work as they do without this client."""
+"""The client does not change how the application's database hooks and other databases behave."""
 
 import sqlite3
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""What users set on their connections of psycopg is theirs: our statements do not depend on it."""
+"""The SDK's statements do not depend on how the application configures its psycopg connections."""
 
 import contextlib
 import re

@@ -1,4 +1,4 @@
-"""What a check, the outbox and cleaning up will have to write is tried when a client starts: later nobody would see."""
+"""A client verifies at startup the write privileges of checks, the outbox and cleanup, which run in the background."""
 
 import contextlib
 

@@ -1,4 +1,4 @@
-"""A session over several databases: each commits by itself, and the messages go with one of them."""
+"""A session with several databases: each commits separately, and the messages commit with one of them."""
 
 from pathlib import Path
 

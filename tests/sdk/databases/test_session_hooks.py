@@ -1,4 +1,4 @@
-"""A program's own listeners on a bound session: they see what they always saw, and what they publish is not lost."""
+"""The application's listeners on a bound session see the usual events, and what they publish is not lost."""
 
 from collections.abc import Iterator
 

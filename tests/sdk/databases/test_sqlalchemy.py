@@ -1,4 +1,4 @@
-"""A session's commit sends its messages; savepoints take only their own along."""
+"""A session's commit sends its messages. Rolling back a savepoint discards only that savepoint's messages."""
 
 import asyncio
 from collections.abc import Iterator

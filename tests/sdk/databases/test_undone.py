@@ -1,4 +1,4 @@
-"""No message counts as done whose effect was undone, or never committed. What every stack does: test_stacks.py."""
+"""A message is not acknowledged if its effect was rolled back or never committed. See also test_adapters.py."""
 
 import asyncio
 import contextlib

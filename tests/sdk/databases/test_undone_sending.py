@@ -1,4 +1,4 @@
-"""No message goes out for work that the database undid, though the program caught the error and went on."""
+"""No message is sent for work that the database rolled back, even if the application caught the error."""
 
 import asyncio
 import contextlib

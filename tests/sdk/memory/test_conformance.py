@@ -1,4 +1,4 @@
-"""The broker in memory and a real node: the same flows, the same outcomes, so that the two cannot drift apart."""
+"""The in-memory broker and a real node give the same outcomes for the same flows."""
 
 import asyncio
 import gc

@@ -1,4 +1,4 @@
-"""A broker in memory answers the delivery calls as a node does."""
+"""The in-memory broker answers the delivery calls as a node does."""
 
 from contextlib import asynccontextmanager
 

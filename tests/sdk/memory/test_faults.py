@@ -1,4 +1,4 @@
-"""Faults that a test asks a broker in memory for: what a program does through each of them."""
+"""Fault injection in the in-memory broker, and how an application behaves under each fault."""
 
 import gc
 import sqlite3

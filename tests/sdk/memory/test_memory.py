@@ -1,4 +1,4 @@
-"""What a broker in memory has besides the service's own manners: a clock to move, bounds, names, a way to wait."""
+"""Features specific to the in-memory broker: a movable clock, limits, names and waiting until idle."""
 
 import asyncio
 import os

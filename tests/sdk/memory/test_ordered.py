@@ -1,4 +1,4 @@
-"""Topics that are ordered by key, on a real node and in memory: the place is taken when a half is prepared."""
+"""Key-ordered topics, on a real node and in memory: a message's position is fixed when it is prepared."""
 
 import secrets
 import threading

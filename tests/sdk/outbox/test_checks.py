@@ -1,4 +1,4 @@
-"""What a relay ships, its marker decides: no check that a user wrote, which knows nothing of when it was shipped."""
+"""The marker decides a relay's shipment. The application's check is not asked: it knows nothing of shipments."""
 
 import sqlite3
 from collections.abc import Callable, Generator

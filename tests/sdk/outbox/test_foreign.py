@@ -1,4 +1,4 @@
-"""What others shipped, and this relay may not decide, is left to them for a time, and holds up no other topic."""
+"""A relay waits a limited time for others' shipments that it may not decide, without blocking other topics."""
 
 import sqlite3
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""Several producer groups in one database: a key keeps its order, whichever of them ships."""
+"""With several producer groups in one database, a key keeps its order whichever group ships it."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""By what an inbox knows messages that waited in an outbox, also where others copied their header."""
+"""How the inbox deduplicates messages from an outbox, including other messages that copied their header."""
 
 import sqlite3
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""While the service cannot store anything users wait for it once, and not with every transaction."""
+"""While the service cannot store messages, the application waits for it once, not in every transaction."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""Business goes on without the service: messages wait in the user's database, and go out once, each key in order."""
+"""During a service outage, messages wait in the application's database and are then sent once, in key order."""
 
 import contextlib
 import sqlite3

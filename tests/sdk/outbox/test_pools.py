@@ -1,7 +1,7 @@
-"""A pool may serve the program and the client: however many transactions hold its connections, none waits for another.
+"""The application and the client can share a pool without deadlock, however many connections are in use.
 
-Whether a key is in the outbox is asked while the transaction holds its connection and its locks. Were that asked on a
-connection of the same pool, those that hold all of them would wait for each other.
+The client looks a key up in the outbox while the transaction holds its connection and locks. If that lookup used the
+same pool, transactions that held all its connections would wait for each other.
 """
 
 import asyncio

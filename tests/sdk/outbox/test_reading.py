@@ -1,4 +1,4 @@
-"""What a relay reads when its turn comes: as much as it ships, however much waits behind that or is held back."""
+"""A relay reads only as many rows as it ships, however many others are waiting or held back."""
 
 import sqlite3
 from collections.abc import Iterator

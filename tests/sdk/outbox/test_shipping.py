@@ -1,4 +1,4 @@
-"""What a relay ships at once, and what becomes of it where the relay dies, is overtaken, or has to ship it again."""
+"""How a relay batches shipments, and what happens when it dies, is superseded or has to ship again."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""What a relay cannot ship, or cannot settle, holds up nothing else."""
+"""Rows that a relay cannot ship or settle do not block other rows."""
 
 import re
 import sqlite3

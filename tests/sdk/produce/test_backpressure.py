@@ -1,4 +1,4 @@
-"""A client holds so much at a time; whoever waits for room gets it as soon as there is some."""
+"""A client buffers a bounded amount, and a blocked caller proceeds as soon as there is space."""
 
 import asyncio
 

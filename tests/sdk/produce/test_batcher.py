@@ -1,4 +1,4 @@
-"""Callers are joined into frames; none is lost, none is joined beyond the limits."""
+"""Concurrent callers are batched into frames within the limits, and none is lost."""
 
 import asyncio
 

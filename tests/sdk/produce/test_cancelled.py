@@ -1,4 +1,4 @@
-"""Whoever is cancelled while a transaction opens leaves none open, whatever the driver makes of a cancellation."""
+"""Cancelling a task while it opens a transaction leaves none open, however the driver handles cancellation."""
 
 import asyncio
 import inspect

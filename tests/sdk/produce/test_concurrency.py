@@ -1,4 +1,4 @@
-"""Many callers, forks, loops, restarts: the client is one thing to all of them."""
+"""One client works across many callers, forks, event loops and restarts."""
 
 import asyncio
 import multiprocessing

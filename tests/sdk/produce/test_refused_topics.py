@@ -1,4 +1,4 @@
-"""A topic that takes nothing, or is gone, holds up the messages of no other one."""
+"""A topic that rejects messages or was deleted does not block messages to other topics."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""A client made before Celery forks its pool is a client in each process of it."""
+"""A client created before Celery forks its pool works in each pool process."""
 
 import os
 import signal

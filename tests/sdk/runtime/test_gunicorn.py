@@ -1,4 +1,4 @@
-"""A client made before gunicorn forks its workers is a client in each of them."""
+"""A client created before gunicorn forks works in each worker."""
 
 import os
 import signal

@@ -1,6 +1,6 @@
-"""A client ends in its time, whatever the user's code does with the cancellation that it is given at the end.
+"""A client closes within its timeout even if application code swallows the cancellation.
 
-Before Python 3.12 that need not be meant: `asyncio.wait_for`, which drivers use, may return as if nothing had been.
+Before Python 3.12 this can happen by accident: `asyncio.wait_for`, which drivers use, may lose a cancellation.
 """
 
 import asyncio

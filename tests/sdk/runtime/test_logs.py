@@ -1,4 +1,4 @@
-"""The client says what it has to say through the logger "tallymq", and nowhere else."""
+"""The client reports only through the logger "tallymq"."""
 
 import ast
 import subprocess

@@ -1,4 +1,4 @@
-"""A client lives for months: connections wear out, certificates are renewed, and machines behind a name go off."""
+"""Long-running clients: stream IDs run out, certificates are renewed, and hosts behind a DNS name go away."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""What a program easily gets wrong is refused at the call, in words that say what to write instead."""
+"""Common usage mistakes are rejected at the call, with an error that says what to write instead."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""The client in a notebook: cells run one after the other by a real kernel, whose loop runs all the while."""
+"""The client in a notebook: a real kernel runs the cells in sequence while its event loop keeps running."""
 
 import os
 import sys

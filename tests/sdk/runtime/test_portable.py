@@ -1,4 +1,4 @@
-"""The client runs where Python does: it needs nothing that POSIX alone has."""
+"""The client is portable: it uses no POSIX-only features."""
 
 import ast
 from collections.abc import Iterator

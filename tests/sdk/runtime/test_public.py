@@ -1,4 +1,4 @@
-"""What `import tallymq` offers, and the errors it promises."""
+"""The public names and errors of `import tallymq`."""
 
 import inspect
 import subprocess

@@ -1,4 +1,4 @@
-"""The end of a client: handlers get their time and no more, and what they did not finish comes again."""
+"""Client shutdown: handlers get a bounded grace period, and unfinished messages are redelivered."""
 
 import asyncio
 import contextlib

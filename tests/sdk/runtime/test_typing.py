@@ -1,4 +1,4 @@
-"""A user's program, as the README and the docstrings have it, passes mypy --strict; one that is wrong does not."""
+"""Application code written as in the README and the docstrings passes mypy --strict; incorrect code does not."""
 
 import subprocess
 import sys

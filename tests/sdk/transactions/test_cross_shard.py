@@ -1,4 +1,4 @@
-"""Several messages in one database transaction: over topics, queues and shards, one transaction of the service."""
+"""The messages of one database transaction form one service transaction across topics, queues and shards."""
 
 import asyncio
 import secrets

@@ -1,4 +1,4 @@
-"""Several messages in one database transaction, where frames of it fail, as a broker in memory lets them."""
+"""Cross-shard transactions whose frames fail, using the in-memory broker's fault injection."""
 
 import sqlite3
 from collections.abc import Callable, Iterator

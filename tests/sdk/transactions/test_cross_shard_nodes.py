@@ -1,4 +1,4 @@
-"""Transactions over several shards on three real nodes, each killed once: all of one arrives, or nothing."""
+"""Cross-shard transactions stay atomic on three real nodes, each of which is killed once."""
 
 import sqlite3
 from collections import defaultdict

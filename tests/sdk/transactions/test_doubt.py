@@ -1,4 +1,4 @@
-"""What is not known is not taken for a no: lost answers, commits in doubt, decisions queued at a close."""
+"""An unknown outcome is not treated as a rollback: lost replies, commits in doubt, decisions queued at close."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""No message goes out for work that the program itself rolled back inside of the block, with every stack."""
+"""With every adapter, no message is sent for work that the application rolled back inside the block."""
 
 import asyncio
 import contextlib

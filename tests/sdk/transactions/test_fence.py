@@ -1,4 +1,4 @@
-"""The check and the user's transaction, raced on real databases: whoever inserts first decides, for good."""
+"""A check races the application's transaction on real databases: the first to insert its row decides for good."""
 
 import asyncio
 import contextlib

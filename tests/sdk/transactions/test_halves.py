@@ -1,4 +1,4 @@
-"""A half decided by hand: whoever holds it decides, however long that takes; once nobody does, a check may."""
+"""Explicitly decided half messages: a check may decide one only after the application has dropped its handle."""
 
 import gc
 from collections.abc import Iterator

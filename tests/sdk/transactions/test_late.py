@@ -1,4 +1,4 @@
-"""Callers who share a frame and have different patience are each told the truth."""
+"""Callers that share a frame but have different timeouts each get an accurate outcome."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""A marker is deleted only when the service has confirmed the commit: never earlier, and later by whoever is left."""
+"""A marker is deleted only after the service confirms the commit, by another client if its producer has died."""
 
 import asyncio
 import contextlib

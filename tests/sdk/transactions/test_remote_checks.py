@@ -1,4 +1,4 @@
-"""Three real nodes, and a producer that reaches one of them alone: checks find it all the same, whoever leads."""
+"""Checks reach a producer that is connected to only one of three real nodes, whichever node leads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A savepoint that is rolled back takes its own messages along and no other, with every stack that has sessions."""
+"""Rolling back a savepoint discards only its own messages, with every adapter that has sessions."""
 
 import asyncio
 from collections.abc import AsyncIterator

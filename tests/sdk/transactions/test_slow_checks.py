@@ -1,4 +1,4 @@
-"""Checks that hang keep no others from being answered."""
+"""Hung checks do not prevent other checks from being answered."""
 
 import asyncio
 import contextlib

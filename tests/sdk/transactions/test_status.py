@@ -1,4 +1,4 @@
-"""pg_xact_status in place of markers: the answers, and where there must be none."""
+"""Checks by pg_xact_status instead of markers: the answers, and the cases that must stay unanswered."""
 
 import asyncio
 import os

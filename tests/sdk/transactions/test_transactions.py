@@ -1,4 +1,4 @@
-"""A transaction between a database and the service: both or neither, whatever dies in between."""
+"""A database transaction and its messages commit together or not at all, whatever crashes in between."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Every call takes a time-out, those too whose work is done by a commit: of several the shortest holds."""
+"""Every call takes a timeout, including calls that a commit carries out. The shortest of several applies."""
 
 import time
 from collections.abc import Iterator

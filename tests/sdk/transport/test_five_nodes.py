@@ -1,4 +1,4 @@
-"""Five real nodes with three copies of each shard: a client that was told one of them uses every queue all the same."""
+"""On five real nodes with replication factor 3, a client given one address can use every queue."""
 
 import sqlite3
 from collections.abc import Iterator

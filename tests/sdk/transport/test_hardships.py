@@ -1,4 +1,4 @@
-"""What users' programs do to a client: handlers that leave, signals, closing in the middle, wrong ideas of the map."""
+"""Client robustness: handlers that exit, signals, closing during a call, and stale routes."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Without a majority a caller soon learns that nobody leads, and whether its message may be stored all the same."""
+"""Without a quorum, a caller quickly learns that there is no leader, and whether its message may be stored."""
 
 import asyncio
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Where shards are led is asked of whoever may know it."""
+"""The client discovers shard leaders from any node that knows them."""
 
 import asyncio
 import random

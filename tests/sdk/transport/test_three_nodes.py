@@ -1,4 +1,4 @@
-"""Three real nodes: the client follows the leaders, whoever dies."""
+"""On three real nodes, the client follows the leaders whichever node dies."""
 
 import threading
 from collections.abc import Iterator
