@@ -1,4 +1,4 @@
-"""Requests of operators that must be refused, call by call, and what every call refuses whatever it is about."""
+"""Invalid admin requests for each call, and the malformed requests that every call rejects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests that must be refused, call by call, each with the name of its refusal."""
+"""Invalid requests for each call, with the expected error names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Streams that begin wrongly, each with the name of the refusal that ends it."""
+"""Streams with an invalid start, and the name of the error that ends each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster of three as its first node sees it, over the instant host."""
+"""A three-node cluster as seen from its first node, on the instant host."""
 
 from __future__ import annotations
 

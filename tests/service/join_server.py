@@ -1,4 +1,4 @@
-"""The two calls by which a machine joins, answered on loopback, and that machine."""
+"""A loopback server for the two calls by which a node joins, and the joining node."""
 
 from __future__ import annotations
 

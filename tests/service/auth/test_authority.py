@@ -1,4 +1,4 @@
-"""The cluster's authority: what it signs is a node's certificate as `tallymq certs` makes it, and nothing else is."""
+"""The cluster CA signs only node certificates, with the same profile as `tallymq certs`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Wrong certificates between nodes, with the program itself: refused at the start, or said why in both logs."""
+"""`tallymqd` rejects a wrong peer certificate at startup, or both nodes log why they cannot connect."""
 
 from __future__ import annotations
 

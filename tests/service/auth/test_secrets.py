@@ -1,4 +1,4 @@
-"""What must stay secret is in no line a node writes, be it JSON or for a terminal, when all is well or not."""
+"""Secrets never appear in a node's output, in JSON or terminal format, even on errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Settings: defaults, their order, and errors that name where they came from."""
+"""Settings: defaults, precedence, and errors that name the setting's source."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Work that goes on by itself is done again after it failed, and a stream's tasks end with the stream."""
+"""Background work is retried after a failure, and a stream's tasks end with the stream."""
 
 from __future__ import annotations
 

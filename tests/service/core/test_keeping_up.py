@@ -1,6 +1,6 @@
-"""A node that does not lead a shard looks at what waits there, too: the first look of whoever leads next is short.
+"""Followers also scan a shard's pending work, so that a new leader's first scan is short.
 
-A store passes over all that was deleted since somebody looked last (`raftlog.gaps`), and the loop waits for it.
+A scan skips every tombstone written since the last one (`raftlog.storage.empty_ranges`), and blocks the event loop.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A shard that lost its majority takes nothing from what the others show: it is named, and they answer."""
+"""When a shard loses its quorum, queries name it and still return the other shards' results."""
 
 from __future__ import annotations
 

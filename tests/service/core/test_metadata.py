@@ -1,4 +1,4 @@
-"""Topics and groups are read as they are at one moment of the call, at whoever leads; and written that way, too."""
+"""Reads and writes of topics and groups are linearizable, and go through the leader."""
 
 from __future__ import annotations
 

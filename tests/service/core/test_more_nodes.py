@@ -1,4 +1,4 @@
-"""More nodes than may vote in a shard: all hold the metadata, and a vote there goes to who can use it."""
+"""With more nodes than the voter limit, all replicate the metadata, and its votes go to nodes that can use them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where shards live on some of the nodes, each node that comes or goes moves copies of others: none before its time."""
+"""With partial replication, adding or removing a node also moves other nodes' replicas, but never too early."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who looks at very much lets others have their turn of the loop: an election begins after a second without a word."""
+"""Large scans yield to the event loop, because a second without heartbeats starts an election."""
 
 from __future__ import annotations
 

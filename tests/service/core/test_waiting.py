@@ -1,4 +1,4 @@
-"""On a busy node a turn of the loop takes milliseconds: an answer costs no more of them than it must."""
+"""A reply takes as few event loop iterations as possible, because each takes milliseconds on a busy node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calls that come while the loop is busy: the server has asked for them already, and lets go of them when it stops."""
+"""The server pre-requests calls, so that it accepts them while the loop is busy, and releases them when it stops."""
 
 import asyncio
 import gc

@@ -1,4 +1,4 @@
-"""Bad input, for each call: a named refusal with the right definite flag, and nothing changed."""
+"""Every call rejects bad input with a named error and the right `definite` flag, and changes nothing."""
 
 from __future__ import annotations
 

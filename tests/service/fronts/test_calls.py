@@ -1,4 +1,4 @@
-"""A client that goes is no fault of the node, and nothing for an operator to read about."""
+"""A client that disconnects is not a server error, and is not logged as one."""
 
 import asyncio
 from typing import Any

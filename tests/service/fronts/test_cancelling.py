@@ -1,4 +1,4 @@
-"""Operations that are cancelled: what was done is undone before it is said to be, but for nodes that are gone."""
+"""A cancelled operation is reported as cancelled only once its steps are undone, except on nodes that are down."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of refusals: whole, stable, the same everywhere."""
+"""The error table is complete, stable and the same for every kind of call."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a request says twice is looked for in no more fields than a request of ours can have."""
+"""The search for duplicate fields stops at the largest number of fields that a valid request can have."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a client can take from a node that it only connects to: connections, streams and memory have an end."""
+"""The connections, streams and memory that a client can take from a node are bounded."""
 
 from __future__ import annotations
 

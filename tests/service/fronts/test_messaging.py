@@ -1,4 +1,4 @@
-"""Publish, prepare, decide, route: what the service does when all is well, over the instant host and the real one."""
+"""Publish, prepare, decide and route without faults, on the instant host and the real one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""/health answers whoever asks, however many others hold connections to the port and say nothing."""
+"""/health answers however many idle connections are open on its port."""
 
 from __future__ import annotations
 

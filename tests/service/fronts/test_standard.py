@@ -1,4 +1,4 @@
-"""Health and reflection answer any bytes with a status of their own; nothing of it is an error of the server."""
+"""Health and reflection answer any bytes with a proper status, and log no server error."""
 
 from __future__ import annotations
 

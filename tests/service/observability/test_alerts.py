@@ -1,4 +1,4 @@
-"""The alert rules that we hand out: they ask for metrics that a node has, and hold when they should."""
+"""The shipped alert rules use metrics that exist, and fire when they should."""
 
 from __future__ import annotations
 

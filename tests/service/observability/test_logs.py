@@ -1,4 +1,4 @@
-"""What cannot be logged ends nothing: not the work that it tells of, nor the nodes that a supervisor looks after."""
+"""A failure to write a log line stops neither the work being logged nor a supervisor's nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A loop that is late says how late, and whether that was its own work."""
+"""Event loop lag is measured, along with whether the loop's own work caused it."""
 
 import asyncio
 import re

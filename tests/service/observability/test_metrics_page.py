@@ -1,4 +1,4 @@
-"""The page about the metrics names what a node really shows, each by its kind and its own words."""
+"""The metrics reference lists exactly what a node exports, with each metric's type and help text."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node says to people when it has started: real nodes, one of which is alone at first."""
+"""What a real node prints at startup, including while it waits for its peers."""
 
 import re
 import shlex

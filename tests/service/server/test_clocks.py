@@ -1,4 +1,4 @@
-"""A machine's clock an hour off: time is the log's, so leases, deadlines and checks go on as if nothing were."""
+"""Leases, deadlines and checks use the log's time, so they work when a machine's clock is an hour off."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whoever reaches a node's port writes no line into its log."""
+"""A client cannot inject lines into a node's log."""
 
 from __future__ import annotations
 

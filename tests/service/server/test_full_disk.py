@@ -1,4 +1,4 @@
-"""A disk with no room left: a node says so and refuses writes, and nothing that was stored suffers."""
+"""On a full disk, a node reports the cause and rejects writes, and stored data stays intact."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One set of settings makes the nodes of `--processes N`, and is refused where it cannot: with what to do instead."""
+"""`--processes N` derives its nodes from one set of settings, or rejects them and says what to do instead."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`tallymqd --processes 3` as people use it: one command, one line to go on with, and nobody left behind."""
+"""`tallymqd --processes 3` end to end: one command starts a cluster, and no process is left behind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The program itself, as a process: ready, signals, exit codes, and one clear sentence when it cannot start."""
+"""`tallymqd` as a process: readiness, signals, exit codes, and a one-sentence error when it cannot start."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node hears while it starts."""
+"""Peer messages that arrive while a node is starting."""
 
 from __future__ import annotations
 

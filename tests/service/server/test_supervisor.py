@@ -1,4 +1,4 @@
-"""A node that ends is started again, later each time; one whose settings are wrong is not. Real processes."""
+"""The supervisor restarts a node process with backoff, unless its settings are wrong."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A client that takes no answers is not read from either: what waits to be written stays bounded."""
+"""Backpressure: the node stops reading from a client that reads no replies, so its write buffer stays bounded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fetch, subscribe, acknowledge and the rest of a consumer's life."""
+"""Fetch, subscribe, acknowledge and the other consumer calls."""
 
 from __future__ import annotations
 

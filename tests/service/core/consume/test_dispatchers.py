@@ -1,4 +1,4 @@
-"""Of those who wait for messages: many at once do not keep the loop from others, nor do those who are refused."""
+"""Queue dispatchers do not starve the event loop when many wake at once or their leases are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who answers late is given less, so that what it is given can be answered in time."""
+"""The AIMD window: a consumer that acknowledges late gets fewer messages, so that it can finish them in time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is decided, or due, together is no more at a time than a shard handles beside all else."""
+"""Large decisions and timers that are due together are split into chunks of bounded apply cost."""
 
 from __future__ import annotations
 

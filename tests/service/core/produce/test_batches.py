@@ -1,4 +1,4 @@
-"""Looking at batches and requests byte by byte: lengths, repetition, slices."""
+"""Byte-level validation of batches and requests: lengths, repeated fields and slices."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames for topics that a node has not heard of wait, as one may just have been made: not long, and few at a time."""
+"""Frames for an unknown topic wait in case it was just created. The wait and the number of frames are bounded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Topics that are ordered by key: what the service checks of each record, and where it puts what names no queue."""
+"""Key-ordered topics: how the service validates each record, and places records that name no queue."""
 
 from pathlib import Path
 from struct import pack

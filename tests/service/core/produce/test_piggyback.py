@@ -1,4 +1,4 @@
-"""Leases that are proposed together with what they are for: when there are none."""
+"""Piggybacked leases, which are proposed together with their messages, and the cases where none is proposed."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""When a transaction in doubt is asked about again, and what becomes of it while its producers are away for a day.
+"""The check schedule of a transaction in doubt, including a day without any producer.
 
-Service and client are the real ones. The time of the shards stands where a test puts it.
+The tests use the real service and client, and control the shards' clock.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks: who is asked about transactions in doubt, what follows from the answer, and that nothing is dropped."""
+"""Checks: which producer is asked about a transaction in doubt, what its answer does, and that none is dropped."""
 
 from __future__ import annotations
 

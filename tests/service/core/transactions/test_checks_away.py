@@ -1,4 +1,4 @@
-"""Checks while producers are elsewhere or away: sessions of other nodes, lines that hold nobody up, a day alone."""
+"""Checks for remote or absent producers: sessions on other nodes, independent check queues, a day's absence."""
 
 from __future__ import annotations
 

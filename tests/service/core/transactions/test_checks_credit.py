@@ -1,4 +1,4 @@
-"""Room for checks: whoever made it, what waits for it is asked about."""
+"""Check credit: waiting checks are sent as soon as credit is freed, whatever freed it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks and answers that go astray or come late: whoever can answer is asked again as soon as is promised."""
+"""When a check or its answer is lost or late, an available producer is asked again within the promised time."""
 
 from __future__ import annotations
 

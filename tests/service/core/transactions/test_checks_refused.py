@@ -1,4 +1,4 @@
-"""Checks while nothing can be stored, on a full disk or under overload: none is forgotten, and nobody is pestered."""
+"""While a full disk or overload prevents writes, checks are neither lost nor repeated without a pause."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A transaction over several frames, as a client of any language makes it, and as nodes tell each other of it."""
+"""Cross-shard transactions at the wire level: from a client in any language, and between nodes."""
 
 from __future__ import annotations
 

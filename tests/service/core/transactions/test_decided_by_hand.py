@@ -1,4 +1,4 @@
-"""Who may decide transactions by hand, and what is kept of who did."""
+"""Who may force a transaction's decision, and how that operator is recorded."""
 
 from __future__ import annotations
 

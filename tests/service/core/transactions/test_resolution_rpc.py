@@ -1,4 +1,4 @@
-"""What other nodes report of errands: taken from the node that was told alone, and for that errand alone."""
+"""Resolve and inquire RPCs: a reply is accepted only from the node that was asked, and only for that request."""
 
 import asyncio
 from collections.abc import AsyncIterator
