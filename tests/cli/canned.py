@@ -1,4 +1,4 @@
-"""A small real gRPC server that answers what a test tells it to: for what the program prints and how it exits."""
+"""A small real gRPC server with canned replies, for testing the CLI's output and exit codes."""
 
 from __future__ import annotations
 

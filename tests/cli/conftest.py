@@ -1,4 +1,4 @@
-"""Running the program as its user does, with its output and exit code."""
+"""Fixtures that run the CLI as a user does, and capture its output and exit code."""
 
 from __future__ import annotations
 

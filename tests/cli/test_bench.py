@@ -1,4 +1,4 @@
-"""`tallymq bench` against a real node: it measures what happens, and leaves nothing behind."""
+"""`tallymq bench` against a real node: it reports accurate figures and cleans up afterwards."""
 
 import secrets
 import signal

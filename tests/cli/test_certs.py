@@ -1,4 +1,4 @@
-"""`tallymq certs`: certificates that serve a node and a client for mutual TLS, and that are never lost by mistake."""
+"""`tallymq certs` creates working certificates for mutual TLS, and never overwrites them by accident."""
 
 import os
 import stat

@@ -1,4 +1,4 @@
-"""Which server is asked, and what is said when none answers: the leader is followed, the dead are passed by."""
+"""Server selection: the CLI follows the leader, skips dead nodes, and explains when none answers."""
 
 import socket
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""`tallymq group` and `tallymq cluster`: who reads what, and who leads what."""
+"""`tallymq group` and `tallymq cluster`: consumer groups and shard leaders."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What `tallymq cluster health` finds: each thing that costs sleep, alone, in a cluster that is well otherwise."""
+"""`tallymq cluster health` detects each problem on its own in an otherwise healthy cluster."""
 
 from __future__ import annotations
 

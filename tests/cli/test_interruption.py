@@ -1,4 +1,4 @@
-"""Ctrl-C while the program still imports what it is made of, and when it has ended but for Python: real processes."""
+"""Ctrl-C in a real process, during the CLI's imports and during interpreter shutdown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`tallymq message`: what is sent is what was said, and what is shown is what is stored."""
+"""`tallymq message` sends exactly what was given and shows exactly what is stored."""
 
 import base64
 import io

@@ -1,4 +1,4 @@
-"""`tallymq node add|remove|replace`, `shard transfer` and `operation`: a plan first, then how far it is."""
+"""`tallymq node add|remove|replace`, `shard transfer` and `operation` print a plan, then progress."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tables for people: with lines on a terminal that is wide enough, plain elsewhere, and never a cell cut."""
+"""Tables have borders on a wide enough terminal and are plain elsewhere. Cells are never truncated."""
 
 import io
 import sys

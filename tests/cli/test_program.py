@@ -1,4 +1,4 @@
-"""The program as a whole: help everywhere, sentences instead of tracebacks, manners with pipes and Ctrl-C."""
+"""The CLI as a whole: help for every command, errors without tracebacks, pipes and Ctrl-C."""
 
 import os
 import re

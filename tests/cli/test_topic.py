@@ -1,4 +1,4 @@
-"""`tallymq topic` does what it says, prints it both ways, and exits as documented."""
+"""`tallymq topic`: its requests, its text and JSON output, and its exit codes."""
 
 import pytest
 

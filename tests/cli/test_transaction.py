@@ -1,4 +1,4 @@
-"""`tallymq transaction`: who is in doubt, who decided, and deciding by hand."""
+"""`tallymq transaction`: listing transactions in doubt, showing who decided, and forcing a decision."""
 
 import getpass
 
