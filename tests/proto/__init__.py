@@ -1,1 +1,1 @@
-"""The wire: its promises to programs we do not know."""
+"""Tests of the wire formats and their compatibility with third-party clients."""

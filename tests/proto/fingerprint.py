@@ -1,8 +1,7 @@
-"""What clients, peers and disks out there rely on: every field's number, type and name, every enum value, every call.
+"""The schema's fingerprint: every field's number, type and name, every enum value and every call.
 
-`proto/fingerprint.json` records it. A change or a removal breaks clients that exist, peers of another version or
-what lies on a disk, so the test refuses it; an addition breaks nobody, and is recorded by running this file:
-`python tests/proto/fingerprint.py`.
+`proto/fingerprint.json` records it. A change or removal breaks existing clients, peers of another version or stored
+data, so the test rejects it. An addition is compatible; record it with `python tests/proto/fingerprint.py`.
 """
 
 from __future__ import annotations

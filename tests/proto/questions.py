@@ -1,8 +1,8 @@
-"""What nodes of different versions ask each other, by position: each question's arguments and answer, and their kinds.
+"""The positional schema of peer queries: the arguments and the answer of each, with their types.
 
-`questions.json` records it. One may be added, and so may a field at the end of a `Struct` that has a default: an
-earlier version passes over it. All else makes nodes misread each other in a rolling upgrade, so the test refuses it;
-what may be is recorded by running this file: `python -m tests.proto.questions`.
+`questions.json` records it. A query may be added, and so may a field with a default at the end of a `Struct`, which
+earlier versions ignore. Any other change breaks rolling upgrades, so the test rejects it. Record an allowed change with
+`python -m tests.proto.questions`.
 """
 
 from __future__ import annotations

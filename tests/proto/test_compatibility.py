@@ -1,4 +1,4 @@
-"""Clients generated from an earlier version of the public schema go on working, and can read what it means."""
+"""Clients generated from an earlier version of the public schema keep working, and the schema is documented."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Every public field says its unit and its limits, and a request's limits are those that the service holds."""
+"""Every public field documents its unit and limits, and the service enforces the documented request limits."""
 
 import re
 from collections.abc import Iterator

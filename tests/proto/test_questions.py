@@ -1,4 +1,4 @@
-"""Nodes of two versions understand what they ask each other."""
+"""Peer queries stay compatible between versions."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A client that has no proto file at all learns the schema from the node itself, publishes and fetches."""
+"""A client without proto files gets the schema by reflection, then publishes and fetches."""
 
 import secrets
 from collections.abc import Callable, Iterator

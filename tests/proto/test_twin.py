@@ -1,4 +1,4 @@
-"""The service's private schema says, on the wire, exactly what the public one says."""
+"""The service's private schema is wire-identical to the public one."""
 
 import pytest
 from google.protobuf.descriptor import Descriptor, FieldDescriptor

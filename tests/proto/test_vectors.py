@@ -1,4 +1,4 @@
-"""What proto/vectors.json tells other languages is true, and is what our own code computes."""
+"""The test vectors in proto/vectors.json are correct, and match what TallyMQ computes."""
 
 import json
 from typing import Any

@@ -1,7 +1,7 @@
-"""Makes proto/vectors.json: examples by which a client in any language checks its own arithmetic.
+"""Generates proto/vectors.json, the test vectors for clients in other languages.
 
-`python tests/proto/vectors.py` writes the file anew. Nothing of ours computes here: ids are put together by hand, hash
-and checksum come from their own libraries, and the tests compute them a second way.
+`python tests/proto/vectors.py` rewrites the file. It uses no TallyMQ code: IDs are assembled directly, and the hash and
+checksum come from their own libraries. The tests compute them a second way.
 """
 
 from __future__ import annotations
