@@ -1,4 +1,4 @@
-"""Authorities for tests of the links."""
+"""Certificate authorities for tests of peer links."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The rules by which one configuration follows another, on paper, and the bytes they are kept in."""
+"""The allowed configuration changes, as pure functions, and the encoding of configurations."""
 
 import random
 import tracemalloc

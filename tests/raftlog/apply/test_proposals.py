@@ -1,4 +1,4 @@
-"""Many callers become one entry, in order, within bounds."""
+"""Proposals are batched into one entry, in order and within limits."""
 
 from tallymq.raftlog.apply.proposals import COMMANDS_MAX, Proposals, command_bytes
 from tallymq.txn.model.commands import Acknowledge, Barrier, Decide, Decision, LeasedRange, NegativeAcknowledge

@@ -1,4 +1,4 @@
-"""Effects, applied index and place go into the store as one, and a stalled store makes nobody wait."""
+"""Effects, applied index and entry location are stored atomically, and a stalled store blocks no caller."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""Stamped time: never back, never far from how time passes, and one wrong clock does not move it."""
+"""Entry timestamps never go back, stay close to real time, and are not moved by one wrong clock."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Real hosts over TLS whose members change: led from what they are to what is wished, as a service would do it."""
+"""A cluster of real hosts over TLS whose membership is driven to a desired state, as the service would do it."""
 
 import asyncio
 import contextlib

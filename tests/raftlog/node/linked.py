@@ -1,4 +1,4 @@
-"""Links of a node with nobody behind them, and strangers that talk to them."""
+"""Peer links without a host behind them, and non-members that connect to them."""
 
 import asyncio
 import ssl

@@ -1,4 +1,4 @@
-"""Nodes as processes of their own, to be killed."""
+"""Nodes in separate processes, so that tests can kill them."""
 
 import asyncio
 import contextlib

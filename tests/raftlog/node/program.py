@@ -1,4 +1,4 @@
-"""A tiny node program for tests: a host with a control port that speaks lines of JSON. Killed as roughly as wanted."""
+"""A minimal node for tests to kill: a host with a control port that speaks JSON lines."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Founders whose settings name other founders: no shard is founded twice, and those that wait say why."""
+"""When bootstrap members disagree on the member list, no shard is bootstrapped twice, and waiting nodes say why."""
 
 import asyncio
 import shutil

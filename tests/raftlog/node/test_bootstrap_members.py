@@ -1,4 +1,4 @@
-"""A founder is known by its disk: with an empty one it is nobody, and told so. One that was away finds the others."""
+"""Bootstrap members are identified by their disk: an empty one is rejected, and one that was down finds its peers."""
 
 import asyncio
 import shutil

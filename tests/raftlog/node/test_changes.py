@@ -1,4 +1,4 @@
-"""Changes of members that a node begins by itself: nobody waits for them, and they are stored all the same."""
+"""Membership changes that a node starts itself are persisted although no caller waits for them."""
 
 import asyncio
 

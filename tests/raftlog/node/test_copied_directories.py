@@ -1,4 +1,4 @@
-"""A copy of a node's data directory is told from the node: it is heard by nobody, and changes nothing."""
+"""A process on a copy of a node's data directory is detected, is ignored by peers, and changes nothing."""
 
 import json
 import logging

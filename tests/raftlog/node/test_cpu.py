@@ -1,4 +1,4 @@
-"""How busy a thread is."""
+"""Measuring a thread's CPU load."""
 
 import os
 import threading

@@ -1,4 +1,4 @@
-"""A whole node, started on a log of one MiB in which a byte is flipped: it refuses, finds it, or it says nothing."""
+"""A node started on a 1 MiB log with one flipped byte refuses to start, detects the damage, or is unaffected."""
 
 import shutil
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""A disk that fills: new messages are refused first, what frees room is written to the last, and then all goes on."""
+"""As the disk fills, new messages are rejected first and writes that free space last. The node then recovers."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""A running node gives the room of its log back, and loses nothing that is still needed by doing so."""
+"""A running node reclaims log space without losing live data."""
 
 import contextlib
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A disk that hangs gives no error and its node goes on answering: what it leads must go to others all the same."""
+"""A node whose disk hangs loses its leaderships, although it gets no error and keeps answering."""
 
 import threading
 from pathlib import Path

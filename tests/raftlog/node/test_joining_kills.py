@@ -1,4 +1,4 @@
-"""Members change while nodes are killed at every step: the change comes about all the same, or is undone."""
+"""A membership change completes or is undone, whichever step a node is killed at."""
 
 import asyncio
 from collections.abc import Collection

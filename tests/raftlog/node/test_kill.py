@@ -1,4 +1,4 @@
-"""Real processes, killed without warning while they work: what was acknowledged is there, once, in its place."""
+"""Real processes are killed under load: every acknowledged write survives, once and at its position."""
 
 import asyncio
 import itertools

@@ -1,4 +1,4 @@
-"""The largest commands that clients may send are applied, and read back after a restart: none stops a shard."""
+"""The largest commands that clients may send are applied and read back after a restart, and stop no shard."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Whether a round waits for more callers."""
+"""Group-commit linger: when a group commit waits for more proposals."""
 
 import pytest
 

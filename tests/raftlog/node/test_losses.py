@@ -1,4 +1,4 @@
-"""Damage above what the store has: the shard it hit says nothing any more, is rebuilt by itself, and others go on."""
+"""Damage beyond the stored state takes one replica out of service until it is rebuilt. Other shards continue."""
 
 import asyncio
 import shutil

@@ -1,4 +1,4 @@
-"""A node that lost something it had says how it goes on, and never advises an old copy where others count on it."""
+"""A node that lost state says how to recover, and never suggests an old backup if peers depend on the node."""
 
 from __future__ import annotations
 

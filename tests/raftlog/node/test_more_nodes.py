@@ -1,4 +1,4 @@
-"""Real hosts of a cluster of more nodes than may vote in a shard: each goes by its own copy of the metadata shard."""
+"""Real hosts in a cluster with more nodes than the voter limit: each follows its own metadata replica."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""One node alone: what it acknowledged is there after any end, and nothing is applied twice."""
+"""A single node keeps acknowledged writes however it stops, and applies nothing twice."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""From the members a shard has to those it should have, one change at a time, whoever is missing on the way."""
+"""Placement moves a shard to its desired members one change at a time, whichever nodes are down."""
 
 import itertools
 from collections.abc import Iterable

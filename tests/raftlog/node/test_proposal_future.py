@@ -1,4 +1,4 @@
-"""Who wants to hear at once of what became of a proposal does, and keeps nobody else from it."""
+"""A proposal's completion callback runs at once, and a failing one does not affect other callers."""
 
 import asyncio
 from typing import Any

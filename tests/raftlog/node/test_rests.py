@@ -1,4 +1,4 @@
-"""How long a node rests before it looks for room to give back, what it keeps then, and what it spends on it."""
+"""The pauses between reclamation passes, what is retained during them, and what a pass may cost."""
 
 import asyncio
 from collections.abc import AsyncIterator

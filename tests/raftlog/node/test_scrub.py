@@ -1,4 +1,4 @@
-"""A running node reads its whole log now and then, and finds what its disk has lost without anybody reading it."""
+"""A running node scrubs its whole log periodically, and finds damage in data that no client reads."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Real hosts of a cluster whose shards are on some of the nodes each: founded, moved, and replaced."""
+"""Real hosts with partially replicated shards: bootstrap, replica moves and node replacement."""
 
 import asyncio
 import shutil

@@ -1,4 +1,4 @@
-"""Three nodes on loopback with mutual TLS: they elect, agree, go on without one, and end up equal."""
+"""Three nodes on loopback with mutual TLS elect a leader, replicate, survive the loss of one, and converge."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence

@@ -1,4 +1,4 @@
-"""Real hosts hand leaderships over, a node that stops does so by itself, and reads need no entry."""
+"""Leadership transfer between real hosts, also at shutdown, and reads that append no entry."""
 
 import asyncio
 from collections.abc import Mapping

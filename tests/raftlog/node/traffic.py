@@ -1,4 +1,4 @@
-"""Hosts for tests, and traffic whose every message can be recomputed from its number."""
+"""Test hosts, and traffic in which every message can be recomputed from its number."""
 
 import asyncio
 import hashlib

@@ -1,4 +1,4 @@
-"""A follower is rebuilt, byte for byte, whatever happens to the link or to either end; there is always one state."""
+"""A snapshot rebuilds a follower byte for byte despite link and node failures, and always leaves one whole state."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Either end of a snapshot dies at any step: there is always one whole state, and in the end the right one."""
+"""A crash of either end at any step of a snapshot leaves one whole state, and the transfer still completes."""
 
 import random
 

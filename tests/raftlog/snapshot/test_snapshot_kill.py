@@ -1,4 +1,4 @@
-"""Real processes, killed without warning in the middle of a snapshot: in the end the follower has everything."""
+"""Real processes are killed during a snapshot, and the follower still ends up with all data."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A data directory serves one process of one node; anything else is refused in one sentence and left as it was."""
+"""A data directory serves one process of one node. Any other use gets a clear error and changes nothing."""
 
 import json
 import re

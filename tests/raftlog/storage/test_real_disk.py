@@ -1,4 +1,4 @@
-"""The same promises on a real file system, with a real RocksDB, for a process that is really killed."""
+"""The durability guarantees on a real file system, with a real RocksDB and a process that is really killed."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""Connections that come in are taken one by one, bounded however many come at once, and let go without a trace."""
+"""Incoming connections are accepted one at a time, bounded in number, and closed without leaks."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""The frame by which stock pysyncobj runs whatever a stranger sends to its peer port: here it ends the connection."""
+"""The frame that makes stock pysyncobj execute arbitrary code only closes the connection in TallyMQ."""
 
 import socket
 import struct

@@ -1,4 +1,4 @@
-"""Bytes of messages and entries: what goes in comes out, and nothing else is let in."""
+"""Messages and entries round-trip, and invalid encodings are rejected."""
 
 import random
 

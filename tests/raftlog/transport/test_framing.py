@@ -1,4 +1,4 @@
-"""Frames are cut out of any sequence of reads, and queued frames never take more memory than allowed."""
+"""Frames are parsed from any sequence of reads, and queued frames stay within the memory limit."""
 
 import random
 

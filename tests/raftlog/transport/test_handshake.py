@@ -1,4 +1,4 @@
-"""The first frame between nodes, and what becomes of it between versions."""
+"""The hello frame between nodes, and its compatibility across versions."""
 
 from dataclasses import replace
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Who is not welcome holds neither the port nor memory, and the log says once why."""
+"""Rejected peers can exhaust neither the port nor memory, and the reason is logged once."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Two nodes find each other over loopback; whoever is not a member, by certificate and by hello, is told nothing."""
+"""Two nodes connect over loopback. A peer gets no data unless its certificate and hello show that it is a member."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

@@ -1,4 +1,4 @@
-"""A damaged byte is found or does no harm; it is never served. Bytes that are not the log's are never taken for it."""
+"""A damaged byte is detected or harmless, and is never served. Foreign bytes are never taken for log records."""
 
 import errno
 import os
