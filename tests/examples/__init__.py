@@ -1,1 +1,1 @@
-"""The examples do what they say, and see it when they do not."""
+"""The examples work as described, and detect their own failures."""

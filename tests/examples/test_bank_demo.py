@@ -1,4 +1,4 @@
-"""`make demo` ends with 0 only if every yuan is where it belongs."""
+"""`make demo` exits with 0 only if every yuan is accounted for."""
 
 import os
 import sqlite3

@@ -1,4 +1,4 @@
-"""The guides show what the examples hold, and every stack has one."""
+"""The code in the guides matches the examples, and every database adapter has a guide."""
 
 import re
 from pathlib import Path

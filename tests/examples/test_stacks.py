@@ -1,4 +1,4 @@
-"""Each example of a stack runs as its guide says, against a real node and a real database; and its types are clean."""
+"""Each adapter's example runs as its guide says against a real node and database, and passes type checking."""
 
 import json
 import os

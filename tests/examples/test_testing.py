@@ -1,4 +1,4 @@
-"""The tests that docs/testing.md lets a user copy run as they stand, and see a program that is wrong."""
+"""The example tests in docs/testing.md pass as written, and fail for an incorrect program."""
 
 import re
 import shutil
