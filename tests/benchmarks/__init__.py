@@ -1,1 +1,1 @@
-"""The harness of the figures: what it chooses, computes, saves and compares."""
+"""Tests of the benchmark harness: selecting, computing, saving and comparing results."""

@@ -1,4 +1,4 @@
-"""`make bench` refuses what it cannot do before it measures anything."""
+"""`make bench` rejects invalid arguments before it measures anything."""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""`make bench-compare` compares what was saved, and says so where it is given something else."""
+"""`make bench-compare` compares saved runs, and rejects any other input with a clear error."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""Rows are chosen by their keys, medians are of each figure, saved runs of both formats are read and compared."""
+"""Selecting rows by key, the median of each figure, and reading and comparing saved runs of both formats."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""Growth is measured on the cores that its line names."""
+"""The scaling benchmark runs on the cores that it reports."""
 
 import os
 import subprocess

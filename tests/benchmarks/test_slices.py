@@ -1,4 +1,4 @@
-"""`benchmarks.slices` times the work of snapshots on both sides, by standing in for methods that may change."""
+"""`benchmarks.slices` times snapshot work on both ends. It patches methods, so it must follow their changes."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A sample belongs to the stage of its innermost frame that has one; a thread that waits takes no CPU."""
+"""A profile sample belongs to the stage of its innermost frame that has one. Waiting threads count as no CPU."""
 
 import pytest
 
