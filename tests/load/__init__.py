@@ -1,1 +1,1 @@
-"""Load that is offered and measured: its times and its paces."""
+"""Tests of the load generator: latency recording and pacing."""

@@ -1,4 +1,4 @@
-"""Times are kept to three digits in bounded memory, and what a closed loop leaves out is put in."""
+"""Latencies are kept to three significant digits in bounded memory, and corrected for coordinated omission."""
 
 import json
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The process that offers load."""
+"""The load generator's process."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""A closed loop waits for its answers; an open loop does not, and says what it never began."""
+"""A closed loop waits for replies. An open loop does not, and reports the operations that it never started."""
 
 import asyncio
 from itertools import pairwise
