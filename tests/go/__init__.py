@@ -1,1 +1,1 @@
-"""The example in Go, from its proto files to its last line."""
+"""End-to-end tests of the Go example."""

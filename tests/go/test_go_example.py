@@ -1,4 +1,4 @@
-"""The Go example is made of the public proto files, is clean, and does what it says against real nodes."""
+"""The Go example is generated from the public proto files, passes Go's checks, and works against real nodes."""
 
 import os
 import subprocess
