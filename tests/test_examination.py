@@ -35,14 +35,14 @@ OTHER_MEANS = (
     ASKS_NOTHING, LEAVES_ALL_OUT,
 )  # fmt: skip
 
-# What leaves a test out by other means than a mark `needs_...`.
+# Ways to skip a test other than a `needs_...` mark.
 WAYS_OUT = frozenset(
     {
         "skip", "skipif", "skipIf", "skipUnless", "skipTest", "SkipTest", "importorskip", "xfail", "expectedFailure",
         "Skipped", "collect_ignore", "collect_ignore_glob", "pytest_ignore_collect", "pytest_deselected", "__test__",
     }
 )  # fmt: skip
-# What a test would ask to find out what is here, and then to pass without having tested anything.
+# Calls by which a test could probe the environment and then pass without testing anything.
 QUESTIONS = frozenset(
     {
         "shutil.which", "find_program", "missing_program", "sys.platform", "os.name", "os.uname", "os.geteuid",
@@ -54,12 +54,12 @@ MODULES = frozenset({"os", "signal", "socket", "sys", "select", "asyncio"})
 
 
 def sources() -> list[object]:
-    """Every file of tests; helpers of tests/support and tests/workloads are programs, and may ask where they run."""
+    """Return every test file. tests/support and tests/workloads hold programs, which may probe their environment."""
     return [pytest.param(path, id=str(path.relative_to(HERE))) for path in sorted(HERE.rglob("*.py"))]
 
 
 def own(node: ast.AST) -> Iterator[ast.AST]:
-    """What belongs to a function itself, not to a function or class made in it."""
+    """Yield a function's own nodes, without those of nested functions and classes."""
     for child in ast.iter_child_nodes(node):
         if not isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda | ast.ClassDef):
             yield child
@@ -67,7 +67,7 @@ def own(node: ast.AST) -> Iterator[ast.AST]:
 
 
 def ways_out(module: ast.Module) -> Iterator[str]:
-    """Where a file names what leaves tests out."""
+    """Yield the places where a file uses a way to skip tests."""
     for node in ast.walk(module):
         name = ""
         if isinstance(node, ast.Attribute):
@@ -83,7 +83,7 @@ def ways_out(module: ast.Module) -> Iterator[str]:
 
 
 def questions(module: ast.Module) -> Iterator[str]:
-    """Where a file of tests asks what this machine has: the marks do that."""
+    """Yield the places where a test file probes the machine, which is the job of the marks."""
     for node in ast.walk(module):
         last = node.attr if isinstance(node, ast.Attribute) else node.id if isinstance(node, ast.Name) else ""
         # Unparsing every name would take most of this file's time.
@@ -102,7 +102,7 @@ def questions(module: ast.Module) -> Iterator[str]:
 
 
 def early_ends(module: ast.Module) -> Iterator[str]:
-    """Tests that may end before their last line: what stands after it was perhaps never asked."""
+    """Yield the tests that can return early and so skip their later assertions."""
     for function in ast.walk(module):
         if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef) and function.name.startswith("test_"):
             yield from (
@@ -113,7 +113,7 @@ def early_ends(module: ast.Module) -> Iterator[str]:
 def run(
     folder: Path, no_skips: str, *texts: str, path: str | None = None, options: tuple[str, ...] = ()
 ) -> subprocess.CompletedProcess[str]:
-    """Runs pytest over files of tests, test_0.py and so on, under our own conftest."""
+    """Run pytest with the project's conftest on the given files, named test_0.py and so on."""
     shutil.copy(HERE / "conftest.py", folder / "conftest.py")
     for number, text in enumerate(texts):
         (folder / f"test_{number}.py").write_text(text, encoding="utf-8")
@@ -205,7 +205,7 @@ def test_the_marks_are_those_that_are_registered() -> None:
 def test_no_file_of_tests_knows_another_way_out(path: Path) -> None:
     module = ast.parse(path.read_text(encoding="utf-8"))
     found = list(ways_out(module))
-    # The one place where a mark becomes a test left out.
+    # Only conftest.py turns a mark into a skip.
     assert len(found) == (1 if path == HERE / "conftest.py" else 0), found
     assert not list(early_ends(module))
     if path.name.startswith("test_") or path.name == "conftest.py":

@@ -20,7 +20,7 @@ EXTRAS = (*ENGINES, *DATABASES, "lz4", "zstandard")
 
 
 def python(*arguments: str, path: str = "") -> subprocess.CompletedProcess[str]:
-    """Runs a fresh interpreter, as a user's program would; `path` stands in front of what is installed."""
+    """Run a fresh interpreter. `path` comes before the installed packages on the import path."""
     return subprocess.run(
         [sys.executable, "-P", *arguments],
         env={**os.environ, "PYTHONPATH": path},
@@ -119,7 +119,7 @@ def test_the_licence_is_the_one_stated() -> None:
 
 @pytest.mark.long
 def test_what_pip_installs_from_a_clone_is_whole(tmp_path: Path) -> None:
-    """As README.md says it, from a copy: building leaves files in the clone."""
+    """Install as README.md says, but from a copy, because building leaves files in the clone."""
     clone, site = tmp_path / "clone", tmp_path / "site"
     folders: dict[str, str] = TOLD["tool"]["setuptools"]["package-dir"]
     clone.mkdir()
@@ -127,7 +127,7 @@ def test_what_pip_installs_from_a_clone_is_whole(tmp_path: Path) -> None:
         shutil.copy(ROOT / name, clone)
     for folder in folders.values():
         shutil.copytree(ROOT / folder, clone / folder, ignore=shutil.ignore_patterns("__pycache__"))
-    # What it depends on, and what builds it, is here: no index is asked.
+    # The runtime and build dependencies are already installed, so no index is needed.
     options = ["--no-deps", "--no-index", "--no-build-isolation", "--no-compile", "--target", str(site)]
     pip = [sys.executable, "-m", "pip", "install", *options, f"tallymq[psycopg] @ {clone.as_uri()}"]
     done = subprocess.run(

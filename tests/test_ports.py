@@ -10,7 +10,7 @@ import pytest
 from tests.support import ports
 
 ROOT = Path(__file__).resolve().parents[1]
-# Part of the range, so that all of it can be taken.
+# A small part of the range, so that the test can exhaust it.
 FIRST, END = 20_000, 20_016
 TAKE_ALL = f"""
 from tests.support import ports

@@ -43,6 +43,6 @@ def test_the_units_command_starts_the_program_with_options_it_has(tmp_path: Path
     ran = subprocess.run(
         [sys.executable, "-m", "tallymq.service", *arguments], capture_output=True, text=True, timeout=120, check=False
     )
-    # It got as far as reading the file; and what it exits with then is what the unit does not start again after.
+    # The command got as far as reading the file. The unit must not restart on the resulting exit code.
     assert "line 1: unknown key 'nonsense'" in ran.stderr
     assert str(ran.returncode) == service["RestartPreventExitStatus"]

@@ -16,14 +16,14 @@ OTHERS = ("tests", "examples", "benchmarks")
 FUNCTION_LINES_MAX = 70
 TEXT_COLUMNS_MAX = 120
 GENERATED = re.compile(r"_pb2(_grpc)?\.pyi?$")
-# Written so that this file does not hold what it looks for.
+# The literals are split so that this file does not match the pattern.
 UNFINISHED = re.compile(r"\b(TO" r"DO|FIX" r"ME|XX" r"X|HA" r"CK)\b|NotImplemented" r"Error")
 MACHINE_PATHS = re.compile(r"(?<![\w.<])/(work|home/\w+|root|Users/\w+)/")
 DOCUMENTS = (".md", ".py", ".toml", ".proto", ".go", ".txt", ".sh", ".service", ".sql", ".json")
 
 
 def files(*folders: str, suffixes: tuple[str, ...] = (".py",)) -> Iterator[Path]:
-    """Every file of ours under these folders, generated ones aside."""
+    """Return the project's files under these folders, except generated ones."""
     for folder in folders:
         for path in sorted((ROOT / folder).rglob("*")):
             if path.suffix in suffixes and "__pycache__" not in path.parts and not GENERATED.search(path.name):
@@ -46,7 +46,7 @@ def walk(node: ast.AST) -> tuple[ast.AST, ...]:
 
 
 def faults(paths: Iterable[Path], rule: Callable[[Path], Iterator[str]]) -> list[str]:
-    """What a rule has to say against any of these files: one test for a rule, for there are too many files."""
+    """Return a rule's violations in all these files. There are too many files for one test each."""
     return [f"{path.relative_to(ROOT)}: {fault}" for path in paths for fault in rule(path)]
 
 
@@ -57,7 +57,7 @@ def functions(module: ast.Module) -> Iterator[ast.FunctionDef | ast.AsyncFunctio
 
 
 def called(node: ast.AST) -> str:
-    """The dotted name a call names, or an empty string."""
+    """Return the dotted name of the called function, or an empty string."""
     return ast.unparse(node.func) if isinstance(node, ast.Call) else ""
 
 
@@ -138,7 +138,7 @@ def test_every_test_can_fail() -> None:
 
 
 def able_to_fail(module: ast.Module) -> set[str]:
-    """The functions of a file that can find something wrong, by themselves or by what they call there."""
+    """Return the functions of a file that can fail a test, directly or through calls within the file."""
     calls = {one.name: {called(node).split(".")[-1] for node in walk(one)} for one in functions(module)}
     able = {function.name for function in functions(module) if holds(function)}
     able |= {
@@ -150,14 +150,14 @@ def able_to_fail(module: ast.Module) -> set[str]:
 
 
 def holds(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
-    """True if the function itself can find something wrong: it asserts, fails, or waits for what must come."""
+    """Return whether the function itself asserts, fails, or waits for a required event."""
     waits = ("pytest.raises", "pytest.fail", ".raises", "wait_for", "wait_until", "eventually", "until")
     return any(isinstance(node, ast.Assert) or called(node).endswith(waits) for node in walk(function))
 
 
 def too_wide(path: Path) -> Iterator[str]:
     for number, line in enumerate(text(path).splitlines(), 1):
-        # A row of a table cannot be broken.
+        # A table row cannot be wrapped.
         if len(line) > TEXT_COLUMNS_MAX and not line.startswith("|"):
             yield f"line {number} has {len(line)} columns"
 
