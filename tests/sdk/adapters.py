@@ -29,22 +29,22 @@ TABLE = "CREATE TABLE account (id VARCHAR(20) PRIMARY KEY, balance INTEGER NOT N
 SUBTRACT = "UPDATE account SET balance = balance - 100"
 ADD = "UPDATE account SET balance = balance + "
 DUPLICATE = "INSERT INTO account VALUES ('it', 0)"
-"""Fails."""
+"""A statement that violates the primary key."""
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass
 class Bank:
-    """One database with our tables and an account of 1,000."""
+    """A database with the SDK's tables and one account with a balance of 1,000."""
 
     dialect: str
     connect: Callable[[], Any]
-    """A blocking connection, for the test itself."""
+    """Opens a blocking connection for the test's own queries."""
     path: str = ""
     port: int = 0
 
     def prepare(self) -> None:
-        """As it is at the beginning."""
+        """Reset the database to its initial state."""
         connection = self.connect()
         cursor = connection.cursor()
         for name in (*table_names(), "account"):
@@ -55,7 +55,7 @@ class Bank:
         connection.close()
 
     def ask(self, sql: str) -> list[tuple[Any, ...]]:
-        """What the database says."""
+        """Run a query and return its rows."""
         connection = self.connect()
         try:
             cursor = connection.cursor()
@@ -65,11 +65,11 @@ class Bank:
             connection.close()
 
     def balance(self) -> int:
-        """What is on the account."""
+        """Return the account's balance."""
         return int(self.ask("SELECT balance FROM account")[0][0])
 
     def url(self, driver: str = "") -> str:
-        """As SQLAlchemy writes it, or without a driver as the client does."""
+        """Return the URL in SQLAlchemy's form or, without a driver, in the client's form."""
         scheme = f"{self.dialect}+{driver}" if driver else self.dialect
         if self.dialect == "sqlite":
             return f"{scheme}:///{self.path}"
@@ -93,25 +93,25 @@ def mariadb_bank(server: MariaDb) -> Bank:
 
 @dataclass
 class Kit:
-    """One stack at one bank: `where` is given as checker= and inbox=, `connect` opens what a user's program opens."""
+    """One adapter on one bank. `where` is passed as checker= and inbox=, and `connect` opens a connection."""
 
     bank: Bank
     where: Any
     connect: Callable[[], Any]
-    """Opens a connection as a user's program does: an async context manager where the stack is async."""
+    """Opens a connection as an application does. For an async adapter it returns an async context manager."""
     run: Callable[[Any, str], Any]
-    """Runs a statement on a connection: at once, or an awaitable."""
+    """Runs a statement on a connection. For an async adapter it returns an awaitable."""
     is_async: bool = False
     sessions: Any = None
-    """What is bound, where messages go with a session's commit."""
+    """The session factory to bind, if the adapter sends messages with a session's commit."""
     closers: list[Callable[[], Any]] = field(default_factory=list)
 
     def client(self, url: str, **options: Any) -> Any:
-        """A client for this stack."""
+        """Return a client for this adapter."""
         return (AsyncTally if self.is_async else Tally)(url, **options)
 
     async def transfer(self, tally: Any, fail: BaseException | None = None) -> None:
-        """100 are taken, and told of."""
+        """Debit 100 and publish a message in the same transaction."""
         if self.sessions is not None:
             await self._by_session(tally, fail)
             return
@@ -146,7 +146,7 @@ class Kit:
         await asyncio.to_thread(blocking)
 
     def handler(self, seen: Callable[[list[Message]], None], batch: bool) -> Any:
-        """A consumer's handler that adds what each message says, and then lets the test see them."""
+        """Return a handler that credits each message's amount and then passes the messages to `seen`."""
 
         def amounts(messages: list[Message]) -> list[str]:
             return [ADD + str(int(message.json())) for message in messages]
@@ -172,7 +172,7 @@ class Kit:
         return blocking if batch else blocking_one
 
     def careless(self, *after: Callable[[Any], Any]) -> Any:
-        """A handler that adds what the message says, does this with `db`, and returns whatever comes of it."""
+        """Return a handler that credits the amount, then runs the `after` steps on `db` and swallows their errors."""
 
         def blocking(message: Message, db: Any) -> None:
             self.run(db, ADD + str(int(message.json())))
@@ -196,7 +196,7 @@ class Kit:
 
 
 def delivered(amount: int, token: int, key: int = 7) -> Message:
-    """A message of a topic that is ordered by key, as it is delivered: of a key by its hash, with a token."""
+    """Return a delivered message of a key-ordered topic, with the given key hash and fencing token."""
     facts = {"tag": "", "keys": (), "headers": {}, "priority": 0, "born_time": None}
     told = {"queue": key % 2, "attempt": 1, "offset": amount, "attempt_token": token, "key_hash": key}
     return Message(
@@ -210,7 +210,7 @@ def raise_if(error: BaseException | None) -> None:
 
 
 def owned(open_: Callable[[], Any]) -> Callable[[], contextlib.AbstractAsyncContextManager[Any]]:
-    """An async connection, closed after use."""
+    """Wrap an async connection factory in a context manager that closes the connection."""
 
     @contextlib.asynccontextmanager
     async def opened() -> AsyncIterator[Any]:
@@ -239,7 +239,7 @@ async def awaited_execute(connection: Any, sql: str) -> None:
 
 
 def roll_back(connection: Any) -> Any:
-    """By its own method; asyncpg has none."""
+    """Roll back with the connection's own method, or with SQL for asyncpg, which has none."""
     return connection.rollback() if hasattr(connection, "rollback") else connection.execute("ROLLBACK")
 
 
@@ -248,7 +248,7 @@ def on_session(session: Any, sql: str) -> Any:
 
 
 async def make(name: str, bank: Bank) -> Kit:
-    """The kit of this name, as STACKS lists them."""
+    """Return the kit for a name in STACKS."""
     if name.startswith("sqlalchemy"):
         return _sqlalchemy(name, bank)
     if name.endswith("-pool"):
@@ -262,7 +262,7 @@ async def make(name: str, bank: Bank) -> Kit:
 
         return Kit(bank, connect, owned(connect), awaited_execute, is_async=True)
     if name == "aiosqlite":
-        # By the URL alone: it opens blocking connections for checks and async ones for handlers.
+        # Given only the URL, the client opens blocking connections for checks and async ones for handlers.
         opened = lambda: aiosqlite.connect(bank.path, timeout=30)  # noqa: E731 - a context manager of its own
         return Kit(bank, bank.url(), opened, awaited_execute, is_async=True)
     if name == "asyncpg":

@@ -17,7 +17,7 @@ from tests.support.ports import free_port
 Letter = tuple[int, int, int, str]
 """Queue, offset, attempts and reason of a dead letter."""
 State = tuple[str, str]
-"""What became of a transaction, and who decided."""
+"""A transaction's outcome, and who decided it."""
 
 STATES = {
     admin_pb2.TRANSACTION_STATE_IN_DOUBT: "in doubt",
@@ -30,34 +30,34 @@ Order = Literal["key"] | None
 
 
 class Place(ABC):
-    """Where messages go."""
+    """A broker under test."""
 
     name: str
     url: str
 
     @abstractmethod
     def create_topic(self, topic: str, *, order: Order = None) -> None:
-        """Of four queues."""
+        """Create a topic with four queues."""
 
     @abstractmethod
     def states(self, topic: str) -> list[State]:
-        """Of the topic's transactions, in any order, for they may lie on several shards."""
+        """Return the states of the topic's transactions, unordered because they may be on several shards."""
 
     @abstractmethod
     def dead_letters(self, topic: str, group: str) -> list[Letter]:
-        """By queue and offset."""
+        """Return the dead letters, sorted by queue and offset."""
 
     @abstractmethod
     def pass_time(self, seconds: float) -> None:
-        """Let so much time be over, if it can be moved; who waits for what it brings waits for it in any case."""
+        """Advance the clock if it is movable. The caller must still wait for the effect."""
 
     @abstractmethod
     def nobody(self) -> contextlib.AbstractContextManager[str]:
-        """The address of a place that cannot be reached."""
+        """Provide the address of an unreachable broker."""
 
 
 class RealNode(Place):
-    """A process with a log on a disk."""
+    """A node process with its log on disk."""
 
     name = "node"
 
@@ -92,7 +92,7 @@ class RealNode(Place):
 
 
 class Memory(Place):
-    """A broker in this process."""
+    """The in-memory broker."""
 
     name = "memory"
 

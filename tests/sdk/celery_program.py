@@ -22,14 +22,14 @@ tally.publish(TOPIC, {"by": os.getpid(), "what": "loaded"})
 
 @app.task(name="publish")
 def publish(what: str) -> int:
-    """Publishes; answers which process did."""
+    """Publish a message and return the process ID."""
     tally.publish(TOPIC, {"by": os.getpid(), "what": what})
     return os.getpid()
 
 
 @app.task(name="transfer")
 def transfer(what: str) -> int:
-    """Takes 1 from the account and says so, both or neither; answers which process did."""
+    """Debit 1 and publish a message atomically. Return the process ID."""
     connection = sqlite3.connect(DATABASE, timeout=60, isolation_level=None)
     try:
         with tally.transaction(connection) as tx:

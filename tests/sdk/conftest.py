@@ -17,7 +17,7 @@ Bank = Callable[[str], Path]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One node that checks soon."""
+    """One node with a short check delay."""
     settings = {"check_after_ms": 1_000, "orphan_after_ms": 500}
     with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1, settings=settings) as made:
         made.start()
@@ -34,21 +34,21 @@ def topic(cluster: Cluster) -> str:
 
 @pytest.fixture(scope="module")
 def postgres() -> Iterator[Postgres]:
-    """One PostgreSQL for each file."""
+    """One PostgreSQL server per test file."""
     with Postgres() as server:
         yield server
 
 
 @pytest.fixture(scope="module")
 def mariadb() -> Iterator[MariaDb]:
-    """One MariaDB for each file."""
+    """One MariaDB server per test file."""
     with MariaDb() as server:
         yield server
 
 
 @pytest.fixture
 def bank(tmp_path: Path) -> Bank:
-    """Makes a database with our tables and one account of 1,000."""
+    """Return a factory of databases with the SDK's tables and one account with a balance of 1,000."""
 
     def make(name: str) -> Path:
         path = tmp_path / f"{name}.db"
@@ -65,7 +65,7 @@ def bank(tmp_path: Path) -> Bank:
 
 
 def ask(path: Path, sql: str) -> list[tuple[object, ...]]:
-    """What a database says."""
+    """Run a query and return its rows."""
     connection = sqlite3.connect(path, timeout=30)
     try:
         return connection.execute(sql).fetchall()
@@ -74,13 +74,13 @@ def ask(path: Path, sql: str) -> list[tuple[object, ...]]:
 
 
 def balance(path: Path) -> int:
-    """What is on the account."""
+    """Return the account's balance."""
     return int(str(ask(path, "SELECT balance FROM account")[0][0]))
 
 
 @pytest.fixture
 def place() -> Iterator[Broker]:
-    """A broker inside this process."""
+    """An in-memory broker."""
     with Broker() as made:
         yield made
 

@@ -10,7 +10,7 @@ from tallymq import Message, Tally
 
 
 class Mortal(sqlite3.Connection):
-    """Ends the process right after the handler's COMMIT."""
+    """Kills the process right after the handler's COMMIT."""
 
     def execute(self, sql: str, *parameters: Any) -> sqlite3.Cursor:
         cursor = super().execute(sql, *parameters)

@@ -18,7 +18,7 @@ def runtime_of(tally: Tally) -> Runtime:
 
 
 def transfer(tally: Tally, lilei: Path, names: list[str], count: int = 9) -> list[str]:
-    """Money goes, and many messages; return their ids."""
+    """Debit the account and publish many messages in one transaction. Return their IDs."""
     connection = sqlite3.connect(lilei, timeout=30)
     try:
         with tally.transaction(connection) as tx:

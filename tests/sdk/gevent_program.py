@@ -8,7 +8,7 @@ import sys
 from tallymq import Decision, Tally
 
 URL, TOPIC, DATABASE = sys.argv[1:]
-# As with `gunicorn --preload`, this client is older than the patching.
+# As with `gunicorn --preload`, this client is created before the monkey-patching.
 preloaded = Tally(URL)
 
 import gevent  # noqa: E402

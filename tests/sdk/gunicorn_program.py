@@ -12,7 +12,7 @@ tally.publish(TOPIC, {"by": os.getpid(), "what": "loaded"})
 
 
 def application(environ: dict[str, object], start_response: Callable[..., object]) -> Iterable[bytes]:
-    """Publishes the path that is asked for; answers which process did."""
+    """Publish the request's path and respond with the process ID."""
     tally.publish(TOPIC, {"by": os.getpid(), "what": environ["PATH_INFO"]})
     start_response("200 OK", [("Content-Type", "text/plain")])
     return [str(os.getpid()).encode()]

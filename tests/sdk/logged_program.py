@@ -16,11 +16,11 @@ from tallymq import AsyncTally, Message, Retry, Tally, TallyError
 
 HOME = str(Path(tallymq.__file__).resolve().parent)
 BELOW = ("grpclib", "h2", "hpack")
-"""What the client stands on may have something to say to those who debug it, no more."""
+"""The client's dependencies may log, but only debug messages."""
 
 
 class Names(logging.Handler):
-    """Notes the logger of each record that this client, or what it stands on, has made."""
+    """Collects the logger names of the records from the client and its dependencies."""
 
     def __init__(self) -> None:
         super().__init__(logging.DEBUG)

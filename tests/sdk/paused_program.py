@@ -15,7 +15,7 @@ is_armed = False
 
 
 class Stopping(sqlite3.Connection):
-    """Begins no transaction before it is told to."""
+    """Waits for the test's signal before it begins a transaction."""
 
     def execute(self, sql: str, *parameters: Any) -> sqlite3.Cursor:
         if is_armed and sql.startswith("BEGIN"):
@@ -25,7 +25,7 @@ class Stopping(sqlite3.Connection):
 
 
 class Late(logging.Handler):
-    """Says what the client logs of messages that came too late."""
+    """Prints the client's log lines about stale deliveries."""
 
     def emit(self, record: logging.LogRecord) -> None:
         if StaleAttempt.code in record.getMessage():

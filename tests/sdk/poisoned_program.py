@@ -13,7 +13,7 @@ def main() -> None:
     tally = Tally(url)
 
     def handle(message: Message) -> None:
-        # Long enough for the other messages to be under way when the poison strikes.
+        # Long enough for the other messages to be in flight when the poison message kills the process.
         threading.Event().wait(0.05 if message.text() == "poison" else 0.1)
         if message.text() == "poison":
             os.kill(os.getpid(), signal.SIGKILL)

@@ -10,7 +10,7 @@ from tallymq import Tally
 
 
 class Mortal(sqlite3.Connection):
-    """Ends the process without a word, right before or right after COMMIT."""
+    """Kills the process right before or right after COMMIT."""
 
     point = ""
 

@@ -49,7 +49,7 @@ def main() -> None:
     if client == "Tally":
         run_blocking(*told)
     else:
-        # What asyncio.run() makes of Ctrl-C, once what it ran has ended.
+        # asyncio.run() raises this after Ctrl-C, once its coroutine has ended.
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(run_async(*told))
     (Path(folder) / "returned").touch()

@@ -18,7 +18,7 @@ WRONG_S = pytest.mark.parametrize("wrong_s", [-86_400, -900, 900, 86_400], ids=[
 
 
 def set_wrong(monkeypatch: pytest.MonkeyPatch, wrong_s: int) -> None:
-    """Set the client's wall clock, and leave that of the service, which is in this process, as it is."""
+    """Skew the client's wall clock, but not that of the service, which runs in the same process."""
     wrong = SimpleNamespace(time_ns=lambda: time.time_ns() + wrong_s * 10**9, monotonic_ns=time.monotonic_ns)
     monkeypatch.setattr("tallymq._transport.clock.time", wrong)
 

@@ -29,7 +29,7 @@ PLAIN = TEXT.encode()
 
 
 def zstd_stream(plain: bytes) -> bytes:
-    """As a program does that does not know the size when it begins: the frame does not state it."""
+    """Compress as a streaming producer does: the frame does not state the uncompressed size."""
     stream = zstandard.ZstdCompressor().compressobj()
     return stream.compress(plain) + stream.flush()
 
@@ -96,7 +96,7 @@ def test_only_what_gets_smaller_is_compressed(name: str) -> None:
     for body in (b"a" * (COMPRESS_BYTES_MIN - 1), secrets.token_bytes(4_000)):
         found = record_of(outgoing("t", body, compression=name))
         assert (found.body, found.compression, found.plain_bytes) == (body, 0, 0)
-    # A body may be larger than a frame, if only what is sent is not.
+    # A body may be larger than a frame as long as its compressed form fits.
     assert plain_body(record_of(outgoing("t", b"a" * 2 * RECORD_BYTES_MAX, compression=name)))
 
 
@@ -159,7 +159,7 @@ def test_a_handler_gets_no_more_at_once_than_there_is_room_for_decompressed(
         wait_for("all", lambda: sum(map(len, batches)) == 9)
     assert [first for batch in batches for first in batch] == [b"%d" % number for number in range(9)]
     assert max(map(len, batches)) <= 2
-    # In the worker's own: the loop has leases to keep.
+    # Decompression runs in the worker's thread, because the event loop must keep extending leases.
     assert all(name.startswith(f"tallymq-{topic}") for name in threads)
 
 

@@ -62,7 +62,7 @@ def test_what_hangs_and_was_given_up_keeps_nothing_else_from_being_run_up_to_a_b
     for each in hanging[:3]:
         assert not each.cancel()
         assert started.acquire(timeout=60)
-    # Three were given up, and two hang in the places that there are.
+    # Three jobs were abandoned, and two more hang in the pool's regular threads.
     assert not hanging[3].cancel()
     assert len(threads._threads) == 5
     finish.set()

@@ -23,25 +23,25 @@ from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-# What the wire's int64 can say: far more than there are years.
+# The whole range of the wire's int64, which far exceeds that of datetime.
 UNIX_MS = st.integers(-(2**63), 2**63 - 1)
 
 
 def delivered(born_ms: int, visible_ms: int) -> Message:
-    """A message as a delivery brings it."""
+    """Return a message decoded from a delivery."""
     record = messaging_pb2.Record(born_time_ms=born_ms)
     delivery = messaging_pb2.Delivery(topic="t", visible_time_ms=visible_ms, count=1)
     return message_of(delivery, 0, record)
 
 
 def asked_about(born_ms: int, prepared_ms: int) -> HalfMessage:
-    """A half message as a check brings it."""
+    """Return a half message decoded from a check."""
     check = messaging_pb2.Check(topic="t", prepared_time_ms=prepared_ms)
     return Checks._half(check, "00" * 16, messaging_pb2.Record(born_time_ms=born_ms))
 
 
 def times_of(kind: type) -> set[str]:
-    """The fields of a public type that hold a time."""
+    """Return the time fields of a public type."""
     if not dataclasses.is_dataclass(kind):
         return set()
     hints = typing.get_type_hints(kind)

@@ -112,8 +112,8 @@ def test_a_long_handler_keeps_its_lease(cluster: Cluster, topic: str) -> None:
         tally.publish(topic, b"")
         tally.start()
         assert started.wait(60)
-        # Longer than the lease: were it not extended, the message would be delivered again meanwhile. A lease that is
-        # shorter might end while a busy machine has no core for this client.
+        # Wait longer than the lease, so that the message would be redelivered without extensions. A shorter lease might
+        # expire while a busy machine starves this client.
         assert not enough.wait(8)
         enough.set()
         wait_for("acknowledged", lambda: all_acknowledged(cluster, "slow", topic))

@@ -24,7 +24,7 @@ from tests.support.waiting import until, wait_for
 
 AWAY = "is unreachable; messages wait"
 ONCE = Retry(1, "1s")
-"""One attempt: if that is lost the message is."""
+"""A single attempt, so that a wrongly charged attempt dead-letters the message."""
 STACKS = [
     "sqlite3",
     "aiosqlite",
@@ -35,7 +35,7 @@ STACKS = [
 
 @contextlib.contextmanager
 def away(bank: adapters.Bank, server: Server | None) -> Iterator[None]:
-    """The server is killed and comes back; a file, which has none, is without our table."""
+    """Make the database unavailable for the block: kill the server or, for SQLite, take the SDK's table away."""
     if server is None:
         bank.ask("ALTER TABLE tallymq_inbox RENAME TO elsewhere")
         yield
@@ -64,7 +64,7 @@ async def test_a_database_that_is_away_costs_no_message_an_attempt(
         tally.consumer("transfers", group="ones", retry=ONCE, concurrency=1)(kit.handler(seen, batch=False))
         tally.consumer("transfers", group="many", retry=ONCE, concurrency=1, batch=9)(kit.handler(seen, batch=True))
         async with Running(tally, kit):
-            # From now on each worker has a connection, or the pool has.
+            # After this, each worker or the pool holds a connection.
             await publish(kit, tally, 1)
             await place.until_idle(WAIT_S)
             with away(bank, fixture and request.getfixturevalue(fixture)):
@@ -103,7 +103,7 @@ def test_nor_does_one_of_django(world: World, postgres: Postgres, caplog: pytest
 
 
 class Moody:
-    """Connects to a file, unless it is `gone`."""
+    """Connects to a SQLite file, unless `gone` is set."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -168,7 +168,7 @@ def test_what_waits_for_the_database_is_released_when_the_client_closes(
 
 @pytest.mark.needs_postgres
 def test_a_message_that_alone_cannot_be_begun_holds_up_no_other(postgres: Postgres) -> None:  # noqa: F811 - fixtures
-    """Another consumer, which was paused in the middle, has its claim: the database is there for all others."""
+    """A paused consumer holds this message's inbox row. The database is available for all other messages."""
     own = adapters.postgres_bank(postgres)
     own.prepare()
     handled: list[str] = []

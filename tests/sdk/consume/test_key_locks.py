@@ -34,10 +34,10 @@ def place() -> Iterator[Broker]:
 
 
 def going_on(url: str, topic: str, path: Path) -> Tally:
-    """Another consumer of the group, for which the first message is of no use."""
+    """Return another consumer of the group, which fails the first message."""
     tally = Tally(url, inbox=f"sqlite:///{path}")
 
-    # Whoever is stopped is given the message again, too: that must not use up its attempts.
+    # The paused consumer may get the message again too, which must not use up its attempts.
     @tally.consumer(topic, group="bank-b", concurrency=1, retry=Retry(1_000, "10ms..20ms"))
     def set_balance(message: Message, db: sqlite3.Connection) -> None:
         if message.json() == 1:
@@ -48,7 +48,7 @@ def going_on(url: str, topic: str, path: Path) -> Tally:
 
 
 def test_a_consumer_that_was_stopped_and_wakes_late_changes_nothing(cluster: Cluster, topic: str, bank: Bank) -> None:
-    """A real process, stopped with a message until that has become a dead letter and the next of its key is done."""
+    """A real process is paused with a message until that is dead-lettered and the key's next message is handled."""
     path = bank("hanmeimei")
     rows = f"{topic}-rows"
     cluster.create_topic(rows, order="key")
@@ -79,7 +79,7 @@ def test_a_consumer_that_was_stopped_and_wakes_late_changes_nothing(cluster: Clu
 
 @pytest.mark.parametrize("is_followed", [True, False], ids=["followed", "alone"])
 def test_in_memory_whoever_wakes_late_changes_nothing_either(place: Broker, bank: Bank, is_followed: bool) -> None:
-    """Whether the next message of the key was done meanwhile, or there is none: the dead letter stays dead."""
+    """The dead letter has no effect, whether or not a later message of the key was handled meanwhile."""
     path = bank("hanmeimei")
     expected = 2 if is_followed else 1_000
     about_to_begin, go_on = threading.Event(), threading.Event()
@@ -108,7 +108,7 @@ def test_in_memory_whoever_wakes_late_changes_nothing_either(place: Broker, bank
         other.start()
 
         def others_went_on() -> bool:
-            # Past the lease, and past what is waited before the next attempt; it may come to the one that is stopped.
+            # Advance past the lease and the retry backoff. The redelivery may go to the paused consumer.
             place.advance(31)
             place.advance(1)
             return bool(place.dead_letters(TOPIC, "bank-b")) and balance(path) == expected
@@ -142,7 +142,7 @@ def test_every_delivery_of_a_key_has_a_higher_token_than_the_one_before(place: B
     tokens = [message.attempt_token for message in got]
     assert [message.json() for message in got] == [0, 0, 1, 2, 3, 4]
     assert tokens[:-1] == sorted(set(tokens[:-1]))
-    # Where order is not kept nothing is too late.
+    # An unordered topic has no fencing tokens.
     assert tokens[-1] == 0
 
 
@@ -183,7 +183,7 @@ def test_a_missing_table_is_said_at_start_where_order_is_kept(place: Broker, ban
                 db.execute("UPDATE account SET balance = ?", (message.json(),))
 
             if topic == "free":
-                # As it was before there were turns: an inbox made then goes on.
+                # An inbox that was created before key locks existed keeps working.
                 tally.start()
                 tally.publish(topic, 2)
                 place.wait_until_idle(60)
@@ -195,7 +195,7 @@ def test_a_missing_table_is_said_at_start_where_order_is_kept(place: Broker, ban
 
 @pytest.mark.needs_mariadb
 def test_many_keys_together_wait_for_no_other_key() -> None:
-    """MariaDB may lock all that it looks through, and of a longer list of keys it looks through those of the topic."""
+    """MariaDB may lock every row that it scans, and for a long list of keys it scans all keys of the topic."""
     with MariaDb() as server, closing(server.connect()) as one, closing(server.connect()) as other:
         with one.cursor() as cursor:
             for sql in statements("mysql"):

@@ -76,7 +76,7 @@ async def test_what_was_taken_out_of_a_lease_takes_no_other_along_when_the_lease
     calls = LeaseCalls("bank-b", TOPIC, cast("Routes", None), cast("Channels", None))
 
     async def answer(_shard, _method, request, _reply_type):
-        """A range is refused whole where offset 3, which was taken out of the lease, is among it."""
+        """Reject any range that includes offset 3, which was removed from the lease."""
         results = [
             messaging_pb2.LEASE_RESULT_LOST
             if 0 <= 3 - leased.first_offset < leased.count

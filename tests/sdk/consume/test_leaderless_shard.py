@@ -14,11 +14,11 @@ from tests.support.waiting import until
 TOPIC = "transfers"
 LEADERLESS, LED = 1, 2
 LEASE_MS = 1_000
-"""The shortest there is."""
+"""The minimum lease."""
 
 
 class Node(messaging_pb2_grpc.MessagingServicer):
-    """Leads the second of two shards, and has delivered messages of both: the first lost its leader since."""
+    """Leads the second of two shards. It delivered messages of both before the first lost its leader."""
 
     def __init__(self, each: int) -> None:
         self.address = ""
@@ -66,7 +66,7 @@ async def test_leases_of_a_led_shard_are_extended_while_another_has_no_leader(mo
             await asyncio.get_running_loop().create_future()
 
         await tally.start()
-        # Again and again: whoever waits for the other shard in between is late for the next.
+        # Several extensions: a client that waits for the other shard in between would be late for the next one.
         await until(lambda: len(node.extended) >= 3, "extensions of the shard that is led", 30)
     assert {leased.queue for request in node.extended for leased in request.ranges} == {1}
 
@@ -88,7 +88,7 @@ async def test_a_client_that_closes_releases_messages_though_another_shard_has_n
         await tally.start()
         assert tally._runtime is not None
         (consumer,) = tally._runtime._started.values()
-        # Of the leaderless shard one is done, which cannot be said, and one under way; behind it the others wait.
+        # On the leaderless shard, one message is done but cannot be acknowledged, one is running, and the rest wait.
         await until(lambda: len(handled) == 2 and len(consumer._held) == 3, "what is held")
     (released,) = node.extended
     assert released.lease_ms == leases.SHORTEST_LEASE_MS
@@ -96,7 +96,7 @@ async def test_a_client_that_closes_releases_messages_though_another_shard_has_n
 
 
 class NodeWithKeys(Node):
-    """Delivers of each shard, and of the leaderless one two messages of a key with one of another between them."""
+    """Delivers from both shards. The leaderless one has two messages of one key with another key's between them."""
 
     async def Subscribe(
         self, requests: AsyncIterator[messaging_pb2.SubscribeRequest], context: object
@@ -134,7 +134,8 @@ async def test_what_failed_of_a_key_is_not_forgotten_by_another_shard(monkeypatc
             if message.body == b"a":
                 raise LookupError
             if message.body == b"b":
-                # Extended each half lease: by then the other shard forgets what failed in leases that have ended.
+                # Leases are extended every half lease. By now the other shard has dropped the failed keys of expired
+                # leases.
                 await until(lambda: len(node.extended) >= 6, "extensions of the shard that is led", 30)
 
         await tally.start()

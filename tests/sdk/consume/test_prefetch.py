@@ -121,7 +121,7 @@ async def test_messages_that_are_released_twice_keep_their_order(place, monkeypa
             if message.json() < 2:
                 (consumer,) = tally._runtime._started.values()
                 await until(lambda: len(consumer._held) == 1)
-                # From now on it takes back only a part of what it has released.
+                # From now on the consumer fetches again only part of what it released.
                 consumer._prefetch.target = 4
 
         for number in range(20):

@@ -20,7 +20,7 @@ EACH = 20
 
 @pytest.mark.parametrize("batch", [0, 5])
 def test_a_handler_that_hangs_holds_up_its_own_key_alone(batch: int) -> None:
-    """As one does that waits for an answer without a time-out. More comes than is held at a time."""
+    """The handler blocks without a timeout, and more messages arrive than are held at a time."""
     seen: dict[str, list[int]] = {}
     hangs, may_end = threading.Event(), threading.Event()
 
@@ -61,7 +61,7 @@ async def take(queue: WorkQueue, count_max: int, bytes_max: int = 100) -> list[W
 
 
 async def woken(workers: int, messages: int) -> list[asyncio.Task[list[Work]]]:
-    """Workers that waited when all these messages came at once, and are not yet on."""
+    """Return workers that were waiting when all these messages arrived at once, and have not resumed yet."""
     queue = WorkQueue(by_key=False)
     waiting = [asyncio.create_task(queue.take(9, 100)) for _ in range(workers)]
     await asyncio.sleep(0)
@@ -100,14 +100,14 @@ async def test_several_are_taken_up_to_a_size_and_the_rest_stays_in_its_order() 
 
 
 async def test_whoever_waits_is_not_left_without_what_another_took_more_of() -> None:
-    """Two wait; what comes for the second must not be taken by the first, who has something already."""
+    """Two workers wait. The first already has a message, and must not take the one meant for the second."""
     waiting = await woken(workers=2, messages=2)
     done, _ = await asyncio.wait(waiting, timeout=30)
     assert [len(each.result()) for each in done] == [1, 1]
 
 
 async def test_what_comes_at_once_is_shared_by_all_that_wait() -> None:
-    """And not taken one by one: a batch costs a transaction of the database, whatever is in it."""
+    """Workers take batches, not single messages, because a batch of any size costs one database transaction."""
     waiting = await woken(workers=3, messages=11)
     await asyncio.wait(waiting, timeout=30)
     assert [len(each.result()) for each in waiting] == [3, 4, 4]

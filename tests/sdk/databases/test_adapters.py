@@ -33,7 +33,7 @@ ONE_EACH = [
     pytest.param("psycopg", marks=pytest.mark.needs_postgres),
     pytest.param("pymysql", marks=pytest.mark.needs_mariadb),
 ]
-"""One of each database, for what is no matter of the driver."""
+"""One adapter per database, for tests that do not depend on the driver."""
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[K
 
 
 class Running:
-    """A client of this stack for the length of a block, blocking or async."""
+    """Runs a blocking or async client for this adapter during a block."""
 
     def __init__(self, tally: object, kit: Kit) -> None:
         self._tally = tally
@@ -108,7 +108,7 @@ async def test_what_the_database_says_is_the_answer_to_a_check(kit: Kit, place: 
         await place.until_idle(WAIT_S)
         assert [message.json() for message in place.messages("transfers")] == [100, 100]
     assert kit.bank.balance() == 800
-    # The fence of the one that did not commit stays.
+    # The fence of the transaction that did not commit stays.
     assert kit.bank.ask("SELECT count(*) FROM tallymq_txn WHERE state = 2") == [(1,)]
 
 
@@ -151,7 +151,7 @@ async def test_batches_are_done_once_and_a_poison_message_takes_no_other_along(k
     place.deliver_twice()
     async with Running(tally, kit):
         await place.until_idle(WAIT_S)
-        # The poison's second attempt, and the second deliveries.
+        # Trigger the poison message's second attempt and the redeliveries.
         place.advance(1)
         await place.until_idle(WAIT_S)
     assert kit.bank.balance() == 1_007
@@ -162,7 +162,7 @@ async def test_batches_are_done_once_and_a_poison_message_takes_no_other_along(k
 
 
 async def letters_of(kit: Kit, place: Broker, handler: object) -> list[DeadLetter]:
-    """Those of one message of 100, that is given to the handler twice at most."""
+    """Deliver one message of 100 to the handler at most twice, and return the dead letters."""
     tally = kit.client(place.url, inbox=kit.where)
     tally.consumer("transfers", group="bank-b", retry=Retry(2, "10ms"), concurrency=1)(handler)
     async with Running(tally, kit):
@@ -174,7 +174,7 @@ async def letters_of(kit: Kit, place: Broker, handler: object) -> list[DeadLette
 
 
 async def test_a_handler_that_catches_the_databases_error_loses_no_effect(kit: Kit, place: Broker) -> None:
-    """PostgreSQL keeps nothing of a transaction that had an error; elsewhere only the statement had no effect."""
+    """PostgreSQL aborts the whole transaction on an error. The other databases undo only the statement."""
     letters = await letters_of(kit, place, kit.careless(lambda db: kit.run(db, adapters.DUPLICATE)))
     found = (
         [letter.attempts for letter in letters],
@@ -189,7 +189,7 @@ async def test_a_handler_that_catches_the_databases_error_loses_no_effect(kit: K
 
 
 async def test_a_handler_that_rolls_back_by_itself_is_not_acknowledged(kit: Kit, place: Broker) -> None:
-    # What comes next begins another transaction, on most stacks.
+    # With most adapters, the next statement begins a new transaction.
     handler = kit.careless(adapters.roll_back, lambda db: kit.run(db, "SELECT balance FROM account"))
     letters = await letters_of(kit, place, handler)
     assert [letter.attempts for letter in letters] == [2]
@@ -205,7 +205,7 @@ async def test_a_handler_that_commits_by_itself_has_done_its_message(kit: Kit, p
 
 
 class Turns:
-    """A worker of a consumer group, given messages of a topic that is ordered by key as they are delivered."""
+    """A consumer's worker that is fed deliveries of a key-ordered topic."""
 
     def __init__(self, kit: Kit, batch: int = 0) -> None:
         self.kit = kit
@@ -230,7 +230,7 @@ class Turns:
 
 
 async def test_what_comes_too_late_for_its_key_changes_nothing(kit: Kit) -> None:
-    """A consumer was paused with message 1; that became a dead letter, and message 2 was handled meanwhile."""
+    """A consumer was paused with message 1. Meanwhile that was dead-lettered and message 2 was handled."""
     given = Turns(kit)
     first, second = delivered(1, token=5), delivered(2, token=9)
     assert await given.handle(second)
@@ -238,10 +238,10 @@ async def test_what_comes_too_late_for_its_key_changes_nothing(kit: Kit) -> None
         await given.handle(first)
     assert (kit.bank.balance(), given.seen) == (1_002, [2])
     assert kit.bank.ask("SELECT count(*) FROM tallymq_inbox") == [(1,)]
-    # Another key has tokens of its own, and what is delivered again comes with a higher one.
+    # Each key has its own tokens, and a redelivery has a higher token.
     assert await given.handle(delivered(4, token=6, key=8))
     assert await given.handle(delivered(1, token=10))
-    # Done before: acknowledged, not run, whatever its token is.
+    # A duplicate is acknowledged without running the handler, whatever its token.
     assert not await given.handle(second)
     assert (kit.bank.balance(), given.seen) == (1_007, [2, 4, 1])
     assert given.noted() == [(f"{8:016x}", 6), (f"{7:016x}", 10)]
@@ -254,7 +254,7 @@ async def test_of_several_the_late_one_alone_is_refused(kit: Kit) -> None:
     late, fine = delivered(1, token=5), delivered(4, token=6, key=8)
     with pytest.raises(SplitBatch):
         await given.handle(late, fine)
-    # Two of one key: the lease of one of them has ended.
+    # Two messages of one key, one of them with an expired lease.
     with pytest.raises(SplitBatch):
         await given.handle(delivered(8, token=11), delivered(16, token=12))
     assert kit.bank.balance() == 1_002
@@ -272,7 +272,7 @@ async def test_what_is_late_is_late_also_when_its_keys_row_is_gone(kit: Kit) -> 
     await given.clean(before_ms=0)
     assert [token for _turn, token in given.noted()] == [6, 9, 12]
     await given.clean(before_ms=now_ms() + 60_000)
-    # Keys 7 and 9 are of queue 1, key 8 is of queue 0.
+    # Keys 7 and 9 belong to queue 1, and key 8 to queue 0.
     assert given.noted() == [("queue 0", 6), ("queue 1", 12)]
     with pytest.raises(StaleAttempt):
         await given.handle(delivered(1, token=5))
@@ -298,7 +298,7 @@ WAITING = {
 async def test_whoever_is_late_while_the_next_of_its_key_is_handled_waits_and_is_refused(
     request: pytest.FixtureRequest, tmp_path: Path, name: str
 ) -> None:
-    """Both transactions are open; the late one began to read before the other committed."""
+    """Both transactions are open, and the stale one began reading before the other committed."""
     bank = bank_of(request, tmp_path, name)
 
     def connect_after_a_look() -> object:
@@ -308,7 +308,7 @@ async def test_whoever_is_late_while_the_next_of_its_key_is_handled_waits_and_is
 
             def begin_and_look() -> None:
                 begin()
-                # REPEATABLE READ, its default: from here on it sees an old picture, if it does not ask for another.
+                # Under the default REPEATABLE READ, plain reads see an old snapshot from here on.
                 connection.cursor().execute("SELECT count(*) FROM tallymq_turn")
 
             connection.begin = begin_and_look
@@ -372,7 +372,7 @@ def test_a_block_of_psycopgs_own_in_ours_is_a_savepoint(postgres: Postgres, plac
         psycopg.connect(bank.url(), autocommit=autocommit) as connection,
     ):
         with pytest.raises(KeyError), tally.transaction(connection):  # noqa: PT012
-            # First in the block: were nothing begun yet, leaving it would commit.
+            # This comes first in the block: if no transaction had begun yet, leaving it would commit.
             with connection.transaction():
                 connection.execute(adapters.SUBTRACT)
             raise KeyError

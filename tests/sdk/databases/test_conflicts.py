@@ -36,7 +36,7 @@ def bank(postgres):
 
 @pytest.fixture
 def inbox():
-    """Makes inboxes, and closes them after the test."""
+    """A factory of inboxes, which are closed after the test."""
     with contextlib.ExitStack() as made:
         yield lambda where: made.enter_context(contextlib.closing(Inbox(source_of(where), "bank-b", "transfers")))
 

@@ -14,7 +14,7 @@ DAYS_MS = 8 * 24 * HOUR_MS
 
 
 def set_wrong(monkeypatch: pytest.MonkeyPatch, by_ms: int) -> None:
-    """Set the clock of the client that comes next."""
+    """Skew the clock of the next client."""
     wrong = steps.now_ms() + by_ms
     for module in (steps, outbox):
         monkeypatch.setattr(module, "now_ms", lambda: wrong)
@@ -25,7 +25,7 @@ async def test_no_client_takes_a_young_fence_away(
     checker: Checker,  # noqa: F811 - fixtures
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Or a transaction that comes late could commit after its rollback."""
+    """Otherwise a late transaction could commit after its message was rolled back."""
     with monkeypatch.context() as patched:
         set_wrong(patched, -DAYS_MS)
         assert await checker.outcomes([ID]) == {ID: False}
@@ -57,7 +57,7 @@ async def test_the_turn_of_an_outbox_is_neither_taken_early_nor_kept_for_long(
         set_wrong(patched, HOUR_MS)
         assert not await claims("an hour ahead")
     with database.connect() as connection:
-        # As it is left where the clock was wrong when the turn was taken.
+        # Simulate a relay lease that was taken while the clock was wrong.
         connection.cursor().execute(f"UPDATE tallymq_relay SET until_ms = until_ms + {HOUR_MS}")
         connection.commit()
     assert await claims("next")

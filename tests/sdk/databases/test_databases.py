@@ -135,7 +135,7 @@ def test_with_a_pool_of_psycopg(cluster: Cluster, topic: str, postgres: Postgres
                 tx.publish(topic, b"")
             with postgres.connect() as outside:
                 wait_for("markers deleted", lambda: outside.execute(left).fetchone() == (0,))
-            # Left undecided: the check takes a connection of the pool, and gives it back as the pool was told.
+            # Left undecided, so that the check borrows a pool connection and returns it with the pool's settings.
             identity = tally.prepare(topic, b"").id
             fence = "SELECT state FROM tallymq_txn WHERE txn_id = %s"
             with postgres.connect() as outside:

@@ -31,10 +31,10 @@ MARIADB = pytest.param("mysql", marks=pytest.mark.needs_mariadb)
 
 @pytest.fixture(scope="module", autouse=True)
 def project(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Settings as a project has them, once for all files of a run; servers add their own databases."""
+    """Configure Django once for all test files. Server fixtures add their own databases."""
     if settings.configured:
         return
-    # Django speaks with MariaDB by MySQLdb; PyMySQL can stand in for it.
+    # Django uses MySQLdb for MariaDB, and PyMySQL can stand in for it.
     pymysql.install_as_MySQLdb()
     path = tmp_path_factory.mktemp("project") / "bank.db"
     databases = {
@@ -64,7 +64,7 @@ def mariadb(project: None) -> Iterator[MariaDb]:
 
 
 class World:
-    """A bank in one database of the project, and a broker in memory."""
+    """A bank in one of the project's databases, and an in-memory broker."""
 
     def __init__(self, alias: str, place: Broker) -> None:
         self.alias = alias
@@ -137,7 +137,7 @@ def test_a_commit_sends_what_no_savepoint_took_back(world: World) -> None:
             with atomic():
                 publish("transfers", "lost, though released inside")
             raise KeyError
-        # Nothing is sent before the end.
+        # Nothing is sent before the block ends.
         assert world.place.transactions() == []
     assert (world.balance(), order) == (900, ["on_commit"])
     assert world.bodies() == ["outer", "released"]
@@ -157,7 +157,7 @@ def test_a_rollback_never_speaks_to_the_service(world: World) -> None:
         fails()
     with pytest.raises(TransactionManagementError), atomic():  # noqa: PT012
         publish("transfers", "never")
-        # Swallowed inside a block without a savepoint: Django will only roll back.
+        # After an error is swallowed in a block without a savepoint, Django can only roll back.
         with pytest.raises(KeyError), atomic(savepoint=False):
             raise KeyError
         world.take()
@@ -185,7 +185,7 @@ def test_a_half_that_cannot_be_stored_rolls_the_transaction_back(world: World) -
 
     told = {"GROUP": "bank-a", "DATABASE": world.alias, "URL": world.place.url, "TIMEOUT_S": 0.5}
     with override_settings(TALLYMQ=told):
-        # Known before the network goes, as in a program that runs.
+        # Cache the topic's route before the network fails, as a running application would have.
         publish("transfers", "known")
         with world.place.unreachable(), pytest.raises(Unavailable), atomic():  # noqa: PT012
             world.take()
@@ -206,7 +206,7 @@ def test_under_a_block_of_djangos_own_the_half_goes_at_once(world: World) -> Non
         with pytest.raises(KeyError), atomic():  # noqa: PT012
             publish("transfers", "lost with its savepoint")
             raise KeyError
-        # While the transaction is open no check decides those that may still go out.
+        # While the transaction is open, no check decides the messages that may still be sent.
     assert world.bodies() == ["committed", "committed too"]
     with pytest.raises(KeyError), transaction.atomic(using=world.alias):  # noqa: PT012
         world.take()
@@ -290,7 +290,7 @@ def test_consumers_do_their_work_once_in_batches_too(world: World) -> None:
     from tallymq.django import consumer, publish
 
     def effect(db: Any, amount: int) -> None:
-        # By the thread's own connection, as the ORM does it.
+        # The handler uses the thread's own connection, as the ORM does.
         assert db is connections[world.alias]
         with connections[world.alias].cursor() as cursor:
             cursor.execute("UPDATE account SET balance = balance + %s", [amount])

@@ -25,7 +25,7 @@ TOPICS = "SELECT topic FROM tallymq_outbox ORDER BY row_id"
 @pytest.fixture(autouse=True)
 def fallback(world: World) -> Iterator[None]:  # noqa: F811 - fixtures
     world.ask("DELETE FROM tallymq_outbox")
-    # Who had the turn in the test before is closed, and would have it for a while yet.
+    # The previous test's client is closed, but its relay lease has not expired.
     world.ask("DELETE FROM tallymq_relay")
     with override_settings(TALLYMQ={**settings.TALLYMQ, "FALLBACK": "outbox", "FALLBACK_AFTER_S": 0.5, "TIMEOUT_S": 5}):
         yield
@@ -58,7 +58,7 @@ def test_under_a_block_of_djangos_own_a_key_that_waits_is_not_overtaken(world: W
     from tallymq.django import publish
 
     connection = connections[world.alias]
-    # Nobody ships for this group: so its row stays.
+    # No relay runs for this group, so its row stays.
     drive(adapter_of(connection), connection, outbox.defer("others", [outgoing("transfers", "first", key="held")]))
     with transaction.atomic(using=world.alias):
         publish("transfers", "free", key="free")
@@ -68,7 +68,7 @@ def test_under_a_block_of_djangos_own_a_key_that_waits_is_not_overtaken(world: W
 
 
 def test_what_a_transaction_publishes_behind_a_message_that_waits_goes_behind_it(world: World) -> None:  # noqa: F811 - fixtures
-    """Others do not see its row before it commits, and may find the service back."""
+    """Other transactions cannot see the row before it commits, and may find that the service is back."""
     from tallymq.django import publish
 
     with transaction.atomic(using=world.alias):

@@ -23,13 +23,13 @@ from tests.support.waiting import wait_for
 
 
 def option(connection: Any, name: int) -> int:
-    """What the system was told of a connection's socket."""
+    """Return an option of the connection's socket."""
     with socket.socket(fileno=os.dup(connection.fileno())) as same:
         return same.getsockopt(socket.IPPROTO_TCP, name)
 
 
 class Hanging:
-    """Connects, and lets the first connection hang that begins a transaction of the client's own."""
+    """A connection factory. The first connection on which the client begins its own transaction hangs."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -84,7 +84,7 @@ def test_markers_are_deleted_over_another_connection(cluster: Cluster, topic: st
 def test_when_too_many_hang_the_outbox_goes_on_as_soon_as_the_database_is_back(
     cluster: Cluster, topic: str, hanging: Hanging, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A connection that was open when the database went away may hang for two hours after it is back."""
+    """A connection that was open when the database went down may hang for two hours after it is back."""
     monkeypatch.setattr(checker, "HANGING_MAX", 2)
     monkeypatch.setattr(checker, "RECOVERY_PROBE_S", 0.1)
     assert shipped(cluster, topic, hanging) == [1]
@@ -110,7 +110,7 @@ async def test_connections_of_a_postgresql_url_notice_silence_and_those_of_handl
 def test_a_transaction_of_the_clients_own_does_not_wait_for_a_backup_of_mysql_to_end(
     mariadb: MariaDb, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Without a time-out for such locks it would hang, and be given up with another error.
+    # Without a timeout for such locks the call would hang, and be abandoned with a different error.
     monkeypatch.setattr(sources, "SILENT_S", 10)
     with contextlib.closing(mariadb.connect()) as backup, backup.cursor() as cursor:
         for statement in schema.statements("mysql"):

@@ -33,7 +33,7 @@ class Account(Base):
 
 
 class Elsewhere(SQLiteDialect_pysqlite):
-    """A database whose SQL this client does not speak."""
+    """A SQL dialect that the client does not support."""
 
     name = "elsewhere"
     supports_statement_cache = True

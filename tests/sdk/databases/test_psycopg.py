@@ -108,7 +108,7 @@ async def test_so_it_does_in_an_async_one(bank: adapters.Bank, place: Broker, au
 
 
 class PgBouncer(socketserver.BaseRequestHandler):
-    """Does what we know one by: it tells its clients of a process of its own making."""
+    """A proxy that reports a made-up backend process ID, which is how the client detects PgBouncer."""
 
     port = 0
 
@@ -123,7 +123,7 @@ class PgBouncer(socketserver.BaseRequestHandler):
     def _pass_on(source: socket.socket, target: socket.socket) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(65_536):
-                # BackendKeyData: 12 bytes long, first the process.
+                # BackendKeyData is 12 bytes long and starts with the process ID.
                 target.sendall(re.sub(rb"K\0\0\0\x0c.{4}", b"K\0\0\0\x0c\x7f\xff\xff\xff", data, flags=re.DOTALL))
             target.shutdown(socket.SHUT_WR)
 
@@ -141,13 +141,13 @@ def behind_pgbouncer(bank: adapters.Bank) -> Iterator[adapters.Bank]:
 async def test_handlers_connections_of_a_url_prepare_by_name_but_behind_a_pgbouncer(
     request: pytest.FixtureRequest, place_of_bank: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Behind an older one such a name may stand for another program's statement."""
+    """Behind an older PgBouncer, a statement name may refer to another program's statement."""
     url = request.getfixturevalue(place_of_bank).url()
     prepares = place_of_bank == "bank"
     source = sources.source_of(url)
     for connect, expected in ((source.open, prepares), (source.open_own, False)):
         with contextlib.closing(connect()) as connection:
-            # From the sixth time on psycopg prepares a statement by itself.
+            # psycopg prepares a statement automatically from its sixth execution on.
             assert [connection.execute(PREPARED).fetchone() for _again in range(8)][-1] == (expected,)
     assert source.open_for_async is not None
     async with await source.open_for_async() as connection:
@@ -166,7 +166,7 @@ def test_a_database_without_an_encoding_is_read_like_any_other(
     place: Broker,  # noqa: F811 - a fixture
     by_url: bool,
 ) -> None:
-    """As those of a server are that was made under LANG=C: psycopg returns their texts as bytes."""
+    """This is the default of a server initialized under LANG=C. psycopg returns its text as bytes."""
     name = f"plain_{by_url}".lower()
     with contextlib.closing(postgres.connect()) as server:
         server.execute(f"CREATE DATABASE {name} ENCODING 'SQL_ASCII' TEMPLATE template0")
@@ -181,7 +181,7 @@ def test_a_database_without_an_encoding_is_read_like_any_other(
             with pytest.raises(SimulatedCrash), tally.transaction(connection) as tx:  # noqa: PT012
                 connection.execute(adapters.SUBTRACT)
                 tx.publish("transfers", 1)
-        # Only the marker knows of it.
+        # Only the marker records the commit.
         place.advance(6.1)
         place.wait_until_idle(WAIT_S)
         assert (bank.balance(), [message.json() for message in place.messages("transfers")]) == (900, [1])

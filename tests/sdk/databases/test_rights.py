@@ -28,7 +28,7 @@ def test_a_role_that_may_not_write_as_a_check_does_is_refused_at_start(
             server.execute(f"GRANT {rights} ON tallymq_txn TO reader")
             with pytest.raises(ConfigurationError, match="Grant SELECT, INSERT, UPDATE and DELETE"):
                 start()
-        # Then checks can be answered, and only markers stay.
+        # With UPDATE, checks can be answered. Without DELETE, markers are just not cleaned up.
         for rights, warned in (("UPDATE", True), ("DELETE", False)):
             server.execute(f"GRANT {rights} ON tallymq_txn TO reader")
             caplog.clear()

@@ -19,14 +19,14 @@ def money(bank: Bank) -> Path:
 
 @pytest.fixture
 def engines(bank: Bank, money: Path) -> tuple[Engine, Engine]:
-    """That of the markers, and that of the money."""
+    """Return the engines of the marker database and of the account database."""
     return create_engine(f"sqlite:///{bank('main')}"), create_engine(f"sqlite:///{money}")
 
 
 def test_a_session_that_only_read_another_database_sends_as_any_other(
     place: Broker, engines: tuple[Engine, Engine], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """As where a login is read from a database of its own, or something from a replica."""
+    """For example, a login is read from a separate database, or data from a replica."""
     main, other = engines
     sessions = sessionmaker(main, binds={Account: other})
     with Tally(place.url, group="bank-a", checker=main) as tally:
@@ -58,7 +58,7 @@ def test_a_session_that_changed_another_database_alone_sends_nothing(
         with pytest.raises(ConfigurationError, match=r"but in Engine\(.*money\.db"), sessions.begin() as session:
             transfer(session)
         assert (balance(money), place.transactions()) == (1_000, [])
-        # Whoever says that both belong to it is warned, once.
+        # Declaring that both databases belong to the transaction logs one warning.
         for _again in range(2):
             with sessions.begin() as session:
                 session.connection()

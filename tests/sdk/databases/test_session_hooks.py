@@ -76,7 +76,7 @@ def test_what_a_hook_publishes_to_no_topic_fails_the_commit_that_flushes(place: 
 
 
 def test_a_message_that_no_flush_stores_fails_the_commit(topic: str, place: Place, cluster: Cluster) -> None:
-    """The hook takes all there was out of the session, so that SQLAlchemy ends the flush without a further event."""
+    """The hook removes every pending object from the session, so SQLAlchemy ends the flush without another event."""
     tally, sessions = place
 
     @event.listens_for(sessions, "before_flush")
@@ -88,7 +88,7 @@ def test_a_message_that_no_flush_stores_fails_the_commit(topic: str, place: Plac
     with pytest.raises(ConfigurationError, match="too late"), sessions.begin() as session:
         session.add(Account(id="event", balance=0))
     assert transactions(cluster, topic) == []
-    # Flushed before the commit, it goes out with it.
+    # If the flush precedes the commit, the message is sent with the commit.
     with sessions.begin() as session:
         session.add(Account(id="event", balance=0))
         session.flush()
@@ -96,7 +96,7 @@ def test_a_message_that_no_flush_stores_fails_the_commit(topic: str, place: Plac
 
 
 def test_the_next_session_commits_nothing_of_one_that_was_refused(place: Place) -> None:
-    """Both have the pool's one connection, and no listener of the engine begins the transactions of either."""
+    """Both sessions use the pool's only connection, and no engine listener begins their transactions."""
     tally, bound = place
     engine = create_engine(bound.kw["bind"].url, pool_size=1, max_overflow=0)
     sessions = sessionmaker(engine, class_=bound.class_)
@@ -136,7 +136,7 @@ def test_what_a_hook_publishes_in_a_savepoint_that_the_commit_releases_goes_out(
 
 
 def test_what_a_commit_publishes_behind_a_message_that_waits_goes_behind_it(bank: Bank) -> None:
-    """The service comes back between two flushes of one commit, which nobody else sees yet."""
+    """The service comes back between two flushes of one commit, whose rows are not yet visible to others."""
     engine = create_engine(f"sqlite:///{bank('lilei')}")
     sessions = sessionmaker(engine)
     with Broker() as place, Tally(place.url, group="hooks", checker=engine, fallback="outbox") as tally:

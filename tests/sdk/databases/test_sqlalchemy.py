@@ -33,7 +33,7 @@ class Account(Base):
 
 
 def begin_by_ourselves(engine: Engine) -> None:
-    """SQLite's driver begins too late for savepoints; this is SQLAlchemy's own recipe."""
+    """Apply SQLAlchemy's recipe for savepoints on SQLite, whose driver begins transactions too late."""
 
     @event.listens_for(engine, "connect")
     def leave_begin_to_us(connection: object, _record: object) -> None:
@@ -88,7 +88,7 @@ def test_a_rollback_never_speaks_to_the_service(
         session.get_one(Account, "it").balance = 0
         tally.publish(session, topic, "dropped")
         session.rollback()
-        # Closed without commit, and used again: nothing of before may go out with what comes.
+        # The session is closed without a commit and reused. Its earlier messages must not be sent with later ones.
         tally.publish(session, topic, "dropped too")
         session.close()
         tally.publish(session, topic, "kept")
@@ -135,7 +135,7 @@ def test_a_half_that_cannot_be_stored_fails_the_commit(
 def test_a_commit_that_fails_after_the_halves_is_left_to_the_check(
     cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
 ) -> None:
-    # Registered after ours, so it fails when the halves are stored and the markers written.
+    # Registered after the SDK's listener, so it fails once the halves are stored and the markers written.
     @event.listens_for(sessions, "before_commit")
     def fail(_session: Session) -> None:
         raise LookupError
@@ -216,7 +216,7 @@ def test_what_the_session_holds_is_written_before_the_markers(
 def test_a_savepoint_released_while_committing_decides_nothing(
     cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
 ) -> None:
-    # Registered after ours: the halves are stored and the markers written, and the commit fails after all.
+    # Registered after the SDK's listener, so the commit fails once the halves are stored and the markers written.
     @event.listens_for(sessions, "before_commit")
     def fail_after_a_savepoint(session: Session) -> None:
         if session.in_nested_transaction():
@@ -239,7 +239,7 @@ def test_a_savepoint_released_while_committing_decides_nothing(
 def test_what_hooks_publish_while_the_session_commits_goes_out(
     cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
 ) -> None:
-    """Of two flushes, for what the first one's hook adds is written by the second."""
+    """The commit flushes twice, because the second flush writes what the first one's hook added."""
 
     @event.listens_for(sessions, "after_flush")
     def report(session: Session, _context: object) -> None:
@@ -257,7 +257,7 @@ def test_what_hooks_publish_while_the_session_commits_goes_out(
 def test_what_is_published_too_late_for_the_commit_fails_it(
     cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
 ) -> None:
-    # Registered after ours, which has seen to the messages that there were: none.
+    # Registered after the SDK's listener, which found no messages to prepare.
     @event.listens_for(sessions, "before_commit")
     def publish(session: Session) -> None:
         tally.publish(session, topic, "too late")
@@ -387,7 +387,7 @@ def test_a_session_within_a_transaction_of_others_announces_nothing_before_its_e
 def test_a_client_closed_while_a_session_commits_fails_no_commit(
     cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", engine: Engine, path: Path
 ) -> None:
-    # The halves are stored and the markers written; from here on the database alone says what happened.
+    # The halves are stored and the markers written, so only the database decides the outcome from here on.
     event.listen(engine, "commit", lambda _connection: tally.close())
     with sessions.begin() as session:
         session.get_one(Account, "it").balance = 900

@@ -66,10 +66,10 @@ asyncio.run(handle("default", 2, lambda db: run(db, DUPLICATE)))
 asyncio.run(handle("default", 4, lambda db: run(db, "ROLLBACK")))
 asyncio.run(handle("by hand", 8))
 """
-"""A process has one project of Django's, and here that is another test's. Argument: PostgreSQL's port."""
+"""A separate program, because a process can configure Django only once. Argument: PostgreSQL's port."""
 OF_ONE_ENGINE = {"execution_options": AUTOCOMMIT}
 BY_DRIVER = {"connect_args": {"autocommit": True}}
-"""SQLAlchemy does not know of it."""
+"""Autocommit set on the driver, where SQLAlchemy does not see it."""
 
 
 @pytest.fixture
@@ -80,7 +80,7 @@ def sqlite(tmp_path: Path) -> Bank:
 
 
 def worker_of(kit: Kit, attempts: list[int]) -> Worker:
-    """Its handler adds what a message says, and fails the first time."""
+    """Return a worker whose handler credits a message's amount, and fails on its first call."""
 
     def seen(_messages: list[Message]) -> None:
         attempts.append(len(attempts) + 1)
@@ -93,7 +93,7 @@ def worker_of(kit: Kit, attempts: list[int]) -> Worker:
 
 @pytest.mark.needs_mariadb
 async def test_a_handler_that_catches_a_deadlock_is_not_acknowledged(mariadb: MariaDb) -> None:
-    """MariaDB rolls back all that the handler did, and its next statement begins another transaction."""
+    """MariaDB rolls back all of the handler's work, and the next statement begins a new transaction."""
     bank = adapters.mariadb_bank(mariadb)
     bank.prepare()
     in_handler = threading.Event()
@@ -108,7 +108,7 @@ async def test_a_handler_that_catches_a_deadlock_is_not_acknowledged(mariadb: Ma
     spec = ConsumerSpec("transfers", "bank-b", handler, None, 1, None, 30_000, True, source_of(bank.connect))
     worker = Worker(spec, 0)
     with contextlib.closing(bank.connect()) as other:
-        # It has changed more, so the handler's transaction is the one that is given up.
+        # This transaction changes more rows, so the handler's becomes the deadlock victim.
         adapters.on_cursor(other, "INSERT INTO account SELECT seq, 0 FROM seq_1_to_100")
         adapters.on_cursor(other, "INSERT INTO account VALUES ('other', 0)")
         running = asyncio.create_task(worker.handle([delivered(100, token=0)]))
@@ -163,7 +163,7 @@ async def test_an_inbox_that_cannot_roll_back_is_refused_before_anything_is_clai
 
 
 async def test_an_engine_whose_listener_begins_is_an_inbox(sqlite: Bank) -> None:
-    """SQLAlchemy's own recipe for SQLite's savepoints: the driver is told to begin nothing."""
+    """This is SQLAlchemy's recipe for savepoints on SQLite: the driver never begins a transaction."""
     engine = create_engine(sqlite.url("pysqlite"))
     event.listen(engine, "connect", lambda connection, _record: setattr(connection, "isolation_level", None))
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
@@ -183,7 +183,7 @@ async def test_another_consumers_claim_does_not_stand_for_one_that_was_rolled_ba
 
     def handler(_message: Message, db: sqlite3.Connection) -> None:
         db.rollback()
-        # Its lease was lost meanwhile.
+        # Simulate a lease that was lost meanwhile.
         with contextlib.closing(sqlite.connect()) as other, other:
             row = ("bank-b", message.id, message.topic, message.queue, message.offset)
             drive(SqliteAdapter(), other, steps.claim("sqlite", [row], steps.now_ms() + 1_000))
@@ -209,7 +209,7 @@ def test_a_connection_that_cannot_roll_back_is_refused_for_sending_too(sqlite: B
 async def test_a_bound_session_that_cannot_roll_back_is_refused_before_it_changes_anything(
     sqlite: Bank, is_first: bool
 ) -> None:
-    """With a message first it is the first statement that is refused, else the message."""
+    """If the message comes first, the first statement is rejected. Otherwise the message is."""
     blocking, awaiting = (
         create_engine(sqlite.url("pysqlite"), **AUTOCOMMIT),
         create_async_engine(sqlite.url("aiosqlite"), **AUTOCOMMIT),
@@ -226,7 +226,7 @@ async def test_a_bound_session_that_cannot_roll_back_is_refused_before_it_change
                         session.execute(read)
                     tally.publish(session, "transfers", 100)
                     session.execute(text(adapters.SUBTRACT))
-                # A session that only reads may do so.
+                # A read-only session is allowed.
                 with sessions.begin() as session:
                     assert session.scalar(read) == 1_000
 
@@ -256,7 +256,7 @@ def test_where_turns_are_noted_it_is_refused_at_start(sqlite: Bank) -> None:
 
 @pytest.mark.needs_postgres
 def test_django_acknowledges_nothing_that_was_rolled_back_or_not_committed(postgres: Postgres) -> None:
-    """Django itself knows of an error in a block of its own or of a model, not of one that a cursor raised."""
+    """Django notices an error from its own blocks or from a model, but not one raised by a cursor."""
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     command = [sys.executable, "-c", DJANGO, str(postgres.port)]

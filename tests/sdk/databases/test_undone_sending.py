@@ -32,7 +32,7 @@ UNDOES = "INSERT OR ROLLBACK INTO account VALUES ('it', 0)"
 DEADLOCKS = "INSERT INTO account VALUES ('other', 0)"
 AFTER = "INSERT INTO account VALUES ('after', 0)"
 CONNECTION = "sqlalchemy-connection-"
-"""A connection of SQLAlchemy's, not a session."""
+"""The prefix of adapters that use a SQLAlchemy connection instead of a session."""
 NAMES = [
     *adapters.SQLITE,
     CONNECTION + "pysqlite",
@@ -56,12 +56,12 @@ async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[K
 
 @contextlib.contextmanager
 def undoing(bank: Bank) -> Iterator[Undo]:
-    """Give what, once the account was changed, returns the statement with which the database undoes that."""
+    """Yield a function that, after the account was changed, returns a statement that makes the database roll back."""
     if bank.dialect == "sqlite":
         yield lambda: UNDOES
         return
     with contextlib.closing(bank.connect()) as other:
-        # It has changed more, so the program's transaction is the one that is given up.
+        # This transaction changes more rows, so the application's becomes the deadlock victim.
         adapters.on_cursor(other, "INSERT INTO account SELECT seq, 0 FROM seq_1_to_100")
         adapters.on_cursor(other, DEADLOCKS)
         waiting = threading.Thread(target=adapters.on_cursor, args=(other, ADD + "0 WHERE id = 'it'"))
@@ -79,7 +79,7 @@ def undoing(bank: Bank) -> Iterator[Undo]:
 
 
 def go_on(kit: Kit, tally: Any, undo: Undo) -> None:
-    """Take 100, catch the error that undoes it, and tell of it all the same."""
+    """Debit 100, catch the error that rolls the debit back, and publish anyway."""
 
     def work(db: Any) -> None:
         kit.run(db, TAKE)
@@ -120,7 +120,7 @@ async def test_what_the_database_undid_is_not_told(kit: Kit, place: Broker) -> N
         with undoing(kit.bank) as undo, pytest.raises(ConfigurationError, match="the database undid it"):
             await (go_on_async(kit, tally, undo) if kit.is_async else asyncio.to_thread(go_on, kit, tally, undo))
         assert (kit.bank.balance(), place.transactions()) == (1_000, [])
-        # Neither the client nor the connection's pool remembers it.
+        # The failure leaves no trace in the client or the connection pool.
         await kit.transfer(tally)
     assert (kit.bank.balance(), len(place.messages("transfers"))) == (900, 1)
 
@@ -177,7 +177,7 @@ def test_nor_where_a_listener_catches_an_error_of_postgresql_behind_the_markers(
     postgres: Postgres,  # noqa: F811 - fixtures
     place: Broker,  # noqa: F811 - fixtures
 ) -> None:
-    """COMMIT rolls back then, and says nothing of it."""
+    """COMMIT then rolls back silently."""
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     engine = create_engine(bank.url("psycopg"), pool_size=1, max_overflow=0)
@@ -196,7 +196,7 @@ def test_nor_where_a_listener_catches_an_error_of_postgresql_behind_the_markers(
             with pytest.raises(DBAPIError, match="aborted"):
                 session.commit()
         with engine.connect() as next_one:
-            # Of the pool's one connection: nothing of that transaction is left open on it.
+            # The pool's only connection has no transaction left open.
             assert next_one.scalar(text("SELECT balance FROM account")) == 1_000
         place.advance(6.1)
         place.wait_until_idle()
@@ -205,7 +205,7 @@ def test_nor_where_a_listener_catches_an_error_of_postgresql_behind_the_markers(
 
 
 def test_a_deadlock_is_known_by_its_number_wherever_a_driver_has_it() -> None:
-    """MariaDB's own connector, which needs a library of the system's, has it in `errno`, and words in `args`."""
+    """MariaDB's own connector, which needs a system library, puts the number in `errno` and the text in `args`."""
     told = pymysql.OperationalError("Deadlock found when trying to get lock")
     told.errno = ER.LOCK_DEADLOCK  # type: ignore[attr-defined]
     for error in (told, pymysql.OperationalError(ER.LOCK_DEADLOCK, "Deadlock found")):
@@ -226,7 +226,7 @@ def test_django_does_not_tell_it_either(
     is_ours: bool,
     is_before: bool,
 ) -> None:
-    """PostgreSQL takes no further statement by itself; but COMMIT it takes."""
+    """PostgreSQL rejects further statements by itself, but accepts COMMIT."""
     from tallymq.django import atomic, publish
 
     def work(undo: Undo) -> None:
@@ -271,7 +271,7 @@ def test_nor_where_a_wrapper_of_the_programs_hides_the_error(
 
 @pytest.mark.parametrize("world", [POSTGRES], indirect=True)
 def test_nor_where_postgresql_answers_commit_by_rolling_back(world: World) -> None:  # noqa: F811 - a fixture
-    """It does so without an error, and Django takes it for a commit."""
+    """PostgreSQL raises no error, so Django assumes that the transaction committed."""
     from tallymq.django import publish
 
     with transaction.atomic(using=world.alias):
@@ -286,7 +286,7 @@ def test_nor_where_postgresql_answers_commit_by_rolling_back(world: World) -> No
 
 @pytest.mark.parametrize("world", [POSTGRES, MARIADB], indirect=True)
 def test_a_commit_is_seen_at_once_past_a_proxy_that_reads_from_a_replica(world: World) -> None:  # noqa: F811 - a fixture
-    """The replica is behind, and has no marker yet."""
+    """The replica lags and does not have the marker yet."""
     from tallymq.django import publish
 
     def ask_replica(execute: Callable[..., Any], sql: str, *others: Any) -> Any:
@@ -314,7 +314,7 @@ def test_nor_where_a_savepoint_made_by_hand_was_rolled_back(world: World) -> Non
 
 @pytest.mark.parametrize("world", ["default"], indirect=True)
 def test_in_a_block_of_another_database_alone_nothing_is_published(world: World) -> None:  # noqa: F811 - a fixture
-    """It would be visible at once, and stay so if the block is rolled back."""
+    """The message would be visible at once, even if the block were rolled back."""
     from tallymq.django import publish, tally
 
     with pytest.raises(ConfigurationError, match="open on the database 'other'"), transaction.atomic(using="other"):

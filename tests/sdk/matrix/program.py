@@ -76,7 +76,7 @@ class Scenario:
 
     @contextlib.asynccontextmanager
     async def connection(self):
-        """One of the application's connections, whose settings are noted before and after its use."""
+        """Provide an application connection, and record its settings before and after use."""
         connection = await done(self.app.take())
         try:
             self.settings.add(repr(await done(self.app.settings(connection))))
@@ -110,7 +110,9 @@ class Scenario:
                 raise LookupError
 
     async def wait(self, what, condition, advance_s=0):
-        """Waits for the condition. Whenever the client is idle the broker's clock jumps, for retries and checks."""
+        """Wait for the condition. Whenever the client is idle, advance the broker's clock to trigger retries and
+        checks.
+        """
 
         def look():
             self.broker.wait_until_idle(DEADLINE_S)
@@ -161,7 +163,7 @@ class Scenario:
         }
 
     async def refusals(self):
-        """What is said to a consumer and to a producer."""
+        """Return the errors that a consumer and a producer get."""
         said = []
         async with self.client() as tally:
 

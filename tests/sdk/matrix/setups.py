@@ -20,7 +20,7 @@ MYSQL_SERIALIZABLE = "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE"
 
 
 async def done(value):
-    """The result of a call on either a blocking or an async driver."""
+    """Return the result of a call on either a blocking or an async driver."""
     return await value if inspect.isawaitable(value) else value
 
 
@@ -40,15 +40,15 @@ async def on_sqlalchemy(connection, sql):
 
 @dataclass
 class App:
-    """An application's way to its database."""
+    """How an application connects to its database."""
 
     where: Any
-    """Given as checker= and inbox=."""
+    """Passed as checker= and inbox=."""
     take: Callable
     release: Callable = lambda connection: connection.close()
     run: Callable = on_cursor
     settings: Callable = lambda _connection: None
-    """What must be the same on a connection before and after the client has used it."""
+    """Reads the connection settings that the client must leave unchanged."""
     is_async: bool = False
     sessions: Any = None
     django_alias: str = ""
@@ -66,7 +66,7 @@ class Setup:
     hidden: tuple[str, ...] = ()
     """Modules that the interpreter must not find."""
     refused: str = ""
-    """What the ConfigurationError says, for a setting that cannot work."""
+    """The expected text of the ConfigurationError, for a setting that cannot work."""
 
 
 def attributes(*names):
@@ -176,7 +176,7 @@ async def mysql(driver, url, *, pool=False, cursor="Cursor", raw=False, **option
     options["db" if driver == "aiomysql" else "database"] = "bank"
     options["cursorclass"] = getattr(import_module(f"{driver}.cursors"), cursor)
     if raw:
-        # Encoders alone: every value is read as text.
+        # Keep only the encoders, so that every value is read as text.
         conversions = import_module(f"{driver}.converters").conversions
         options["conv"] = {kind: each for kind, each in conversions.items() if not isinstance(kind, int)}
     if not pool:
@@ -258,7 +258,7 @@ async def by_url(make, url):
 
 
 def rows(name, dialect, make, variants, **common):
-    """One Setup for each variant; its keys that name fields of Setup go there, and the others to `make`."""
+    """Return one Setup per variant. A variant's keys set fields of Setup, or else are passed to `make`."""
     for label, options in variants.items():
         fields = {key: value for key, value in options.items() if key in Setup.__dataclass_fields__}
         arguments = {key: value for key, value in options.items() if key not in fields}

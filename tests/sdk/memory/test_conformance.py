@@ -41,7 +41,7 @@ LONG_S = 40.0
 
 
 class ChangedMindError(Exception):
-    """What a user's own code raises."""
+    """An error raised by application code."""
 
 
 @pytest.fixture(params=["memory", "node"])
@@ -50,7 +50,7 @@ def place(request: pytest.FixtureRequest) -> Iterator[Place]:
         cluster: Cluster = request.getfixturevalue("cluster")
         yield RealNode(cluster)
         return
-    # The settings of the node of these tests.
+    # The same settings as the real node of these tests.
     with Broker(make_topics=False, check_after_s=1.0, orphan_after_s=0.5) as broker:
         yield Memory(broker)
 
@@ -68,7 +68,7 @@ def lilei(bank: Bank) -> Path:
 
 
 def received(place: Place, topic: str, count: int) -> list[Message]:
-    """The first messages of a topic, as a consumer of their own gets them, one after the other."""
+    """Return the first messages of a topic, as a new consumer receives them one at a time."""
     got: list[Message] = []
     with Tally(place.url) as reader:
         reader.consumer(topic, group="reader", concurrency=1)(got.append)
@@ -78,7 +78,7 @@ def received(place: Place, topic: str, count: int) -> list[Message]:
 
 
 def in_time(place: Place, what: str, look: Callable[[], object]) -> None:
-    """Waits, and moves the clock where it can be moved."""
+    """Wait for a condition, advancing the clock if it is movable."""
 
     def moved() -> object:
         found = look()
@@ -168,7 +168,7 @@ def test_a_database_transaction_takes_its_messages_along(place: Place, topic: st
 
 
 def test_a_commit_that_nobody_heard_of_is_found_by_the_marker(place: Place, topic: str, lilei: Path) -> None:
-    """The producer is gone after its database committed: another client of the group answers from the row."""
+    """The producer dies after its database commit, and another client of the group answers from the marker."""
     gone = Tally(place.url, group="bank-a", checker=f"sqlite:///{lilei}", shutdown_timeout_s=0)
     half = gone.prepare(topic, "found", key="k")
     lost = gone.prepare(topic, "never", key="k")
@@ -229,7 +229,7 @@ def test_attempts_end_in_the_dead_letters_with_the_reason(place: Place, topic: s
 
 
 def test_a_lease_that_ends_lets_another_have_the_message(place: Place, topic: str) -> None:
-    """The consumer is gone without a word, for its handler was given up; the message comes to the next one."""
+    """The consumer abandons its handler and leaves silently, so the message goes to the next consumer."""
     got: list[int] = []
     stuck = threading.Event()
     first = Tally(place.url, shutdown_timeout_s=0)
@@ -268,7 +268,7 @@ def test_a_message_done_before_is_acknowledged_and_not_run(place: Place, topic: 
         tally.start()
         receipt = tally.publish(topic, 100)
         in_time(place, "done", lambda: balance(path) == 1_100)
-    # The same message for the same group once more: what a late acknowledgement brings.
+    # The group gets the same message again, as it would after a late acknowledgement.
     assert ask(path, "SELECT consumer_group, message_id FROM tallymq_inbox") == [("bank-b", receipt.id)]
     assert runs == [1, 2]
 
@@ -284,7 +284,7 @@ def test_a_delayed_message_comes_when_it_is_due(place: Place, topic: str) -> Non
         tally.start()
         in_time(place, "both", lambda: len(got) == 2)
     assert [message.text() for message in got] == ["now", "later"]
-    # Two clocks, each read to the millisecond.
+    # Allow for two clocks, each read to the millisecond.
     assert got[1].visible_time >= due - timedelta(milliseconds=100)
 
 

@@ -159,7 +159,7 @@ def test_a_crash_after_a_half_by_hand_leaves_it_to_the_users_check(place: Broker
 
         tally.start()
         place.crash_after("prepared")
-        # The error, with all it holds, is kept on purpose: it must not keep the half open.
+        # The exception and its references are kept on purpose: they must not keep the half open.
         with pytest.raises(SimulatedCrash) as crash:
             tally.prepare("orders", "one")
         gc.collect()

@@ -80,7 +80,7 @@ def test_who_joins_is_asked_what_nobody_answered_and_nothing_else(place: Broker,
     for _ in range(3):
         place.advance(400)
     leave_behind("new")
-    # Anybody may be asked by now, but it is not yet time to.
+    # Any producer may be asked by now, but the check is not due yet.
     place.advance(4)
     assert [(each.state, each.checks > 0) for each in place.transactions()] == [("in doubt", True), ("in doubt", False)]
     with Tally(place.url, group="bank-a", checker=f"sqlite:///{lilei}") as tally:
@@ -112,7 +112,7 @@ def test_time_brings_delayed_messages_and_retries(place: Broker) -> None:
         place.advance(601)
         place.wait_until_idle(WAIT_S)
         assert got == [("tomorrow", 1), ("tomorrow", 2)]
-        # The clock of those who send follows, so that nothing of theirs is late.
+        # The producers' clocks follow the broker's, so their frames are not late.
         tally.publish("reminders", "now")
 
 
@@ -127,7 +127,7 @@ def test_time_goes_by_itself_too(place: Broker) -> None:
 
 
 class Listener:
-    """A client of which only its loop's timer is of interest."""
+    """A stub client that only records the timers set on its loop."""
 
     is_current_loop = False
 
@@ -144,7 +144,7 @@ def test_every_client_is_woken_when_the_next_thing_is_due(place: Broker) -> None
     with Tally(place.url) as tally:
         for seconds in (50, 100, 20):
             tally.publish("reminders", "soon", deliver_at=datetime.now(UTC) + timedelta(seconds=seconds))
-    # Not for the later one: it is seen when the earlier one is. A second more, for two clocks read one after the other.
+    # No timer is set for the later message until the earlier is due. Allow a second for reading two clocks.
     first, second = [delay_ms for delay_ms in early.delays_ms if delay_ms <= 51_000]
     assert first > 21_000
     assert second <= 21_000
@@ -180,7 +180,7 @@ def test_what_does_not_fit_is_refused_and_nothing_of_it_is_stored() -> None:
             assert (full.value.code, full.value.definite, full.value.retryable) == ("TMQ-SDK-007", True, False)
         assert [len(message.body) for message in small.messages("orders")] == [60_000]
         assert small.transactions() == []
-        # Small things still have room, and what was there is there.
+        # Small messages still fit, and the stored ones are intact.
         tally.publish("orders", b"small")
 
 
@@ -206,7 +206,7 @@ def test_clients_share_a_broker_by_name_and_others_do_not() -> None:
                 assert found is not broker_of(private)
         with pytest.raises(ConfigurationError):
             Broker("orders")
-    # Closed: the name is free, and what was under it is gone.
+    # Closing the broker frees its name and discards its data.
     with broker("orders") as again:
         assert bodies(again, "t") == []
 

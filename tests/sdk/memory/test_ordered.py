@@ -119,7 +119,7 @@ def test_a_dead_letter_lets_its_key_go_on(place: Place, rows: str, ordered: Orde
 @pytest.mark.parametrize("ordered", [None, "key"])
 @pytest.mark.sample(2, rest="long")
 def test_one_key_is_with_one_worker_at_a_time(place: Place, rows: str, ordered: Ordered) -> None:
-    """Several processes of a group, several workers each: no message of a key begins before the one before it ended."""
+    """With several processes of several workers each, no message starts before its key's previous one has ended."""
     lock, running, overlaps = threading.Lock(), set[str](), list[str]()
     order: dict[str, list[int]] = {}
     keys, each = ("a", "b", "c"), 20

@@ -23,7 +23,7 @@ COMMITTED, ROLLED_BACK = admin_pb2.TRANSACTION_STATE_COMMITTED, admin_pb2.TRANSA
 
 
 def answering(tally: Tally, topic: str, decision: Decision) -> list[HalfMessage]:
-    """What a check of the user's is asked about, that says the same of everything."""
+    """Register a check that always returns `decision`, and return the list of what it is asked about."""
     asked: list[HalfMessage] = []
 
     @tally.check(topic)
@@ -90,7 +90,7 @@ def test_what_was_prepared_and_not_shipped_is_not_sent_by_a_check_that_says_so(
 
 
 def leave_unheard(tally: Tally) -> list[int]:
-    """The service's answers to this client's next frame are lost, however often it is sent."""
+    """Drop every reply to this client's next frame, however often it is resent."""
     dispatcher = dispatcher_of(tally)
     answered, unheard = dispatcher._answered, list[int]()
 

@@ -26,7 +26,7 @@ def name_as(path: object, transactions: list[tuple[str, int]]) -> None:
 
 
 def test_what_others_shipped_is_left_to_them_and_keeps_its_place(cluster: Cluster, topic: str, bank: Bank) -> None:
-    """The service refuses a decision of another producer group as it does one with another certificate."""
+    """The service rejects a decision from another producer group, as it does one with another certificate."""
     path = bank("lilei")
     other = f"{topic}-other"
     cluster.create_topic(other)
@@ -47,7 +47,7 @@ def test_what_others_shipped_is_left_to_them_and_keeps_its_place(cluster: Cluste
 def test_what_was_shipped_and_rolled_back_in_the_service_is_kept_and_can_be_sent_anew(
     cluster: Cluster, topic: str, bank: Bank
 ) -> None:
-    """As a check does that finds no marker, in a replica that lost it; what the row tells of is done."""
+    """A check does this if a replica lost the marker, although the row's business transaction committed."""
     path = bank("lilei")
     put(path, "bank", (topic, 1, "a"), (topic, 2, "a"))
     with Tally(cluster.url, group="bank") as before:
@@ -74,13 +74,13 @@ def test_what_nobody_decides_in_time_is_set_aside(
         name_as(path, [(half.id, number) for half, number in zip(in_doubt, numbers, strict=True)])
         with client(cluster, path) as tally:
             tally.start()
-            # All in one time: one after the other would take them 80 s.
+            # The rows share one waiting period. In sequence they would take 80 s.
             wait_for("the one behind them", lambda: seen.bodies == [21], 60)
             left = [(number, "FOREIGN_HANDLE") for number in numbers]
             wait_for("no other row", lambda: ask(path, LEFT) == left, FOR_EVER_S)
             for half in in_doubt:
                 half.commit()
-            # As the guide says, once it is put right.
+            # Requeue the row as the guide describes.
             with closing(sqlite3.connect(path, timeout=FOR_EVER_S)) as connection, connection:
                 connection.execute("UPDATE tallymq_outbox SET refusal = NULL")
             wait_for("the outbox empty", lambda: ask(path, LEFT) == [], FOR_EVER_S)

@@ -22,7 +22,7 @@ def test_a_key_that_waits_in_the_outbox_of_another_group_is_not_overtaken(
     with Seen(cluster, topic) as seen:
         with client(cluster, path) as tally:
             assert spend(tally, path, topic, ["held", 2], "held") is Way.OUTBOX
-            # Behind it, so that it is shipped with it or later.
+            # A later row, so that it is shipped together with the first or after it.
             put(path, "bank", (topic, ["free", 1], "free"))
             assert seen.wait(1) == [["free", 1]]
             with client(cluster, path, group="others") as others:
@@ -53,7 +53,7 @@ async def test_each_groups_turn_has_what_is_the_oldest_of_its_key(database: Data
     assert turn is not None
     assert not turn.rows
     cursor = connection.cursor()
-    # Refused for good: it holds up nothing.
+    # A permanently rejected row blocks nothing.
     cursor.execute("UPDATE tallymq_outbox SET refusal = 'UNKNOWN_TOPIC' WHERE row_id = 1")
     stack.commit(connection)
     assert await keys_of("b") == [b"y", b"x", b"", b"x"]
@@ -67,7 +67,7 @@ async def test_a_page_behind_another_group_does_not_hide_what_comes_after_it(
     monkeypatch: pytest.MonkeyPatch,
     page: int,
 ) -> None:
-    """Neither where all of the page is, nor where one row of it is free."""
+    """This holds whether the whole page is blocked or one of its rows is free."""
     monkeypatch.setattr(outbox, "ROWS_MAX", page)
     connection = database.connect()
     stack = adapter_of(connection)

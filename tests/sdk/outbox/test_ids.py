@@ -17,13 +17,13 @@ BODY = 100
 
 @pytest.fixture
 def number() -> str:
-    """That of a message to `transfers` that waited in an outbox."""
+    """The outbox number of a message to `transfers` that went through an outbox."""
     record = messaging_pb2.Record.FromString(numbered(outgoing("transfers", BODY, key="it")).record)
     return header_of(record, RELAYED_HEADER)
 
 
 def consume(tally: Tally) -> list[str]:
-    """Let a consumer with an inbox add what messages say, and return the list of the numbers it sees."""
+    """Start a consumer with an inbox that credits each amount. Return the list of the outbox numbers that it sees."""
     seen: list[str] = []
 
     @tally.consumer("transfers", group="bank-b")
@@ -38,7 +38,7 @@ def consume(tally: Tally) -> list[str]:
 def test_messages_with_a_header_copied_from_one_of_the_outbox_are_all_done(
     place: Broker, path: Path, number: str
 ) -> None:
-    """As services in other languages make them that pass all headers on."""
+    """Services in other languages that forward all headers produce such messages."""
     with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
         seen = consume(tally)
         for body, key in ((BODY, "it"), (1, "it"), (2, "it"), (BODY, "other")):
@@ -51,7 +51,7 @@ def test_messages_with_a_header_copied_from_one_of_the_outbox_are_all_done(
 def test_what_waited_in_an_outbox_is_known_by_its_number_and_by_its_id(
     place: Broker, path: Path, number: str, known_by: str
 ) -> None:
-    """Consumers of earlier builds know it by its id alone, and may have done it just before an upgrade."""
+    """Earlier consumers deduplicate by ID alone, and may have handled the message just before an upgrade."""
     with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
         receipt = tally.publish("transfers", BODY, key="it", headers={RELAYED_HEADER: number})
         claimed = {"id": receipt.id, "number": number}[known_by]

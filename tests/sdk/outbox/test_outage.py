@@ -32,7 +32,7 @@ LED, NOT_LED = {0: "node-2"}, {0: ""}
 
 
 class Survivor(Knowing):
-    """The one node of three that is left: it answers, and first it does not know that the leader is gone."""
+    """The last of three nodes. It answers, and at first does not know that the leader is gone."""
 
     def __init__(self, leader_port: int) -> None:
         super().__init__(LED)
@@ -46,7 +46,7 @@ class Survivor(Knowing):
 
 
 class TwoShards(Knowing):
-    """A node that knows a topic in each of two shards."""
+    """A node that knows one topic on each of two shards."""
 
     async def Route(self, request: messaging_pb2.RouteRequest, context: object) -> messaging_pb2.RouteReply:
         reply = await super().Route(request, context)
@@ -57,7 +57,7 @@ class TwoShards(Knowing):
 
 @pytest.fixture(params=["gone", "silent"])
 def leader_port(request: pytest.FixtureRequest) -> Iterator[int]:
-    """Where the leader was: nobody is there, or somebody who takes connections and never says a word."""
+    """The former leader's port: either closed, or accepting connections and never answering."""
     if request.param == "gone":
         yield free_port()
         return
@@ -67,7 +67,7 @@ def leader_port(request: pytest.FixtureRequest) -> Iterator[int]:
 
 @pytest.fixture
 def looks(monkeypatch: pytest.MonkeyPatch) -> list[None]:
-    """One for each time that a relay has looked whether the service is back."""
+    """Records each time that a relay probes whether the service is back."""
     look, done = Relay._learn_leaders, []
 
     async def look_and_note(self: Relay) -> frozenset[str]:
@@ -81,7 +81,7 @@ def looks(monkeypatch: pytest.MonkeyPatch) -> list[None]:
 
 
 def give_the_turn_to_another(path: Path) -> None:
-    """For ever: so this process ships nothing, and does not find out by that."""
+    """Give the relay lease to another client for good, so that this one cannot detect recovery by shipping."""
     with closing(sqlite3.connect(path)) as connection, connection:
         connection.execute("INSERT INTO tallymq_relay VALUES ('bank', 'another', 1, 0)")
         connection.execute("CREATE TRIGGER kept BEFORE UPDATE ON tallymq_relay BEGIN SELECT RAISE(IGNORE); END")
@@ -192,9 +192,9 @@ def test_a_client_that_closes_leaves_the_turn_to_ship_to_the_next(bank: Bank, mo
 
 @pytest.mark.parametrize("waits", [False, True])
 async def test_where_nothing_waits_it_is_looked_ever_more_rarely(bank: Bank, waits: bool) -> None:
-    """Each look takes a connection to the database, of each client for as long as it lives.
+    """Each poll takes a database connection, for every client and for its whole life.
 
-    Not while another has the turn to ship something: it may be dead.
+    Polling does not slow down while another client holds the lease on waiting rows, because that client may be dead.
     """
     path = bank("lilei")
     give_the_turn_to_another(path)
@@ -212,7 +212,7 @@ async def test_where_nothing_waits_it_is_looked_ever_more_rarely(bank: Bank, wai
             for _ in range(7):
                 assert not await relay.step()
                 pauses.append(relay._idle_s)
-    # None of its own: it is PAUSE_S then.
+    # Without an extra pause, the relay waits PAUSE_S.
     assert pauses == ([0] * 7 if waits else [1, 2, 4, 8, 16, 30, 30])
 
 
@@ -220,7 +220,7 @@ async def test_where_nothing_waits_it_is_looked_ever_more_rarely(bank: Bank, wai
 async def test_what_a_client_writes_itself_is_shipped_however_rarely_it_looks(
     bank: Bank, monkeypatch: pytest.MonkeyPatch, answered: bool
 ) -> None:
-    """Also where the answer to COMMIT is lost."""
+    """This also holds if the reply to COMMIT is lost."""
     for name in ("PAUSE_S", "IDLE_S_MAX"):
         monkeypatch.setattr(_relay, name, 100 * WAIT_S)
 

@@ -34,7 +34,7 @@ def client(cluster: Cluster, path: Path, group: str = "bank", **options: Any) ->
 
 
 def spend(tally: Tally, path: Path, topic: str, body: object, key: str = "") -> Way | None:
-    """One business transaction; which way its message went."""
+    """Run one business transaction and return its message's delivery path."""
     connection = sqlite3.connect(path, timeout=FOR_EVER_S, isolation_level=None)
     with contextlib.closing(connection):
         with tally.transaction(connection) as tx:
@@ -44,7 +44,7 @@ def spend(tally: Tally, path: Path, topic: str, body: object, key: str = "") -> 
 
 
 def put(path: Path, group: str, *messages: tuple[str, object, str]) -> None:
-    """Rows as transactions leave them whose program is gone."""
+    """Insert outbox rows, as left by a program that has exited."""
     from tallymq._base.records import outgoing
 
     sent = [outgoing(topic, body, key=key) for topic, body, key in messages]
@@ -53,7 +53,7 @@ def put(path: Path, group: str, *messages: tuple[str, object, str]) -> None:
 
 
 class Seen:
-    """Consumes a topic, and notes what arrives."""
+    """Consumes a topic and records what arrives."""
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
         self.bodies: list[Any] = []
@@ -78,7 +78,7 @@ class Seen:
 
 
 def numbers_of(bodies: list[Any]) -> dict[str, list[int]]:
-    """The numbers of each key, as they arrived."""
+    """Return each key's numbers in order of arrival."""
     found: dict[str, list[int]] = {}
     for key, number in bodies:
         found.setdefault(key, []).append(number)
@@ -140,7 +140,7 @@ def test_a_transaction_that_rolls_back_leaves_nothing_in_the_outbox(tmp_path: Pa
 
 def test_a_key_that_waits_in_the_outbox_is_not_overtaken(cluster: Cluster, topic: str, bank: Bank) -> None:
     path = bank("lilei")
-    # Nobody ships for this group: so its row stays.
+    # No relay runs for this group, so its row stays.
     put(path, "others", (topic, "first", "held"))
     with client(cluster, path) as tally:
         assert spend(tally, path, topic, "free", "free") is Way.SERVICE
@@ -159,7 +159,7 @@ def test_a_half_whose_prepare_timed_out_is_rolled_back_by_its_check_and_its_mess
         unheard: list[messaging_pb2.ProduceReply] = []
 
         def answer(reply: messaging_pb2.ProduceReply) -> None:
-            # Of the first frame no answer is heard, however often it is sent.
+            # Drop every reply to the first frame, however often it is resent.
             if not unheard or reply.correlation == unheard[0].correlation:
                 unheard.append(reply)
             else:
@@ -173,7 +173,7 @@ def test_a_half_whose_prepare_timed_out_is_rolled_back_by_its_check_and_its_mess
         assert seen.wait(1) == [0]
 
         def outcomes() -> list[tuple[int, str]] | None:
-            """Of the half nobody heard of, and of the one that the relay made of the row."""
+            """Return the outcomes of the half whose reply was lost and of the half that the relay made from the row."""
             found = transactions(cluster, topic)
             if any(each.state == admin_pb2.TRANSACTION_STATE_IN_DOUBT for each in found):
                 return None
@@ -183,7 +183,7 @@ def test_a_half_whose_prepare_timed_out_is_rolled_back_by_its_check_and_its_mess
         assert rolled_back == (admin_pb2.TRANSACTION_STATE_ROLLED_BACK, "check")
         assert committed[0] == admin_pb2.TRANSACTION_STATE_COMMITTED
         identity = stored.transaction_id.hex()
-        # A fence, so that its own transaction could not commit it any more either.
+        # The check left a fence, so the original transaction can no longer commit the half either.
         assert ask(path, f"SELECT state FROM tallymq_txn WHERE txn_id = '{identity}'") == [(schema.ABORTED,)]
         assert spend(tally, path, topic, 1, "a") is Way.SERVICE
         assert seen.wait(2) == [0, 1]
@@ -218,7 +218,7 @@ def test_many_relays_ship_each_row_once(cluster: Cluster, topic: str, bank: Bank
 
 
 def test_who_waits_for_the_turn_of_another_inserts_nothing() -> None:
-    """On MySQL two who did, each second, locked each other out, and whoever had the turn."""
+    """On MySQL, two waiting relays that inserted every second deadlocked each other and the lease holder."""
     steps_of, said = outbox.claim("mysql", "bank", "b" * 32), []
     with contextlib.suppress(StopIteration):
         statement = next(steps_of)
@@ -275,10 +275,10 @@ async def test_what_is_shipped_waits_for_no_transaction_that_is_under_way(
         assert turn is not None
         rows = [(row.number, name) for row in turn.rows]
         if database.waits:
-            # On the others one writes at a time.
+            # The other databases allow one writer at a time.
             stack.begin(connection)
             drive(stack, connection, outbox.defer("bank", messages))
-        # Each would fail after a second that it waits for the other transaction.
+        # Each would fail after waiting a second for the other transaction.
         await checker.run(lambda dialect: outbox.set_aside(dialect, [number for number, _name in rows], "", "x"))
         assert await checker.run(lambda dialect: outbox.ship(dialect, "bank", "a", turn.token, rows))
         await checker.run(lambda dialect: outbox.delete(dialect, "bank", [name]))
@@ -299,7 +299,7 @@ async def test_a_connection_that_is_kept_sees_what_others_committed(database: Da
             stack, connection = begin(database)
             drive(stack, connection, outbox.defer("bank", [message]))
             if not expected and database.waits:
-                # Not committed: not there for others.
+                # The uncommitted row is invisible to other connections.
                 assert not await reader.run(lambda _dialect: outbox.is_waiting([outbox.key_hash(message)]))
             stack.commit(connection)
             connection.close()
@@ -322,7 +322,7 @@ async def test_a_kept_connection_that_died_or_may_have_is_replaced(bank: Bank) -
         executor.submit(opened[0].close).result(FOR_EVER_S)
         await reader.run(lambda _dialect: steps.probe())
         assert len(opened) == 2
-        # As if nobody had used it for long: it may not answer any more, and not say so either.
+        # Simulate a long-idle connection, which may have died silently.
         reader._kept.used_time -= 2 * KEPT_S_MAX
         await reader.run(lambda _dialect: steps.probe())
         assert len(opened) == 3

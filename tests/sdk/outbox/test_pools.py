@@ -89,7 +89,7 @@ async def pool(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
 
 
 async def leave_together(tally: AsyncTally, pool: Pool) -> list[Way | None]:
-    """As many transactions as the pool has connections, all at their end at once; which way each went."""
+    """Finish one transaction per pool connection at the same time, and return their delivery paths."""
     all_hold_theirs = asyncio.Barrier(CONNECTIONS)
 
     async def transact(number: int) -> Way | None:
@@ -232,7 +232,7 @@ async def test_a_connection_beside_an_async_engine_over_any_driver(bank: Bank, m
 
 
 def cancelled_run(checker: Checker) -> asyncio.Task[None]:
-    """Work that is cancelled by whoever asked for it while it has a connection."""
+    """Return a task that was cancelled by its caller while it held a connection."""
 
     def cancel(_dialect: str) -> steps.Plain:
         working.cancel()

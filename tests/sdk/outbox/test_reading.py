@@ -19,7 +19,7 @@ from tests.support.servers import MariaDb
 
 FEW, MANY = 2_000, 10_000
 STEPS = 10
-"""Instructions of SQLite's virtual machine between two counts."""
+"""The number of SQLite virtual machine instructions per counted step."""
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def put(connection: sqlite3.Connection, topic: str, count: int) -> None:
 
 
 def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[RelayLease, int]:
-    """The turn, and how much work it was."""
+    """Claim the relay lease, and return the result and the work that it took."""
     work = [0]
 
     def count() -> None:
@@ -75,7 +75,7 @@ def test_what_is_held_back_is_not_read(connection: sqlite3.Connection) -> None:
 
 
 def test_what_was_refused_is_not_passed_over_with_each_turn(connection: sqlite3.Connection) -> None:
-    """All that waited of a topic may stay so, for somebody to look at."""
+    """All of a topic's rejected rows may stay in the table until an operator looks at them."""
     works = []
     for count in (FEW, MANY):
         put(connection, "gone", count)
@@ -89,7 +89,7 @@ def test_what_was_refused_is_not_passed_over_with_each_turn(connection: sqlite3.
 
 @pytest.mark.needs_mariadb
 def test_nor_is_it_on_mysql(mariadb: MariaDb) -> None:
-    """Whose indexes have all rows, and whose statements tell how many they read."""
+    """MySQL has no partial indexes, and reports how many rows a statement read."""
     settings = {"host": "127.0.0.1", "port": mariadb.port, "user": "root", "database": "bank"}
     stack = PyMySqlAdapter()
     with pymysql.connect(**settings, autocommit=True) as made, made.cursor() as cursor:
@@ -110,7 +110,7 @@ def test_nor_is_it_on_mysql(mariadb: MariaDb) -> None:
 def test_of_thousands_of_topics_no_more_is_kept_than_is_shipped(
     connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While some are held back each of the others is looked at."""
+    """While some topics are held back, each of the others is examined."""
     monkeypatch.setattr(outbox, "ROWS_MAX", 10)
     for number in range(20):
         put(connection, f"led-{number:02}", 10)
@@ -128,11 +128,11 @@ def test_of_thousands_of_topics_no_more_is_kept_than_is_shipped(
 
     turn = drive(SqliteAdapter(), connection, noting())
     assert [row.outgoing.topic for row in turn.rows] == ["led-00"] * 10
-    # The page of the first topic, and the rows themselves; the rest are single answers.
+    # The first topic's page, then the rows themselves. The other queries return single rows.
     assert [count for count in read if count > 1] == [10, 10]
 
 
 def test_where_nothing_waits_nothing_is_written(connection: sqlite3.Connection) -> None:
-    """Every client looks, for ever."""
+    """Every client polls for as long as it runs."""
     assert drive(SqliteAdapter(), connection, outbox.claim("sqlite", "bank", "a")) is None
     assert connection.total_changes == 0

@@ -27,7 +27,7 @@ from tests.support.waiting import wait_for
 
 @pytest.fixture
 def dies(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], threading.Event]]:
-    """Lets each relay end where it comes to a step, as a kill would; the event says that one did."""
+    """Make each relay die at a given step, as if killed. The event is set when one has."""
 
     def at(step: str) -> threading.Event:
         reached = threading.Event()
@@ -59,7 +59,7 @@ def test_what_is_shipped_at_once_is_one_transaction_of_each_shard(cluster: Clust
 def test_a_key_whose_halves_were_stored_out_of_order_is_shipped_again(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As happens to halves of their own alone, which is what a service gets that is older somewhere."""
+    """This happens only to independent halves, which the client uses while some node runs an older version."""
     path = bank("lilei")
     put(path, "bank", *((topic, ["a", n], "a") for n in range(6)))
     prepare = Engine.prepare
@@ -97,7 +97,7 @@ def test_a_relay_that_dies_half_way_is_followed_by_one_that_sends_nothing_twice_
         topic = f"{topic}-{order}"
         cluster.create_topic(topic, order=order)
     put(path, "bank", *((topic, ["a", n], "a") for n in range(5)))
-    # The second waits for the end of the dead one's turn.
+    # The second relay waits for the dead one's lease to expire.
     monkeypatch.setattr(outbox, "LEASE_MS", 2_000)
     with Seen(cluster, topic) as seen:
         with client(cluster, path) as first:
@@ -158,7 +158,7 @@ def test_a_wrong_word_that_it_was_decided_long_ago_loses_nothing(
 def test_what_goes_out_twice_since_a_database_lost_that_it_went_is_done_once(
     cluster: Cluster, topic: str, bank: Bank, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A replica that takes over may not have heard of the shipment: the row goes out again, as another transaction."""
+    """A promoted replica may not know of the shipment, so the row is shipped again as another transaction."""
     caplog.set_level(logging.INFO, "tallymq")
     path, receiver = bank("lilei"), bank("hanmeimei")
     columns = "producer_group, topic, key_hash, delivery_time_ms, created_ms, message_key, record"
@@ -181,7 +181,7 @@ def test_what_goes_out_twice_since_a_database_lost_that_it_went_is_done_once(
         runtime = tally._host._runtime
         assert runtime is not None
         assert runtime._outbox is not None
-        # The relay must not find it back before the message is in the outbox.
+        # The relay must not detect recovery before the message is in the outbox.
         monkeypatch.setattr(runtime._outbox, "reached", lambda *_: None)
         runtime._outbox.not_reached(Unavailable("It was away."))
         assert spend(tally, path, topic, 100) is Way.OUTBOX

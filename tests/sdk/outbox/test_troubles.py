@@ -30,7 +30,7 @@ from tests.support.waiting import wait_for
 def test_no_transaction_of_a_relay_is_over_several_shards(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One over several waits for each of them."""
+    """A cross-shard transaction would wait for every one of its shards."""
     path = bank("lilei")
     topics = [topic, *(f"{topic}-{number}" for number in range(5))]
     for name in topics[1:]:
@@ -76,7 +76,7 @@ def test_a_shipment_of_which_nobody_says_what_became_holds_up_its_own_topics_alo
         assert of_other.wait(1) == [3]
         assert seen.bodies == []
         can_tell.set()
-        # The service does not know the first: it was forgotten since it was decided.
+        # The service does not know the first transaction: it was decided and has since been forgotten.
         assert seen.wait(1) == [2]
 
 
@@ -117,12 +117,12 @@ def test_all_rows_of_a_topic_that_is_gone_are_set_aside_at_once(
         assert seen.wait(2) == [1, 3]
         left = "SELECT topic, refusal, COUNT(*) FROM tallymq_outbox GROUP BY topic, refusal"
         wait_for("the others gone", lambda: ask(path, left) == [("no-such-topic", "UNKNOWN_TOPIC", count)], FOR_EVER_S)
-    # One finds it out, one ships, one settles nothing; a few that found nothing may follow.
+    # One pass detects the problem, one ships and one settles nothing. A few empty passes may follow.
     assert len(turns) < 10
 
 
 async def test_what_waits_in_a_table_of_an_earlier_build_is_found(database: Database, checker: Checker) -> None:  # noqa: F811 - fixtures
-    """There `txn_id` has no default, and was NULL for what waits."""
+    """In that table `txn_id` has no default, and is NULL for waiting rows."""
     stack, connection = begin(database)
     with closing(connection):
         cursor = connection.cursor()

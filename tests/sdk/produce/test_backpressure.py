@@ -9,7 +9,7 @@ from tests.support.waiting import until
 
 
 async def full_engine(tally: AsyncTally) -> Engine:
-    """It holds one message as large as all that it may hold, and knows where a topic is; nobody answers it."""
+    """Return an engine with a cached route whose buffer is filled by one message that gets no reply."""
     engine = (await tally._opened()).engine
     engine.routes.topics["t"] = (0,)
     engine._held_bytes = HELD_BYTES_MAX

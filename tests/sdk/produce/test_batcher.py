@@ -166,7 +166,7 @@ async def test_decisions_for_one_half_batch_are_one_by_bits() -> None:
 
 
 async def test_who_rolls_back_what_was_rolled_back_before_is_not_told_that_it_committed() -> None:
-    """Another caller decided to commit at the same moment: only that was sent."""
+    """Another caller committed at the same moment, and only the commit was sent."""
     commits, rolls_back = item(), item()
     for each in (commits, rolls_back):
         each.handle = HalfHandle(message_id(5, 6, 0), 0, 11, 1, 0, 5, 6, 0)

@@ -24,7 +24,7 @@ NAMES = [
     *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in ("aiomysql", "aiomysql-pool")),
 ]
 TURNS = 8
-"""Within so many turns of the loop each driver has sent BEGIN and waits for the answer."""
+"""Within this many event loop iterations, every driver has sent BEGIN and is waiting for the reply."""
 
 
 @pytest.fixture(params=NAMES)
@@ -66,7 +66,7 @@ async def test_a_connection_is_as_good_as_before_when_its_opener_was_cancelled(k
 
 
 async def test_a_connection_that_closed_within_a_transaction_is_not_said_to_be_in_one(kit: Kit) -> None:
-    """As aiomysql closes it when a statement is cancelled."""
+    """aiomysql closes the connection when a statement is cancelled."""
     async with kit.client("memory://", group="bank-a", checker=kit.where) as tally, kit.connect() as connection:
         with pytest.raises(KeyError):  # noqa: PT012
             async with tally.transaction(connection):
@@ -106,7 +106,7 @@ async def test_a_cancelled_wait_for_sqlites_lock_does_not_end_with_the_lock(bank
 
 
 async def test_whoever_is_cancelled_in_each_turn_from_commit_on_leaves_no_transaction_open(bank: Bank) -> None:
-    """As anyio does it, with which web frameworks end what a client has given up; no check would decide an open one."""
+    """Web frameworks cancel abandoned requests this way, through anyio. No check would decide an open transaction."""
     path = bank("lilei")
     committing, cancelled = asyncio.Event(), threading.Event()
     loop = asyncio.get_running_loop()

@@ -107,12 +107,12 @@ def test_after_a_fork_a_tally_reconnects_by_itself_in_both_processes(cluster: Cl
         ids.append(tally.publish(topic, "parent, after").id)
     every = [*ids, *(each for some in from_children for each in some)]
     assert len(set(every)) == len(every)
-    # Each process has an instance of its own, or frames of one would be taken for repetitions of another's.
+    # Each process has its own instance ID. Otherwise its frames would be taken for duplicates of another's.
     assert len({each[:16] for each in every}) == 5
 
 
 def in_forked_child(work: object) -> int:
-    """Run it in a forked child; 0 if it returned."""
+    """Run `work` in a forked child, and return 0 if it succeeded."""
     child = os.fork()
     if child == 0:
         try:
@@ -153,14 +153,14 @@ async def test_an_async_tally_used_before_a_fork_is_a_clear_error_after_it(clust
             with pytest.raises(ForkedHandleError):
                 asyncio.new_event_loop().run_until_complete(tally.publish(topic, b""))
 
-        # The child must not think that the parent's loop runs in it.
+        # The child must not assume that the parent's event loop runs in it.
         assert await asyncio.to_thread(in_forked_child, use_it) == 0
         await tally.publish(topic, b"the parent's connection still works")
 
 
 @pytest.mark.needs_fork
 def test_an_async_tally_only_made_before_a_fork_is_a_client_in_each_process(cluster: Cluster, topic: str) -> None:
-    """As gunicorn's --preload has it, with workers of asyncio."""
+    """This is what gunicorn's --preload does with asyncio workers."""
     tally = AsyncTally(cluster.url)
 
     async def use_it() -> None:

@@ -28,18 +28,18 @@ from tests.workloads.publishing import browse_all
 
 PATIENCE_S = 60.0
 SOON_S = PATIENCE_S / 3
-"""Long before the time is over of whoever is refused."""
+"""Well below the timeout of the rejected caller."""
 
 
 class Refusing:
-    """Frames with messages of topic a are refused by these names, until there are none."""
+    """Rejects frames with messages of topic "a", using up one error name each time."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
         self.names = [name] * 10_000
-        """The last is said next."""
+        """Taken from the end."""
         self.seen: list[set[str]] = []
         self.held: list[Callable[[], None]] | None = None
-        """Refusals that are yet to be said, while it is a list."""
+        """While this is a list, rejections are held back in it."""
         self._received = produce.ProduceStream.received
         monkeypatch.setattr(produce.ProduceStream, "received", lambda *frame: self._take(*frame))
 
@@ -80,7 +80,7 @@ async def test_a_message_of_another_topic_leaves_the_frame_that_is_refused(
         await asyncio.wait_for(other, SOON_S)
         assert refusing.seen[0] == {"a", "b"}
         assert not refused.done()
-        # Whoever else asks where it is must not take it for unknown.
+        # The route stays cached, so that other callers do not take the topic for unknown.
         assert "a" in (await tally._opened()).engine.routes.topics
         refusing.names.clear()
         await asyncio.wait_for(refused, SOON_S)
@@ -101,7 +101,7 @@ async def test_what_is_published_after_a_message_that_is_refused_does_not_overta
         await asyncio.sleep(0)
         refusing.held = None
         held[0]()
-        # The refusal has come, for the frame is sent again.
+        # The resent frame shows that the rejection has arrived.
         await until(lambda: len(refusing.seen) > 1)
         tasks += [asyncio.create_task(tally.publish("a", str(number), key="one")) for number in range(5, 8)]
         await asyncio.wait_for(tally.publish("b", "first"), SOON_S)
@@ -173,7 +173,7 @@ async def test_whoever_is_refused_for_a_topic_is_told_in_time_though_nobody_know
             await until(lambda: held)
             (await tally._opened()).engine.routes.forget_topic("a")
             held[0]()
-            # It goes on for the other, with both messages.
+            # The frame is still retried for the other caller, with both messages.
             with pytest.raises(OutcomeUnknown):
                 await asyncio.wait_for(hasty, SOON_S)
         assert not patient.done()
@@ -215,14 +215,14 @@ async def test_messages_to_a_topic_that_was_made_anew_are_stored_and_its_place_i
     cluster: Cluster, topic: str, path: Path, known: str
 ) -> None:
     options: dict[str, Any] = {"group": "bank", "checker": f"sqlite:///{path}", "timeout_s": PATIENCE_S}
-    # One for each queue, and for none of these where there are four times as many.
+    # One key per queue. With four times as many queues, none of the keys maps to these queues.
     keys = [key_of_queue(3 * QUEUES + queue, 4 * QUEUES) for queue in range(QUEUES)]
     async with AsyncTally(cluster.url, **options) as tally, aiosqlite.connect(path) as connection:
         await tally.publish(topic, "first")
         routes = (await tally._opened()).engine.routes
         places = routes.topics[topic]
         assert len(set(places)) == QUEUES
-        # As if it had been so when this client asked.
+        # Simulate a stale route.
         before = places[:1] * QUEUES if known == "on one shard" else places * 4
         routes.topics[topic] = before
         published = (tally.publish(topic, "second", key=key) for key in keys)
@@ -240,7 +240,7 @@ async def test_messages_to_a_topic_that_was_made_anew_are_stored_and_its_place_i
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes: two only follow the metadata, and never know that a topic is gone for good. One of them leads."""
+    """Three nodes. A metadata follower, which cannot know that a topic is gone for good, leads one of the shards."""
 
     def do_two_lead() -> bool:
         leaders = cluster.wait_leaders()
@@ -261,7 +261,7 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
 async def test_messages_that_were_refused_before_their_topic_moved_do_not_go_to_and_fro(
     three: Cluster, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Of two leaders one names the other, and whoever is asked who leads the shard names the first."""
+    """One leader redirects to the other, while route queries keep naming the first."""
     monkeypatch.setattr(dispatch, "IMMEDIATE_REDIRECTS", 0)
     places = tuple(three.create_topic("a", QUEUES).queue_shards)
     leaders = three.wait_leaders()
@@ -271,7 +271,7 @@ async def test_messages_that_were_refused_before_their_topic_moved_do_not_go_to_
     async with AsyncTally(three.url, **options) as tally, aiosqlite.connect(path) as connection:
         await tally.publish("a", "0", key=key_of_queue(0))
         routes = (await tally._opened()).engine.routes
-        # As if it had been so when this client asked.
+        # Simulate a stale route.
         routes.topics["a"] = (wrong,) * QUEUES
         tasks = [asyncio.create_task(tally.publish("a", "1", key=key_of_queue(0)))]
         await asyncio.sleep(0)
@@ -286,7 +286,7 @@ async def test_messages_that_were_refused_before_their_topic_moved_do_not_go_to_
 
         await asyncio.wait_for(transfer(), SOON_S)
         leader = three.node(leaders[places[0]]).client_address
-        # The block does not wait for the word that its messages are committed.
+        # The block returns without waiting for the commit to be confirmed.
         await asyncio.to_thread(wait_for, "all messages", lambda: len(browse_all(leader, "a", 0)) >= 6)
         stored = await asyncio.to_thread(browse_all, leader, "a", 0)
     assert stored == [b"%d" % number for number in range(6)]
@@ -296,7 +296,7 @@ async def test_messages_that_were_refused_before_their_topic_moved_do_not_go_to_
 async def test_what_waits_behind_messages_whose_topic_moved_goes_in_frames_of_the_usual_size(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The service takes no larger ones."""
+    """The service rejects larger frames."""
     monkeypatch.setattr(dispatch, "IMMEDIATE_REDIRECTS", 0)
     monkeypatch.setattr(batcher, "RECORDS_MAX", 4)
     sizes, encode = [], _engine.encode_messages
@@ -341,7 +341,7 @@ async def test_a_program_goes_on_with_one_topic_while_another_that_it_publishes_
     shards = {topic: list(three.create_topic(topic, QUEUES).queue_shards) for topic in ("old", "transfers")}
     path = bank("lilei")
     leaders = three.wait_leaders()
-    # Of a leader that only follows the metadata.
+    # A shard whose leader is only a follower of the metadata.
     shard = next(each for each in shards["transfers"] if each in shards["old"] and leaders[each] != leaders[0])
     keys = {topic: key_of_queue(places.index(shard)) for topic, places in shards.items()}
     options: dict[str, Any] = {"group": "bank", "checker": f"sqlite:///{path}", "timeout_s": PATIENCE_S}
@@ -354,7 +354,7 @@ async def test_a_program_goes_on_with_one_topic_while_another_that_it_publishes_
             for topic, key in keys.items():
                 await client.publish(topic, "before", key=key)
         await asyncio.to_thread(delete, three, "old")
-        # Neither client knows yet: both messages are in one frame.
+        # Neither client knows of the deletion yet, and both messages share a frame.
         tasks = {topic: asyncio.create_task(tally.publish(topic, "after", key=key)) for topic, key in keys.items()}
         assert (await asyncio.wait_for(tasks["transfers"], SOON_S)).offset == 2
         with pytest.raises(UnknownTopic):

@@ -18,7 +18,7 @@ from tests.support.nodes import Cluster
 TASK_S = 120.0
 PROCESSES = 2
 TASKS = 8
-# The pool gives a task to whichever process is free; until both have worked, tasks go on.
+# The pool gives a task to any free process, so tasks are sent until both processes have run one.
 ROUNDS_MIN, ROUNDS_MAX = 2, 50
 
 pytestmark = pytest.mark.needs_fork
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.needs_fork
 
 @pytest.fixture
 def caller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Celery]:
-    """Who sends tasks: through files in a folder of the test."""
+    """A Celery client that sends tasks through files in the test's folder."""
     for name in ("tasks", "control", "results"):
         (tmp_path / "celery" / name).mkdir(parents=True)
     monkeypatch.setenv("CELERY_FOLDER", str(tmp_path / "celery"))

@@ -21,7 +21,7 @@ from tests.support.waiting import wait_for
 CALL_S = 60.0
 WORKERS = 2
 CALLERS = 8
-# Two sync workers share one listening socket; until both have answered, callers go on.
+# Two sync workers share one listening socket, so requests are sent until both have answered.
 ROUNDS_MIN, ROUNDS_MAX = 5, 200
 
 pytestmark = pytest.mark.needs_fork
@@ -53,7 +53,7 @@ class Site:
             )
 
     def ask(self, path: str) -> int:
-        """The process that answered."""
+        """Request a path, and return the ID of the process that answered."""
         with urllib.request.urlopen(f"http://{self.address}{path}", timeout=CALL_S) as reply:
             return int(reply.read())
 
@@ -100,5 +100,5 @@ def test_a_tally_made_before_gunicorn_forks_publishes_once_from_each_worker(
     assert sorted([*asked, *others]) == stored
     assert (site.process.pid, "loaded") in others
     assert len(others) == 2
-    # Each process counts from an identity of its own: else one's frames pass for repetitions of the other's.
+    # Each process has its own instance ID. Otherwise its frames would be taken for duplicates of another's.
     assert len({(message.id[:16], message.json()["by"]) for message in messages}) == WORKERS + 1

@@ -13,7 +13,7 @@ from tests.support.waiting import until, wait_for
 
 
 async def kept_once() -> None:
-    """Waits for ever, and returns when cancelled."""
+    """Wait forever, and swallow the cancellation."""
     with suppress(asyncio.CancelledError):
         await asyncio.get_running_loop().create_future()
 
@@ -48,7 +48,7 @@ async def test_a_check_that_keeps_its_cancellation_to_itself_is_not_asked_on() -
             await kept_once()
             return Decision.COMMIT
 
-        # Of one frame and one queue, so that one check asks about both; nobody keeps the handles.
+        # One frame and one queue, so that a single check covers both halves. The handles are dropped.
         await asyncio.gather(*(tally.prepare("transfers", b"", key="one") for _ in range(2)))
         broker.advance(60)
         async with asyncio.timeout(60):

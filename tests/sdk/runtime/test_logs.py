@@ -11,7 +11,7 @@ from tests.sdk.conftest import Bank
 from tests.support.nodes import Cluster
 
 ROOM = Path(__file__).resolve().parents[3] / "sdk"
-# All but programs, which have an output of their own.
+# All modules except programs, which have their own output.
 MODULES = sorted(
     path for path in ROOM.rglob("*.py") if "cli" not in path.relative_to(ROOM).parts and path.name != "__main__.py"
 )
@@ -33,7 +33,7 @@ def test_no_module_has_another_logger_or_prints(path: Path) -> None:
         text = ast.unparse(call)
         name = ast.unparse(call.func)
         assert not name.endswith("getLogger") or text == "logging.getLogger('tallymq')", text
-        # The root's own functions, handlers and levels are the program's business.
+        # The root logger's functions, handlers and levels belong to the application.
         assert not name.startswith("logging.") or name == "logging.getLogger", text
         assert name.rpartition(".")[2] not in {"print", "addHandler", "setLevel", "basicConfig", "warn"}, text
         assert not name.startswith(("sys.stdout", "sys.stderr", "warnings.")), text

@@ -21,16 +21,16 @@ from tests.support.nodes import Cluster
 from tests.support.waiting import until
 
 LAST_STREAM = 2**31 - 1
-"""The highest number that HTTP/2 has for a call; a client's are odd."""
+"""The highest HTTP/2 stream ID. A client's IDs are odd."""
 
 
 def protocol_of(channel: NodeChannel) -> Any:
-    """Of the connection that is open."""
+    """Return the protocol object of the open connection."""
     return channel._channel._protocol
 
 
 async def test_a_connection_that_has_no_number_left_for_a_call_is_replaced(cluster: Cluster, topic: str) -> None:
-    """As after 2^30 acknowledgements. Whoever uses it meanwhile, consumers too, goes on over the next one."""
+    """This happens after 2^30 acknowledgements. All users of the connection, including consumers, move to a new one."""
     got: list[str] = []
     async with AsyncTally(cluster.url, timeout_s=60) as tally:
 
@@ -44,7 +44,7 @@ async def test_a_connection_that_has_no_number_left_for_a_call_is_replaced(clust
         assert tally._runtime is not None
         worn = protocol_of(tally._runtime.engine.channels.of(cluster.nodes[0].client_address))
         worn.connection._connection.highest_outbound_stream_id = LAST_STREAM
-        # This one needs a new call: the streams that are open already would go on for ever.
+        # Force a new call, because the streams that are already open would continue forever.
         await tally._runtime.engine.routes.refresh()
         await tally.publish(topic, "after")
         await until(lambda: len(got) == 2)
@@ -54,7 +54,7 @@ async def test_a_connection_that_has_no_number_left_for_a_call_is_replaced(clust
 async def test_a_stream_is_not_opened_for_ever_on_a_connection_that_was_lost_while_it_was_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As where a machine goes off to which much is being sent. Nobody else would open another for a consumer."""
+    """This happens when a machine goes down under heavy traffic. Nothing else would reopen a consumer's stream."""
     monkeypatch.setattr(_channel, "OPEN_TIMEOUT_S", 0.2)
     async with serving(Knowing({0: ""})) as address:
         channels = Channels(None)
@@ -66,7 +66,7 @@ async def test_a_stream_is_not_opened_for_ever_on_a_connection_that_was_lost_whi
             async with channel.stream(MESSAGING + "Subscribe", messaging_pb2.SubscribeReply):
                 pass
 
-        # As its transport does once so much waits to be written.
+        # The transport does this when its write buffer is full.
         protocol.pause_writing()
         opening = asyncio.create_task(subscribe())
         await asyncio.sleep(0)
@@ -79,14 +79,14 @@ async def test_a_stream_is_not_opened_for_ever_on_a_connection_that_was_lost_whi
 
 @pytest.fixture
 def files(tmp_path: Path) -> dict[str, Path]:
-    """Where a node and its client find their certificates, whoever has written them."""
+    """The paths of the node's and the client's certificate files."""
     names = ("ca", "server", "server-key", "client", "client-key")
     (tmp_path / "certificates").mkdir()
     return {name: tmp_path / "certificates" / f"{name}.pem" for name in names}
 
 
 def renew(files: dict[str, Path], authority: Authority) -> None:
-    """Write them anew, of another authority."""
+    """Replace the certificates with ones from another CA."""
     server, client = authority.issue("node-1"), authority.issue("a client")
     found = (authority.path, server.certificate, server.key, client.certificate, client.key)
     for path, new in zip(files.values(), found, strict=True):
@@ -112,7 +112,7 @@ async def test_certificates_are_renewed_while_a_client_lives(tmp_path: Path, fil
             request = admin_pb2.CreateTopicRequest(name="t", queue_count=1)
             await engine.call_any(ADMIN + "CreateTopic", request, admin_pb2.CreateTopicReply, 30.0)
             await tally.publish("t", "before")
-            # Only one of two that belong together is written yet: the connection that is made now shows the old ones.
+            # Only one file of the certificate and key pair is renewed so far, so a new connection uses the old pair.
             kept = files["client-key"].read_bytes()
             files["client-key"].write_bytes(b"half a key")
             protocol_of(engine.channels.of(node.client_address)).connection._transport.abort()
@@ -144,7 +144,7 @@ def test_certificates_renewed_while_a_client_begins_are_used(
 
 @pytest.fixture
 def silent_port() -> Iterator[int]:
-    """A port of 127.0.0.2 that takes no connection and refuses none, as of a machine that is off."""
+    """A port on 127.0.0.2 that neither accepts nor refuses connections, like a machine that is off."""
     with contextlib.ExitStack() as stack:
         listening = stack.enter_context(socket.socket())
         listening.bind(("127.0.0.2", 0))
@@ -158,7 +158,7 @@ def silent_port() -> Iterator[int]:
 
 @pytest.fixture
 async def forwarding(cluster: Cluster, silent_port: int) -> AsyncIterator[int]:
-    """The port of 127.0.0.1 with the same number, by which the node is reached."""
+    """The same port number on 127.0.0.1, forwarded to the node."""
 
     async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
@@ -178,7 +178,7 @@ async def forwarding(cluster: Cluster, silent_port: int) -> AsyncIterator[int]:
 async def test_a_machine_that_is_off_does_not_hide_the_others_of_its_name(
     cluster: Cluster, topic: str, forwarding: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A name may have the addresses of all nodes, and the resolver may give that one first each time."""
+    """A name may resolve to all nodes, and the resolver may always list the dead one first."""
     find = socket.getaddrinfo
 
     def find_both(host: str, port: int, *others: Any, **options: Any) -> list[Any]:

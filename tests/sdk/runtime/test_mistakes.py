@@ -111,7 +111,7 @@ def test_what_is_not_installed_is_said_in_a_sentence(monkeypatch: pytest.MonkeyP
 
 
 async def test_a_missing_inbox_is_said_at_start_where_sessions_are_given_too(place: Broker, tmp_path: Path) -> None:
-    """And not by each message as it becomes a dead letter."""
+    """Otherwise the error would show only as each message is dead-lettered."""
 
     def handle(_message: Message, _db: object) -> None:
         raise AssertionError("never delivered")

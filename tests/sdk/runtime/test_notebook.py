@@ -63,13 +63,13 @@ print('closed')
 
 @pytest.fixture
 def kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AsyncKernelManager]:
-    """This Python's kernel, with its files in a folder of its own; it ends with the test."""
+    """A kernel for this Python, with its files in a temporary folder. It is stopped after the test."""
     for name in ("IPYTHONDIR", "JUPYTER_RUNTIME_DIR", "JUPYTER_CONFIG_DIR", "JUPYTER_DATA_DIR"):
         monkeypatch.setenv(name, str(tmp_path / name.lower()))
-    # Sockets in that folder: a port chosen here may be another's by the time the kernel takes it.
+    # Use Unix sockets, because another process could take a chosen port before the kernel binds it.
     manager = AsyncKernelManager(transport="ipc", ip=str(tmp_path / "kernel"))
     command = [sys.executable, "-m", "ipykernel_launcher", "-f", "{connection_file}"]
-    # What is given here is used; no kernel has to be registered on this machine.
+    # An explicit spec, so that no kernel has to be registered on this machine.
     manager._kernel_spec = KernelSpec(argv=command, display_name="tests", language="python", env=dict(os.environ))
     yield manager
     run_sync(manager.shutdown_kernel)(now=True)

@@ -9,7 +9,7 @@ import pytest
 SDK = Path(__file__).resolve().parents[3] / "sdk"
 FILES = sorted(SDK.rglob("*.py"))
 MODULES = {"crypt", "fcntl", "grp", "nis", "posix", "pty", "pwd", "resource", "spwd", "syslog", "termios", "tty"}
-"""What the standard library says of: availability Unix."""
+"""Standard library modules that are documented as Unix-only."""
 NAMES = {
     *("os.fork", "os.forkpty", "os.register_at_fork", "os.getuid", "os.geteuid", "os.getgid", "os.setsid", "os.killpg"),
     *("os.wait", "os.chown", "os.fchmod", "os.fchown", "os.mkfifo", "os.uname", "os.sysconf", "os.pread", "os.pwrite"),
@@ -19,11 +19,11 @@ NAMES = {
     *("socket.AF_UNIX", "socket.SO_REUSEPORT", "socket.socketpair", "asyncio.open_unix_connection", "select.poll"),
 }
 LOOP_NAMES = {"add_signal_handler", "remove_signal_handler", "create_unix_connection", "add_child_handler"}
-"""Methods of an event loop that raise a RuntimeError elsewhere."""
+"""Event loop methods that raise a RuntimeError on other platforms."""
 
 
 def posix_uses(tree: ast.Module) -> Iterator[str]:
-    """Yield what POSIX alone has, unless what stands around it asks first or goes on without."""
+    """Yield uses of POSIX-only features, unless the surrounding code checks for them or handles their absence."""
 
     def look(node: ast.AST, cared_for: bool) -> Iterator[str]:
         if isinstance(node, ast.If):

@@ -66,7 +66,7 @@ def test_an_address_that_is_none_is_refused_at_once(url: str) -> None:
 
 
 def test_a_missing_checker_is_an_error_at_start_before_anything_is_asked_or_sent() -> None:
-    """Nobody listens at the address: what is refused is refused without a connection."""
+    """Nothing listens at the address, so the error must be raised without a connection."""
     import sqlite3
 
     from sqlalchemy.orm import sessionmaker

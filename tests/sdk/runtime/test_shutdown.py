@@ -27,7 +27,7 @@ SIGNALLED = Path(__file__).parents[1] / "signalled_program.py"
 SIGNALS = pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 CLIENTS = pytest.mark.parametrize("client", ["Tally", "AsyncTally"])
 GIVEN_UP = "did not finish within shutdown_timeout_s"
-# Far longer than any test waits: a message that comes again before this was released.
+# Far longer than any test waits, so an earlier redelivery proves that the message was released.
 LONG_LEASE_S = 3_600
 
 
@@ -35,7 +35,7 @@ LONG_LEASE_S = 3_600
 def signalled(
     client: str, cluster: Cluster, topic: str, folder: Path, shutdown_timeout_s: float
 ) -> Iterator[subprocess.Popen[str]]:
-    """The program, its handler under way."""
+    """Start the program, and wait until its handler is running."""
     with Tally(cluster.url) as tally:
         tally.publish(topic, b"")
     command = [sys.executable, "-P", str(SIGNALLED), client, cluster.url, topic, str(folder), str(shutdown_timeout_s)]
@@ -49,7 +49,7 @@ def signalled(
 
 
 def attempts_seen(cluster: Cluster, topic: str, group: str, count: int) -> list[int]:
-    """The attempts as which a further consumer of the group is given so many messages."""
+    """Return the attempt numbers of the next `count` messages that another consumer of the group gets."""
     attempts: list[int] = []
     with Tally(cluster.url) as tally:
 
@@ -334,13 +334,13 @@ async def test_a_client_closed_during_its_first_use_does_not_open_after_all(
 async def test_who_waits_for_a_topics_place_when_the_client_closes_is_told_so(
     monkeypatch: pytest.MonkeyPatch, listens: bool
 ) -> None:
-    """Not cancelled: nobody has done that, and a task group would pass over it without a word."""
+    """It must not look like a cancellation: none was requested, and a task group would silently ignore it."""
     waits = asyncio.Event()
     server = await asyncio.start_server(lambda *_streams: waits.set(), "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     if not listens:
         server.close()
-        # Called for the pause between two questions.
+        # Called for the pause between two route queries.
         monkeypatch.setattr(routes, "backoff_s", lambda _retry, min_s, _max_s: waits.set() or min_s)
     tally = AsyncTally(f"tally://127.0.0.1:{port}", timeout_s=60)
     publishing = asyncio.create_task(tally.publish("t", b""))
@@ -353,7 +353,7 @@ async def test_who_waits_for_a_topics_place_when_the_client_closes_is_told_so(
 
 
 async def placed_anew(tally: AsyncTally) -> tuple[Engine, Item]:
-    """A message that was refused, and whose topic is asked for, of nobody."""
+    """Return a rejected message whose route is being refreshed, with no node to answer."""
     engine = (await tally._opened()).engine
     item = Item(engine.loop.create_future(), engine.loop.time() + 60)
     item.outgoing = outgoing("t", b"")

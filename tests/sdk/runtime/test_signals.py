@@ -18,7 +18,7 @@ from tests.support.waiting import DEADLINE_S, until
 
 @pytest.fixture
 def calls() -> Iterator[list[str]]:
-    """What was called, with a SIGTERM handler of the program installed."""
+    """Install the application's SIGTERM handler, and yield the list of calls."""
     seen: list[str] = []
     before = signal.signal(signal.SIGTERM, lambda *_: seen.append("program"))
     yield seen

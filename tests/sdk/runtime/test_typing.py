@@ -8,7 +8,7 @@ import pytest
 
 import tallymq
 
-# mypy begins without a cache and reads SQLAlchemy too: half a minute, and minutes where the machine has more to do.
+# mypy starts without a cache and also reads SQLAlchemy. That takes half a minute, or minutes on a busy machine.
 PATIENCE_S = 1_200
 
 GOOD = """
@@ -74,7 +74,7 @@ tally.prepare("t", b"").commit(5)
 @pytest.mark.long
 def test_the_api_type_checks_strictly_and_tells_mistakes(tmp_path: Path) -> None:
     home = Path(tallymq.__file__).parent
-    # mypy does not follow every kind of editable installation; it follows links.
+    # mypy follows symbolic links, but not every kind of editable installation.
     farm = tmp_path / "tallymq"
     farm.mkdir()
     for each in home.iterdir():
@@ -88,6 +88,6 @@ def test_the_api_type_checks_strictly_and_tells_mistakes(tmp_path: Path) -> None
     command += ["--cache-dir", str(tmp_path / "cache"), "good.py", "bad.py"]
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     wrong = {line.partition(": ")[0] for line in ran.stdout.splitlines() if ": error:" in line}
-    # What the generated stubs lack is no business of a user's program.
+    # Errors in the generated stubs do not concern application code.
     ours = {place for place in wrong if place.startswith(("good.py", "bad.py"))}
     assert ours == {"bad.py:4", "bad.py:5", "bad.py:6", "bad.py:7"}, ran.stdout + ran.stderr

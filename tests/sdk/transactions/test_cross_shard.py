@@ -51,7 +51,7 @@ def topics(place: Place, count: int) -> list[str]:
 
 
 def received(place: Place, names: list[str], count: int) -> list[Message]:
-    """The first messages of some topics, whichever come first."""
+    """Return the first messages to arrive from any of these topics."""
     got: list[Message] = []
     with Tally(place.url) as reader:
         for name in names:
@@ -99,7 +99,7 @@ def test_none_of_them_arrives_of_a_transaction_that_rolls_back(place: Place, tal
 
     def refused() -> None:
         with tally.transaction(connection) as tx:
-            # Refused by the commit itself, when all of its halves are stored.
+            # This fails only at COMMIT, after all the halves are stored.
             connection.execute("INSERT INTO child VALUES (5)")
             for number in range(9):
                 tx.publish(names[number % 3], {"n": number}, key=f"key-{number}")
@@ -169,7 +169,7 @@ def test_more_than_one_frame_of_a_shard_arrives_whole_and_in_order(
     assert [message.json()["n"] for message in got] == list(range(10))
     assert [message.id for message in got] == tx.message_ids
     wait_for("all decided", lambda: {what for what, _ in place.states(name)} == {"committed"})
-    # A frame of 256 KiB has three of them; the last is the coordinator.
+    # A 256 KiB frame holds three messages, and the last frame is the coordinator.
     assert sorted(how for _, how in place.states(name)) == ["call", *["coordinator"] * 3]
 
 
@@ -182,7 +182,7 @@ def test_a_topic_that_grew_is_placed_anew_with_all_of_the_transaction(
     monkeypatch.setattr(Routes, "forget_topic", lambda self, topic: (forgotten.append(topic), forget(self, topic))[1])
     transfer(tally, lilei, names)
     routes = runtime_of(tally).engine.routes
-    # As if it had had two when this client asked.
+    # Simulate a stale route with two queues.
     routes.topics[names[1]] = routes.topics[names[1]][:2]
     ids = transfer(tally, lilei, names)
     assert sorted(set(forgotten)) == sorted(names)
@@ -200,7 +200,7 @@ def test_all_of_it_arrives_where_its_first_topic_was_made_anew_on_another_shard(
     routes = runtime_of(tally).engine.routes
     places = [routes.topics[name] for name in names]
     used = {shards[queue_of_key(b"key-%d" % number, len(shards))] for number, shards in enumerate(places)}
-    # As if it had been there when this client asked.
+    # Simulate a stale route to another shard.
     routes.topics[names[0]] = (min({*places[0]} - used),) * len(places[0])
     transfer(tally, lilei, names, 2)
     assert sorted(message.json()["n"] for message in received(place, names, 4)) == [0, 0, 1, 1]

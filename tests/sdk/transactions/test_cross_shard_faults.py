@@ -48,7 +48,7 @@ def test_a_crash_is_settled_by_one_check_for_all_of_them(
         broker.wait_until_idle(WAIT_S)
         assert bodies(broker) == stored
         assert [(each.decided_by, each.checks) for each in broker.transactions()] == [("check", 1)]
-        # A commit that a check brought is confirmed, and its one marker deleted; a fence stays.
+        # A commit decided by a check is confirmed and its marker deleted. A fence stays.
         fences = ask(lilei, "SELECT count(*) FROM tallymq_txn WHERE state = 2")
         assert fences == [(0 if stored else 1,)]
 
@@ -64,7 +64,7 @@ def test_a_lost_reply_changes_nothing(broker: Broker, lilei: Path) -> None:
 
 
 def older(received: Callable[[produce.ProduceStream, bytes], None]) -> Callable[[produce.ProduceStream, bytes], None]:
-    """What a service of the version before makes of a frame: it does not look at what it does not know."""
+    """Simulate a service of the previous version, which ignores unknown fields of a frame."""
 
     def without(self: produce.ProduceStream, raw: bytes) -> None:
         request = frames_pb2.ProduceRequest.FromString(raw)
@@ -89,9 +89,9 @@ def test_an_older_service_is_given_a_half_for_each_and_takes_back_what_it_misund
 
 
 class Produced:
-    """Frames of these kinds are refused with `answer`; without one they are stored, and nobody hears of it.
+    """Rejects frames of these kinds with `answer`. Without one, it stores them and drops the reply.
 
-    Only the first `frames_max` of them.
+    Only the first `frames_max` frames are affected.
     """
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, kinds: set[str], answer: str, frames_max: int = 1_000) -> None:
@@ -135,7 +135,7 @@ def client(broker: Broker, path: Path, **options: Any) -> Tally:
 
 
 def publish_large(tally: Tally, path: Path) -> None:
-    """Money goes, and more than two frames."""
+    """Debit the account and publish more than two frames of messages."""
     connection = sqlite3.connect(path, timeout=30)
     try:
         with tally.transaction(connection) as tx:
@@ -154,7 +154,7 @@ def test_a_service_that_is_not_of_this_version_everywhere_is_given_a_half_for_ea
         for _ in range(2):
             transfer(tally, lilei, ["a", "b"])
         assert len(produced.seen) == 1
-        # The while is over.
+        # End the fallback period.
         runtime_of(tally)._cross_shard._unsupported_until = 0.0
         transfer(tally, lilei, ["a", "b"])
         assert len(produced.seen) == 2
@@ -183,7 +183,7 @@ def test_all_that_a_transaction_waits_for_has_one_deadline(
     monkeypatch.setattr(Dispatcher, "send", sent)
     with client(broker, lilei) as tally:
         transfer(tally, lilei, ["a", "b"])
-    # Topics, the frame that is refused, and halves of their own.
+    # The topic lookups, the rejected frame and the independent halves.
     assert len(deadlines) >= 2 + 9 + 1 + 1
     assert len(set(deadlines)) == 1
 

@@ -23,12 +23,12 @@ LONG_S = 240.0
 
 
 class ChangedMindError(Exception):
-    """What a user's own code raises."""
+    """An error raised by application code."""
 
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes that ask soon, with two topics over four shards."""
+    """Three nodes with a short check delay, and two topics over four shards."""
     settings = {"check_after_ms": 1_000, "orphan_after_ms": 500}
     with Cluster.create(tmp_path / "cluster", settings=settings) as cluster:
         cluster.start()
@@ -38,7 +38,7 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def decided_by(cluster: Cluster) -> set[str]:
-    """Who decided what any node knows of."""
+    """Return who decided the transactions that any node knows of."""
     with grpc.insecure_channel(cluster.nodes[0].client_address) as channel:
         admin = admin_pb2_grpc.AdminStub(channel)
         found = admin.ListTransactions(admin_pb2.ListTransactionsRequest(limit=1_000), timeout=60)

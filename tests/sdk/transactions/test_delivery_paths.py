@@ -27,7 +27,7 @@ def expected(request: pytest.FixtureRequest) -> DeliveryPath:
 
 @pytest.fixture
 def url(request: pytest.FixtureRequest, expected: DeliveryPath, tmp_path: Path) -> str:
-    """Of the service, or of one that is away."""
+    """The URL of the running service, or of an unavailable one."""
     if expected is DeliveryPath.SERVICE:
         return request.getfixturevalue("cluster").url
     return Cluster.create(tmp_path / "away", node_count=1).url

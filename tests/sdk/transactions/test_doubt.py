@@ -44,7 +44,7 @@ def dispatcher_of(tally: Tally | AsyncTally) -> Dispatcher:
 
 
 def lose_first_answers(dispatcher: Dispatcher) -> list[Frame]:
-    """From now on the first answer to each frame is lost, as if the connection broke after the service stored it."""
+    """Drop the first reply to each later frame, as if the connection broke after the service stored it."""
     answered = dispatcher._answered
     lost: list[Frame] = []
 
@@ -66,7 +66,7 @@ async def test_what_is_sent_again_is_stored_once(cluster: Cluster, topic: str) -
         lost = lose_first_answers(dispatcher_of(tally))
         receipts = [await tally.publish(topic, str(number), key="one queue") for number in range(5)]
     assert len(lost) == 5
-    # A second copy would have taken an offset.
+    # A duplicate would have used an offset.
     assert [receipt.offset for receipt in receipts] == list(range(5))
     messages = await asyncio.to_thread(received, cluster, topic, 5)
     assert [message.id for message in messages] == [receipt.id for receipt in receipts]
@@ -123,7 +123,7 @@ async def test_what_is_placed_anew_leaves_out_who_gave_up(cluster: Cluster, topi
             place_anew(frame, name, error)
 
         dispatcher._reroute = give_up_first
-        # Far behind: the first frame is refused as late, and its callers' messages are sent in another.
+        # With the clock far behind, the first frame is rejected as late and its messages are resent in a new one.
         dispatcher._routes.clock._reported_ahead_ms = 0
         tasks += [asyncio.create_task(tally.publish(topic, b"", key="one queue")) for _ in range(2)]
         assert (await tasks[1]).offset == 1
@@ -153,7 +153,7 @@ def test_a_commit_in_doubt_is_left_to_the_check_and_not_rolled_back(cluster: Clu
 
 
 def fail_to_note(_session: Session) -> None:
-    """As where a listener writes to an audit database, and the entry is there."""
+    """Fail like a listener that writes a duplicate row to an audit database."""
     raise IntegrityError("INSERT INTO entry", None, sqlite3.IntegrityError("UNIQUE constraint failed"))
 
 
@@ -197,11 +197,11 @@ def test_closing_sends_the_decisions_that_wait(
     class LeaderForgotten(sqlite3.Connection):
         def execute(self, sql: str, *parameters: object) -> sqlite3.Cursor:
             if sql == "COMMIT":
-                # The decision cannot leave at once: it waits for half a second and more.
+                # Without a known leader, the decision waits for at least half a second.
                 dispatcher_of(tally)._routes.leaders.clear()
             return super().execute(sql, *parameters)
 
-    # No check comes before the decision, however long it waits; without it one does, once the client is gone.
+    # No check precedes the decision, however long it waits. If it is lost, a check follows once the client is gone.
     with Tally(cluster.url, group="drains", checker=f"sqlite:///{path}", check_after_s=60) as tally:
         connection = sqlite3.connect(path, timeout=30, factory=LeaderForgotten, isolation_level=None)
         with contextlib.closing(connection), tally.transaction(connection) as tx:
@@ -241,7 +241,7 @@ def test_check_code_is_not_asked_while_the_database_transaction_is_open(
 def test_a_check_that_comes_while_the_transaction_is_open_is_answered_without_the_database(
     cluster: Cluster, topic: str, bank: Bank
 ) -> None:
-    """It would wait for a lock that the open transaction holds, or, worse, come first."""
+    """The fence would wait for the open transaction's lock or, worse, be inserted first."""
     path = bank("lilei")
     asked: list[str] = []
     meanwhile: list[str] = []
@@ -296,7 +296,7 @@ def test_the_markers_are_the_last_statement_before_the_commit(cluster: Cluster, 
 def test_a_client_closed_during_the_commit_leaves_it_to_the_check_and_says_nothing_else(
     cluster: Cluster, topic: str, bank: Bank, answer: str
 ) -> None:
-    """ "The client is closed" would say that it certainly did not happen, and have the transfer made twice."""
+    """The error "client is closed" would mean that nothing happened, and the caller would repeat the transfer."""
     path = bank("lilei")
     tally = Tally(cluster.url, group="closed", checker=f"sqlite:///{path}")
 
@@ -329,7 +329,7 @@ async def test_an_async_client_closed_during_the_commit_does_the_same(cluster: C
         def execute(self, sql: str, *parameters: object) -> sqlite3.Cursor:
             done = super().execute(sql, *parameters)
             if sql == "COMMIT":
-                # On the thread of aiosqlite, while the loop waits for it.
+                # This runs on aiosqlite's thread while the event loop waits for it.
                 asyncio.run_coroutine_threadsafe(tally.close(), loop).result(60)
             return done
 
@@ -351,7 +351,7 @@ async def test_an_async_client_closed_while_a_session_commits_fails_no_commit(
     sessions = async_sessionmaker(engine)
     tally = AsyncTally(cluster.url, group="closed-session", checker=f"sqlite:///{path}")
     tally.bind(sessions)
-    # The halves are stored and the markers written; from here on the database alone says what happened.
+    # The halves are stored and the markers written, so only the database decides the outcome from here on.
     event.listen(engine.sync_engine, "commit", lambda _connection: await_only(tally.close()))
     async with sessions.begin() as session:
         await session.execute(text("UPDATE account SET balance = balance - 100"))

@@ -29,7 +29,7 @@ NAMES = [
 
 @pytest.fixture(params=NAMES)
 async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kit]:
-    """One whose sessions are given to transaction(), as a connection is."""
+    """A kit whose sessions are passed to transaction() like connections."""
     if request.param == AUTOCOMMIT:
         bank = bank_of(request, tmp_path, "psycopg")
         yield Kit(bank, bank.url(), lambda: psycopg.connect(bank.url(), autocommit=True), adapters.on_cursor)

@@ -32,12 +32,13 @@ Connect = Callable[[], Any]
 
 @dataclass
 class Database:
-    """One real database with our tables: where the check finds it, and connections as a user's program has them."""
+    """A real database with the SDK's tables: the checker's source, and the application's connections."""
 
     url: str
     connect: Connect
     waits: bool
-    """True if a check waits on a row that is being written, so that it says not known; else on the whole database."""
+    """True if a check waits on an uncommitted row and then answers "unknown". False if it waits on the whole database.
+    """
     where: Any = None
 
 
@@ -67,7 +68,7 @@ ASYNC = {
     "sqlalchemy-asyncsession-asyncpg": pytest.mark.needs_postgres,
     "sqlalchemy-asyncsession-aiomysql": pytest.mark.needs_mariadb,
 }
-"""Functions that connect, and engines, as tests/sdk/adapters.py makes them."""
+"""Connection factories and engines, as made by tests/sdk/adapters.py."""
 
 
 @pytest.fixture(params=[pytest.param(name, marks=marks) for name, marks in (BY_URL | ASYNC).items()])
@@ -76,7 +77,7 @@ async def database(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncItera
         bank = bank_of(request, tmp_path, request.param)
         make_tables(bank.connect(), bank.dialect)
         kit = await adapters.make(request.param, bank)
-        # By its URL alone checks of SQLite are made on a blocking connection.
+        # Given only a URL, SQLite checks would use a blocking connection.
         where = kit.connect if request.param == "aiosqlite" else kit.where
         yield Database(bank.url(), bank.connect, bank.dialect != "sqlite", where)
         await kit.close()
@@ -142,7 +143,7 @@ async def test_while_the_transaction_runs_the_answer_is_not_known(database: Data
     drive(stack, connection, steps.write_markers([ID]))
     assert await checker.outcomes([ID]) == {}
     if database.waits:
-        # Another transaction's answer is not held up by it.
+        # The open transaction does not block the answer for another one.
         assert await checker.outcomes([ID, OTHER]) == {OTHER: False}
     stack.commit(connection)
     assert await checker.outcomes([ID]) == {ID: True}
@@ -220,7 +221,7 @@ async def test_all_old_fences_are_deleted_however_many_and_no_marker(
 @pytest.mark.needs_mariadb
 @pytest.mark.parametrize("state", [schema.COMMITTED, schema.ABORTED], ids=["confirmed markers", "old fences"])
 async def test_cleaning_up_and_the_users_transactions_do_not_wait_for_one_another(mariadb: MariaDb, state: int) -> None:
-    """On MySQL whoever deletes by a look through the table locks what it has seen, and the gaps between."""
+    """On MySQL, a DELETE that scans the table locks the scanned rows and the gaps between them."""
     make_tables(mariadb.connect(), "mysql")
     old = [f"{number:032x}" for number in range(20)]
     with (
@@ -283,7 +284,7 @@ async def test_a_marker_that_is_not_committed_is_not_believed_though_the_server_
 async def test_a_row_cut_short_in_silence_is_not_taken_for_an_answer(mariadb: MariaDb) -> None:
     with mariadb.connect() as connection, connection.cursor() as cursor:
         cursor.execute("DROP TABLE IF EXISTS tallymq_txn")
-        # A table somebody made by hand, on a server that cuts what is too long.
+        # A hand-made table with too short a column, on a server that truncates values.
         cursor.execute("CREATE TABLE tallymq_txn (txn_id CHAR(8) PRIMARY KEY, state SMALLINT, created_ms BIGINT)")
         cursor.execute("SET GLOBAL sql_mode = ''")
     with ThreadPoolExecutor(1) as executor:

@@ -19,7 +19,7 @@ Absent = tuple[AsyncTally, Node]
 
 @pytest.fixture
 async def absent(tmp_path: Path) -> AsyncIterator[Absent]:
-    """A client that has noticed that its only node is gone, so that nothing more is on its way there."""
+    """A client that has noticed that its only node is down, and has nothing in flight to it."""
     with Cluster.create(tmp_path / "node", node_count=1) as cluster:
         cluster.start()
         cluster.create_topic(TOPIC, 1)
@@ -32,7 +32,7 @@ async def absent(tmp_path: Path) -> AsyncIterator[Absent]:
 
 
 async def stored(node: Node) -> list[bytes]:
-    """What is on the queue, but for what perhaps went out before the node was gone."""
+    """Return the queue's messages, except any that may have been sent before the node went down."""
     return [body for body in await asyncio.to_thread(browse_all, node.client_address, TOPIC, 0) if body != b"perhaps"]
 
 
@@ -71,7 +71,7 @@ async def test_a_half_given_up_while_its_node_was_gone_is_left_to_the_check(tmp_
             identity = half.id
             assert tally._runtime is not None
             engine = tally._runtime.engine
-            # A program that waits makes no garbage, so nothing is collected in it.
+            # An idle program allocates nothing, so its garbage collector does not run.
             gc.disable()
             try:
                 cluster.nodes[0].kill()

@@ -26,13 +26,13 @@ MARKERS = "SELECT txn_id, state FROM tallymq_txn"
 
 
 def mark(path: Path, *ids: str) -> None:
-    """Markers as a transaction leaves them that committed."""
+    """Insert markers as a committed transaction does."""
     with contextlib.closing(sqlite3.connect(path, timeout=30, isolation_level=None)) as connection:
         drive(SqliteAdapter(), connection, steps.write_markers(ids))
 
 
 def sweep(tally: Tally) -> None:
-    """One sweep, of markers however young."""
+    """Run one sweep, with no minimum marker age."""
 
     async def run(runtime: object) -> None:
         await runtime._cleaner.sweep_markers(runtime._checker, -1_000)
@@ -62,7 +62,7 @@ def test_a_marker_stays_until_the_service_confirmed_the_commit(
                 tx.publish("t", b"")
             runtime = tally._host._runtime
             assert runtime is not None
-            # Several turns of the cleaner, while nobody can confirm anything.
+            # Let the cleaner run several times while no commit can be confirmed.
             with contextlib.suppress(TimeoutError):
                 wait_for("a marker deleted too early", lambda: not ask(path, MARKERS), 3 * markers.PAUSE_S)
             assert ask(path, MARKERS) == [(tx.message_ids[0], 1)]
@@ -76,7 +76,7 @@ def test_a_marker_stays_until_the_service_confirmed_the_commit(
 def test_a_checker_that_looks_into_another_database_is_named_with_the_first_commit(
     cluster: Cluster, topic: str, bank: Bank, caplog: pytest.LogCaptureFixture, is_elsewhere: bool
 ) -> None:
-    """All goes well in spite of it, until a process dies and another is asked."""
+    """The mistake has no visible effect until a process dies and another one gets its checks."""
     path = bank("lilei")
     looks = bank("another") if is_elsewhere else path
     with (
@@ -93,7 +93,7 @@ def test_a_checker_that_looks_into_another_database_is_named_with_the_first_comm
 def test_a_first_marker_that_another_process_may_have_swept_is_not_missed(
     cluster: Cluster, topic: str, path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As where none could be deleted for a minute: others sweep those that are so old."""
+    """This happens if no marker could be deleted for a minute, because other clients sweep markers of that age."""
     monkeypatch.setattr(markers, "LEFT_AFTER_MS", 0)
     with (
         caplog.at_level(logging.ERROR, "tallymq"),
@@ -115,7 +115,7 @@ def test_markers_left_by_a_dead_producer_are_confirmed_and_swept(cluster: Cluste
         mark(path, decided.id)
         sweep(tally)
         wait_for("the committed one's marker deleted", lambda: not ask(path, MARKERS))
-        # Held by somebody here: not this sweep's to decide.
+        # This process holds the half, so the sweep must not decide it.
         mark(path, in_doubt.id)
         sweep(tally)
         assert ask(path, MARKERS) == [(in_doubt.id, 1)]
@@ -130,7 +130,7 @@ def test_markers_left_by_a_dead_producer_are_confirmed_and_swept(cluster: Cluste
 def test_markers_that_the_service_has_forgotten_long_ago_hide_no_others(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They stay for ever; the next ones would be seen when those are forgotten, too."""
+    """Such markers stay forever, so later ones would not be reached until the service had forgotten them too."""
     monkeypatch.setattr(schema, "IDS_MAX", 5)
     path = bank("lilei")
     mark(path, *(f"{number:032x}" for number in range(5)))
@@ -147,7 +147,7 @@ def test_markers_that_the_service_has_forgotten_long_ago_hide_no_others(
 def test_markers_are_deleted_while_the_service_says_nothing_of_others(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where they wait for it more come than are held, and those stay."""
+    """If they waited for it, the bounded backlog would overflow and the excess markers would stay."""
     asked = threading.Event()
 
     async def ask_in_vain(*_: object) -> None:
@@ -195,7 +195,7 @@ def test_a_marker_the_service_did_not_confirm_is_never_swept(
 
 @pytest.mark.long
 def test_unknown_from_the_database_is_never_a_rollback(cluster: Cluster, topic: str, bank: Bank) -> None:
-    """The database is away while the check comes: the answer is not known, and once it is back the truth."""
+    """While the database is down, the check answers "unknown". Once it is back, the check gives the real outcome."""
     path = bank("lilei")
     away = path.with_suffix(".away")
 

@@ -20,7 +20,7 @@ PATIENCE_S = 120.0
 
 
 class LonelyProducer:
-    """One session, at one node; commits whatever it is asked about."""
+    """A producer with one session on one node, which answers every check with commit."""
 
     def __init__(self, node: Node) -> None:
         self._channel = grpc.insecure_channel(node.client_address)
@@ -53,7 +53,7 @@ class LonelyProducer:
 
 
 def prepare(cluster: Cluster, sequence: int) -> None:
-    """Prepare a half on every queue, at whoever leads it, and decide nothing."""
+    """Prepare a half on every queue, at its leader, and leave it undecided."""
     for number in range(QUEUES):
         wait_for(f"a half on queue {number}", lambda number=number: _prepared(cluster, sequence + number, number))
 

@@ -22,12 +22,12 @@ from tests.support.nodes import Cluster
 from tests.support.waiting import DEADLINE_S, until, wait_for
 
 HANGING = 6
-"""More than there are threads for checks."""
+"""More than the number of check threads."""
 UNKNOWN = "0" * 32
 
 
 def leave(cluster: Cluster, topic: str, group: str, count: int) -> None:
-    """Halves that nobody decides."""
+    """Prepare halves and leave them undecided."""
     with Tally(cluster.url, group=group, shutdown_timeout_s=0) as gone:
         gone.check(topic)(lambda half: Decision.UNKNOWN)
         for number in range(count):
@@ -104,7 +104,7 @@ async def test_checks_are_answered_again_when_the_database_is_back_though_all_th
     asked = checker.Checker(Source(connect), DaemonThreads(1, "test"))
     hangs.set()
     try:
-        # The second is refused, and what is tried then hangs as the first does.
+        # The second call is rejected, and the probe that it starts hangs like the first call.
         assert [await asked.outcomes([unknown]) for _ in range(2)] == [{}, {}]
         hangs.clear()
         async with asyncio.timeout(DEADLINE_S):
@@ -117,7 +117,7 @@ async def test_checks_are_answered_again_when_the_database_is_back_though_all_th
 
 
 async def ask_until_it_hangs(asked: checker.Checker, hanging: list[str]) -> None:
-    """Give it up then; where the database is not asked, see the end of the trial whether it answers again."""
+    """Start a check and abandon it once it hangs. If it does not reach the database, wait for the recovery probe."""
     before = len(hanging)
     asking = asyncio.create_task(asked.outcomes([UNKNOWN]))
     await until(lambda: len(hanging) > before or asking.done(), "hanging or refused")
@@ -147,7 +147,7 @@ async def test_ever_fewer_hang_where_the_database_answers_reads_and_no_writes(
         for round_number in range(4):
             for _ in range(5):
                 await ask_until_it_hangs(asked, hanging)
-            # Each trial makes room for two more, and comes two minutes later than the one before.
+            # Each probe admits two more checks, and comes two minutes after the previous one.
             assert len(hanging) == 2 * (round_number + 2)
             pause_s = asked._recovery_time - asyncio.get_running_loop().time()
             assert round(pause_s / checker.RECOVERY_PROBE_S) == 1 + 2 * round_number

@@ -47,7 +47,7 @@ def checker(bank: Bank) -> StatusChecker:
 
 
 def carried(connection: "psycopg.Connection[tuple[object, ...]]") -> str:
-    """What a half of the open transaction carries."""
+    """Return the data that a half of the open transaction carries for checks."""
     return drive(PsycopgAdapter(), connection, status.current())
 
 
@@ -66,7 +66,7 @@ async def test_checks_are_answered_without_a_table(kit: Kit, place: Broker) -> N
     found = sorted((each.state, each.decided_by) for each in place.transactions())
     assert found == [("committed", "call"), ("committed", "check"), ("rolled back", "check")]
     assert kit.bank.balance() == 800
-    # What only checks need is not shown to consumers.
+    # Consumers do not see the headers that only checks need.
     assert [set(message.headers) for message in place.messages("transfers")] == [{"content-type"}] * 2
     await close(tally)
 
@@ -109,7 +109,7 @@ async def test_a_number_that_a_crash_gave_to_another_is_not_believed(
     kill_all(postgres)
     postgres.start()
     postgres.wait_ready()
-    # It never committed, and nobody can say so yet: its number is of the future again.
+    # It never committed, but that cannot be proved yet: after the crash, its ID is in the future again.
     assert await checker.outcomes_of(told) == {}
     with psycopg.connect(bank.url()) as another:
         another.execute(adapters.SUBTRACT)
@@ -120,7 +120,7 @@ async def test_a_number_that_a_crash_gave_to_another_is_not_believed(
 
 
 def kill_all(server: Postgres) -> None:
-    """kill -9 of the server and of its children, which hold what it did not sync."""
+    """SIGKILL the server and its children, which hold its unsynced data."""
     pid = server._process.pid
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="ascii").split()
     for each in (pid, *map(int, children)):

@@ -50,7 +50,7 @@ def connection(lilei: Path) -> Iterator[sqlite3.Connection]:
 
 
 def transactions(cluster: Cluster, topic: str) -> list[admin_pb2.Transaction]:
-    """What the service knows of the topic's transactions, oldest first."""
+    """Return the topic's transactions from the service, oldest first."""
     with grpc.insecure_channel(cluster.nodes[0].client_address) as channel:
         found = admin_pb2_grpc.AdminStub(channel).ListTransactions(
             admin_pb2.ListTransactionsRequest(limit=1_000), timeout=30
@@ -157,7 +157,7 @@ def test_a_transaction_still_open_here_is_not_fenced(cluster: Cluster, topic: st
     class Slow(sqlite3.Connection):
         def execute(self, sql: str, *parameters: object) -> sqlite3.Cursor:
             if sql == "COMMIT":
-                # Longer than the service waits before it asks.
+                # This takes longer than the service's check delay.
                 wait_for("two checks", lambda: transactions(cluster, topic)[0].checks >= 2)
             return super().execute(sql, *parameters)
 

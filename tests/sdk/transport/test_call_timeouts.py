@@ -20,7 +20,7 @@ from tests.sdk.databases.test_django import World, mariadb, postgres, project, w
 
 SHORT_S = 0.3
 LONG_S = 600.0
-"""The client's own: who waits for a sixth of that waits too long."""
+"""The client's default timeout. A call that takes a sixth of it has waited too long."""
 SUBTRACT = text("UPDATE account SET balance = balance - 100")
 
 
@@ -80,7 +80,7 @@ def test_so_do_djangos_blocks_and_ours(world: World) -> None:  # noqa: F811 - fi
 
 def test_start_takes_one_for_its_session_and_for_its_consumers(path: Path) -> None:
     def handle(_message: Message) -> None:
-        """There is nothing to handle."""
+        """Do nothing."""
 
     with Broker() as broker, broker.unreachable():
         for options in ({}, {"group": "bank", "checker": f"sqlite:///{path}"}):

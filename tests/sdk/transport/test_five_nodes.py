@@ -25,7 +25,7 @@ KEYS = [
 
 @pytest.fixture
 def five(tmp_path: Path) -> Iterator[Cluster]:
-    """Five nodes that ask soon, and a topic with a queue on every shard but the first."""
+    """Five nodes with a short check delay, and a topic with a queue on every shard but the first."""
     settings = {"copies": 3, "shards": QUEUES + 1, "check_after_ms": 1_000, "orphan_after_ms": 500}
     with Cluster.create(tmp_path / "cluster", 5, settings) as cluster:
         cluster.start()
@@ -34,7 +34,7 @@ def five(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def held(cluster: Cluster) -> dict[str, set[int]]:
-    """Of which shards each node has a copy, by its own word."""
+    """Return the shards of which each node reports a replica."""
     found = {}
     for node in cluster.nodes:
         with node.channel() as channel:

@@ -211,7 +211,7 @@ async def test_closing_leaves_no_task_of_ours_behind(cluster: Cluster, topic: st
         await half.commit()
         await tally.start()
         assert tally._runtime is not None
-        # Asked and not answered when the client is closed.
+        # This query is still in flight when the client closes.
         tally._runtime.engine.routes.refresh_soon()
     assert asyncio.all_tasks() == before
 
@@ -246,7 +246,7 @@ def test_a_call_that_comes_just_after_the_end_is_told_so(cluster: Cluster, topic
         pass
 
     def close_first(_runtime: Runtime) -> Awaitable[None]:
-        # The caller has seen a client that runs; before its call is handed over, the loop ends.
+        # The caller saw a running client, but the loop ends before the call is submitted to it.
         tally.close()
         return nothing()
 

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 TOPIC = "alone"
 TIMEOUT_S = 72.0
 SOON_S = 60.0
-"""Less than the callers' time: whoever is answered within this was not answered because that was over."""
+"""Less than the callers' timeout, so an error within this time was not caused by the timeout."""
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def leader(cluster: Cluster) -> Node:
 
 
 async def told(tally: AsyncTally, body: bytes) -> TallyError:
-    """What the caller is told soon."""
+    """Return the error that a publish gets promptly."""
     with pytest.raises(TallyError) as caught:
         async with asyncio.timeout(SOON_S):
             await tally.publish(TOPIC, body)
@@ -56,7 +56,7 @@ async def test_without_a_majority_callers_learn_soon_that_nobody_leads(three: Cl
         gone = [node for node in three.nodes if node is not left]
         for node in gone:
             node.kill()
-        # On its way while the leader steps down or is gone: perhaps it is stored.
+        # This publish is in flight while the leader steps down or dies, so it may be stored.
         first = await told(tally, b"perhaps")
         assert isinstance(first, Unavailable | OutcomeUnknown), repr(first)
         second = await told(tally, b"certainly not")
@@ -81,14 +81,14 @@ async def test_without_a_majority_transactions_wait_once_and_go_on_by_the_outbox
     led = await asyncio.to_thread(leader, three)
     left = led if survivor == "leader" else next(node for node in three.nodes if node is not led)
     options = {"group": "bank", "checker": f"sqlite:///{path}", "fallback": "outbox"}
-    # Another has the turn to ship, so that this client does not find out by that.
+    # Another client holds the relay lease, so this one cannot detect the outage by shipping.
     give_the_turn_to_another(path)
     async with AsyncTally(three.url, **options, fallback_after_s=1.0) as tally:
         assert await spend(tally, path, TOPIC) is Way.SERVICE
         gone = [node for node in three.nodes if node is not left]
         for node in gone:
             node.kill()
-        # A leader without a majority steps down after a while; until then it says that it leads.
+        # A leader without a quorum keeps reporting itself as leader until it steps down.
         await until(lambda: not any(three.leaders().values()))
         engine = runtime_of(tally).engine
         tried = set()

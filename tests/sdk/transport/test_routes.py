@@ -26,7 +26,7 @@ from tests.support.waiting import until
 
 
 class Knowing(messaging_pb2_grpc.MessagingServicer):
-    """A node that was told who leads which shard, and counts how often it is asked."""
+    """A fake node that reports the given shard leaders, and counts route queries."""
 
     def __init__(self, leaders: Mapping[int, str], cluster: str = "", address: str = "127.0.0.1:9") -> None:
         self.leaders = leaders
@@ -34,7 +34,7 @@ class Knowing(messaging_pb2_grpc.MessagingServicer):
         self.address = address
         self.asked = 0
         self.topics: list[str] = []
-        """Those it was asked for last."""
+        """The topics of the last query."""
 
     async def Route(self, request: messaging_pb2.RouteRequest, context: object) -> messaging_pb2.RouteReply:
         self.asked += 1
@@ -66,7 +66,7 @@ async def others(tmp_path: Path) -> AsyncIterator[Running]:
 
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_node_that_knows_no_leader_does_not_hide_those_that_do(seed: int) -> None:
-    """It is cut off from its peers, answers first, and still knows the leaders of other shards."""
+    """The node is partitioned from its peers, answers first, and still knows the leaders of other shards."""
     random.seed(seed)
     ignorant, knowing = Knowing({0: "", 1: "node-2"}), Knowing({0: "node-2", 1: "node-2"})
     async with serving(ignorant) as first, serving(knowing) as second:
@@ -89,17 +89,17 @@ async def test_a_node_that_knows_no_leader_does_not_hide_those_that_do(seed: int
 async def test_a_node_of_another_cluster_that_has_got_the_address_of_one_of_ours_is_not_believed(
     others: Running,
 ) -> None:
-    """As where machines come and go, and their addresses with them: our messages would go to the others."""
+    """Addresses are reused as machines come and go, so messages could reach the wrong cluster."""
     address = str(others.node.address)
     channels = Channels(None)
     async with serving(Knowing({0: "node-2"}, "ours", address)) as seed:
         await Routes((seed,), channels).refresh()
-        # Programs often name all nodes.
+        # Applications often list all nodes.
         routes = Routes((seed, address), channels)
         routes._last_good, routes.leaders = address, {0: address}
         await routes.refresh()
         assert routes.node_addresses() == {address}
-    # While ours are away it is not believed either.
+    # The foreign node is not trusted even while the client's own nodes are down.
     for asked in (routes, routes.emptied()):
         with pytest.raises(Unavailable, match="it is of 'theirs', the call is for 'ours'"):
             await asked.refresh()
@@ -118,7 +118,7 @@ async def test_nor_is_one_of_an_earlier_build_which_refuses_nobody() -> None:
 
 
 class Asking(Knowing):
-    """A node of theirs, of an earlier build, that asks each session what became of a transaction."""
+    """A foreign node of an earlier version, which sends a check to each session."""
 
     def __init__(self) -> None:
         super().__init__({}, "theirs")
@@ -138,7 +138,7 @@ class Asking(Knowing):
 
 
 async def test_such_a_one_hears_nothing_of_what_became_of_its_transactions(bank: Bank) -> None:
-    """A group there may have the name of ours: what it committed would be rolled back."""
+    """The foreign cluster may have a group of the same name, whose committed transactions would be rolled back."""
     others = Asking()
     async with (
         serving(others) as reused,
@@ -152,13 +152,13 @@ async def test_such_a_one_hears_nothing_of_what_became_of_its_transactions(bank:
 async def test_who_is_told_no_name_learns_it_before_any_node_is_asked_for_more(
     cluster: Cluster, topic: str, others: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A relay asks at start what became of rows that were shipped: where nobody knows of them they are deleted."""
-    # Whoever answers first names the cluster: on a busy machine ours is not to be passed over.
+    """At startup a relay asks for the outcome of shipped rows, and deletes those that the cluster does not know."""
+    # The first node to answer determines the cluster, so the right one must not time out on a busy machine.
     monkeypatch.setattr("tallymq._transport.routes.ASK_TIMEOUT_S", 60.0)
     address = str(others.node.address)
     async with AsyncTally(f"tally://{address},{cluster.addresses}") as tally:
         engine = (await tally._opened()).engine
-        # So that ours answers first.
+        # Make the client's own node answer first.
         engine.routes._note_asked(address)
         reply = await engine.call_any(
             ADMIN + "GetTopic", admin_pb2.GetTopicRequest(name=topic), admin_pb2.GetTopicReply, 60
@@ -167,11 +167,11 @@ async def test_who_is_told_no_name_learns_it_before_any_node_is_asked_for_more(
 
 
 async def test_a_node_of_another_cluster_takes_no_call_of_ours(others: Running) -> None:
-    """It may have topics and groups of our names: they would be read, and its transactions rolled back."""
+    """It may have topics and groups of the same names, which the client would read and roll back."""
     address = str(others.node.address)
     channels = Channels(None)
     await Routes((address,), channels).refresh()
-    # As where a proxy has kept the connection while the node behind it was replaced.
+    # Simulate a proxy that kept the connection while the node behind it was replaced.
     channels.cluster = "ours"
     for method in ("Produce", "Session", "Subscribe", "Acknowledge"):
         with pytest.raises(TallyError) as refused:
@@ -181,7 +181,7 @@ async def test_a_node_of_another_cluster_takes_no_call_of_ours(others: Running) 
 
 
 async def say_nothing(node: NodeChannel, method: str) -> None:
-    """Make a call, and wait for what the node says."""
+    """Make a call, and wait for the node's reply."""
     if method == "Acknowledge":
         await node.unary(MESSAGING + method, messaging_pb2.AcknowledgeRequest(), messaging_pb2.LeaseReply, 60)
         return
@@ -192,7 +192,7 @@ async def say_nothing(node: NodeChannel, method: str) -> None:
 async def test_a_message_finds_its_leader_though_the_address_known_is_another_clusters(
     cluster: Cluster, topic: str, others: Running
 ) -> None:
-    """As a client knows it that has not sent anything there for a month."""
+    """The client has such a stale route if it has not used the shard for a month."""
     await others.create_topic(topic)
     before = others.state()
     async with AsyncTally(cluster.url, timeout_s=60) as tally:
@@ -206,7 +206,7 @@ async def test_a_message_finds_its_leader_though_the_address_known_is_another_cl
 async def test_where_another_cluster_answers_it_is_said_what_to_do_and_why_ours_does_not(
     others: Running, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Perhaps ours was made anew under another name, perhaps one of its nodes is only down: that is not known here."""
+    """The client cannot tell whether its cluster was recreated under another name or one of its nodes is just down."""
     address, silent = str(others.node.address), f"127.0.0.1:{free_port()}"
     says = (f"{silent} cannot be reached", "it is of 'theirs', the call is for 'ours'", "name it (`cluster=`")
     async with AsyncTally(f"tally://{address},{silent}", cluster="ours", timeout_s=60) as tally:
@@ -215,7 +215,7 @@ async def test_where_another_cluster_answers_it_is_said_what_to_do_and_why_ours_
             with pytest.raises(Unavailable) as unasked:
                 await engine.routes.refresh()
             assert all(each in unasked.value.message for each in says)
-        # Of a topic that is known, and of its leader the address.
+        # Cache the topic's route and its leader's address.
         engine.routes.topics["t"], engine.routes.leaders[0] = (0,), address
         sent = asyncio.create_task(tally.publish("t", b""))
         frames = engine._dispatcher._frames.values()
@@ -224,12 +224,12 @@ async def test_where_another_cluster_answers_it_is_said_what_to_do_and_why_ours_
         with pytest.raises(Unavailable) as unsent:
             await sent
     assert all(each in unsent.value.message for each in says)
-    # Once, though it was asked again and again.
+    # Logged once, although the node was asked repeatedly.
     assert [record.levelname for record in caplog.records if "'theirs'" in record.message] == ["WARNING"]
 
 
 class Leaving(Knowing):
-    """A node that ends a produce stream without an answer, after something else has happened."""
+    """A node that runs a callback and then ends a produce stream without a reply."""
 
     def __init__(self, meanwhile: Callable[[], None]) -> None:
         super().__init__({})
@@ -245,13 +245,13 @@ class Leaving(Knowing):
 
 
 async def test_what_a_node_led_is_forgotten_with_its_stream_and_who_leads_by_now_is_not() -> None:
-    """Else the next message waits for a machine that is gone, or for an answer to who leads, perhaps an old one."""
+    """Otherwise the next message would wait for a dead machine, or for a route reply that may be stale."""
     loop = asyncio.get_running_loop()
     channels = Channels(None)
     found = asyncio.Event()
     async with (
         serving(Leaving(found.set)) as heir,
-        # As the refusal of another frame says.
+        # The client learns of the new leader as it would from another frame's rejection.
         serving(Leaving(lambda: routes.learn_leader(0, heir))) as address,
     ):
         routes = Routes((address,), channels)
@@ -270,9 +270,9 @@ async def test_what_a_node_led_is_forgotten_with_its_stream_and_who_leads_by_now
 async def test_a_message_after_a_long_pause_needs_no_question(
     cluster: Cluster, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A machine that is off may be asked first, and two seconds are lost."""
+    """A route query may go to a dead machine first, which costs two seconds."""
     monkeypatch.setattr(connection, "IDLE_S", 0.01)
-    # A frame that waits for long on a busy machine is a reason to ask, and not what is meant here.
+    # A slow frame on a busy machine also triggers a route query, which is not what this test is about.
     monkeypatch.setattr("tallymq._produce.dispatch.STUCK_S", 60.0)
     async with AsyncTally(cluster.url, timeout_s=60) as tally:
         await tally.publish(topic, b"")
@@ -294,7 +294,7 @@ async def test_a_topic_that_others_forget_once_it_is_found_is_not_said_to_be_unk
         await ask(self)
         asked.append(self)
         if len(asked) <= UNKNOWN_TOPIC_ASKS:
-            # As another does that waited for the same answer, and has its turn first.
+            # Simulate another caller that waited for the same reply and ran first.
             self.forget_topic("a")
 
     async with AsyncTally(place.url) as tally:
@@ -305,15 +305,15 @@ async def test_a_topic_that_others_forget_once_it_is_found_is_not_said_to_be_unk
 
 
 async def test_a_topic_that_nobody_waits_for_any_more_is_not_asked_for_again() -> None:
-    """It may not exist, and a node that only follows the metadata waits for such a one, with all who ask."""
+    """The topic may not exist, and a metadata follower delays the whole query while it waits for such a topic."""
     node = Knowing({0: "node-2"})
     async with serving(node) as address:
         channels = Channels(None)
         routes = Routes((address,), channels)
         with pytest.raises(TallyError):
-            # Over before it is said for the third time that there is none.
+            # The deadline passes before the third reply that the topic does not exist.
             await routes.queue_shards("a", asyncio.get_running_loop().time())
-        # The question that is under way, and the next.
+        # The query in flight, and the next one.
         for _ in range(2):
             await routes.refresh()
         assert node.topics == []
@@ -324,7 +324,7 @@ async def test_a_topic_that_nobody_waits_for_any_more_is_not_asked_for_again() -
 async def test_a_topic_made_anew_is_found_by_a_client_of_more_topics_than_a_question_has_room_for(
     cluster: Cluster, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else its messages go to where it was for as long as the program lives."""
+    """Otherwise its messages would go to its old shards for as long as the program runs."""
     monkeypatch.setattr(_routes, "TOPICS_MAX", 1)
     cluster.create_topic(f"{topic}-first")
     async with AsyncTally(cluster.url, timeout_s=60) as tally:
@@ -332,7 +332,7 @@ async def test_a_topic_made_anew_is_found_by_a_client_of_more_topics_than_a_ques
             await tally.publish(name, b"")
         routes = (await tally._opened()).engine.routes
         places = routes.topics[topic]
-        # As if it had been so when this client asked.
+        # Simulate a stale route.
         routes.topics[topic] = places[:1] * len(places)
         await asyncio.gather(*(tally.publish(topic, b"", key=str(number)) for number in range(100)))
         await until(lambda: routes.topics.get(topic) == places)

@@ -22,7 +22,7 @@ PATIENCE_S = 300.0
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes that ask soon, with a topic."""
+    """Three nodes with a short check delay, and a topic."""
     settings = {"check_after_ms": 1_000, "orphan_after_ms": 500}
     with Cluster.create(tmp_path / "cluster", settings=settings) as cluster:
         cluster.start()
@@ -64,7 +64,7 @@ def test_a_publish_under_way_while_the_leader_of_its_queue_dies_is_stored_once_a
                 if number == EACH // 2:
                     half_way.release()
                 if number > EACH // 2 and caller % 2:
-                    # Half of the callers begin their next one when the leader is gone; the others do not look.
+                    # Half of the callers wait for the leader's death before their next publish. The others do not wait.
                     assert killed.wait(PATIENCE_S)
                 ids.append(tally.publish(TOPIC, f"{caller}-{number}", key=key).id)
             return ids
