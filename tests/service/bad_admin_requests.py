@@ -189,7 +189,7 @@ def joining() -> Iterator[tuple[str, str, Make]]:
 
 
 NEW = Token("node-4", b"\1" * 32, b"", is_tls=False).text
-"""A token that nobody gave out."""
+"""A token that the cluster never issued."""
 
 
 def signing_request(node: str = "node-4", key: ec.EllipticCurvePrivateKey | None = None) -> str:
@@ -201,7 +201,7 @@ KEY = ec.generate_private_key(ec.SECP256R1())
 
 
 def join_request(**changes: object) -> admin_pb2.JoinRequest:
-    """What a new machine sends, but for the changes."""
+    """Return a new node's join request, with the given changes."""
     plain = {
         "token": NEW, "certificate_request": signing_request(), "client_address": "127.0.0.1:7470",
         "peer_address": "127.0.0.1:7471", "version": "1", "format_version": FORMAT_VERSION,
@@ -210,7 +210,7 @@ def join_request(**changes: object) -> admin_pb2.JoinRequest:
 
 
 def whatever_it_is_about() -> Iterator[tuple[str, str, Make]]:
-    """What every unary call must refuse: an end too soon, a string that is no text, a field that stands twice."""
+    """Yield what every unary call must reject: a truncated request, invalid UTF-8 and a duplicate field."""
     for method in unary_calls():
         for raw in (b"\x0a", b"\xff\xff\xff", b"\x0a\x02a", b"\x0b"):
             yield method.name, "MALFORMED_REQUEST", lambda _, raw=raw: raw
@@ -222,7 +222,7 @@ def whatever_it_is_about() -> Iterator[tuple[str, str, Make]]:
 
 
 def twice(message: Descriptor) -> Iterator[bytes]:
-    """Each singular field of a message, standing twice."""
+    """Yield an encoding with each singular field of the message duplicated."""
     for each in message.fields:
         if not each.is_repeated:
             yield 2 * once(each)

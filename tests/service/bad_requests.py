@@ -16,7 +16,7 @@ LONG = "n" * 256
 
 @dataclass(frozen=True)
 class Known:
-    """What the table's requests are about: queues of one shard, of another, and a half batch in doubt."""
+    """What the requests refer to: queues of one shard and of another, and a half batch in doubt."""
 
     queue: int
     other: int
@@ -142,7 +142,7 @@ BATCHES: list[tuple[str, Make]] = [
 
 
 def with_repeated_queue(_known: Known) -> bytes:
-    """A queue that stands twice, hidden from a comparison of lengths by one-item lists written without packing."""
+    """Duplicate the queue field, and hide that from a length comparison with unpacked one-item lists."""
     header = M.BatchHeader(topic="transfers", queue_count=4).SerializeToString()
     header += b"\x10\x01\x10\x01" + b"\x20\x03" + b"\x28\x01"
     assert len(header) == M.BatchHeader.FromString(header).ByteSize()
@@ -171,7 +171,7 @@ def raw_of(make: Make, known: Known) -> bytes:
 
 
 def as_prepare(make: Make) -> Make:
-    """Return a case of Publish as one of Prepare, whose fields have the same numbers but which wants a group."""
+    """Convert a Publish case to Prepare, which has the same field numbers but requires a group."""
 
     def made(known: Known) -> bytes:
         raw = raw_of(make, known)
@@ -201,7 +201,7 @@ def decisions(rpc: str) -> list[tuple[str, Make]]:
         ("TOO_MANY_ITEMS", lambda k: decide(rpc, k, [])),
         ("TOO_MANY_ITEMS", lambda k: decide(rpc, k, [k.handle()] * 1_025)),
         ("SEVERAL_SHARDS", lambda k: decide(rpc, k, [k.handle(), k.handle(shard=(k.half.shard + 1) % 4)])),
-        # So many that naming them all would be more than a call's trailers may carry.
+        # So many shards that naming them all would exceed the size limit of a call's trailers.
         ("SEVERAL_SHARDS", lambda k: decide(rpc, k, [k.handle(shard=1 << 31 | each) for each in range(1_024)])),
         ("WRONG_HANDLE", lambda k: decide(rpc, k, [k.handle(shard=99)])),
         ("WRONG_HANDLE", lambda k: decide(rpc, k, [k.handle(instance=8)])),

@@ -13,18 +13,18 @@ LONG = "n" * 256
 
 
 def hello(**fields: Any) -> Message:
-    """What a session begins with; a field that is None is left out."""
+    """Return a session's first message. Fields set to None are omitted."""
     return M.SessionRequest(hello=M.SessionHello(**{"producer_group": "g", "instance": 1} | fields))
 
 
 def start(**fields: Any) -> Message:
-    """The same for a subscription."""
+    """Return a subscription's first message. Fields set to None are omitted."""
     plain = {"consumer_group": "strangers", "topic": "transfers", "consumer": 1}
     return M.SubscribeRequest(start=M.SubscribeStart(**plain | fields))
 
 
 def twice(message: Message) -> bytes:
-    """Its first field again behind it: joined by Protobuf, and refused here."""
+    """Append a duplicate of the first field. Protobuf would merge the two, but the service rejects them."""
     return message.SerializeToString() * 2
 
 

@@ -13,35 +13,35 @@ from tests.support.ports import free_ports
 
 @pytest.fixture
 async def instant(tmp_path: Path) -> AsyncIterator[Running]:
-    """A node over the instant host."""
+    """A node on the instant host."""
     async with running(tmp_path, instant=True) as node:
         yield node
 
 
 @pytest.fixture(params=["instant host", "real host"])
 async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Running]:
-    """A node over the instant host, then one over the real one."""
+    """A node on the instant host, then one on the real host."""
     async with running(tmp_path, instant=request.param == "instant host") as running_node:
         yield running_node
 
 
 @pytest.fixture
 async def instant_small(tmp_path: Path) -> AsyncIterator[Running]:
-    """A node over the instant host that takes four frames at a time on a stream."""
+    """A node on the instant host that allows four frames in flight per stream."""
     async with running(tmp_path, instant=True, produce_frames_max="4") as node:
         yield node
 
 
 @pytest.fixture
 async def instant_hasty(tmp_path: Path) -> AsyncIterator[Running]:
-    """A node over the instant host that asks others at once, and a producer two things at a time."""
+    """A node on the instant host that asks other producers at once, with two checks in flight per producer."""
     async with running(tmp_path, instant=True, orphan_after_ms="0", checks_per_session="2") as node:
         yield node
 
 
 @pytest.fixture
 async def first(tmp_path: Path) -> AsyncIterator[Running]:
-    """The node that leads every shard of a cluster of three, over the instant host, and has written all of its own."""
+    """The leader of every shard of a three-node cluster on the instant host, after its startup writes."""
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         await settle(node)
         yield node

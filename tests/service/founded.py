@@ -24,7 +24,7 @@ def view(node: Running) -> View:
 
 
 async def settle(node: Running) -> None:
-    """Connect the others, and return once the first node has written all that it writes by itself."""
+    """Connect the peers, and wait until the first node has finished its startup writes."""
     node.host.connected |= {"node-2", "node-3"}
     shards = node.host.shards
     for shard in shards:
@@ -39,7 +39,7 @@ async def settle(node: Running) -> None:
 
 
 def connect(node: Running, *names: str) -> None:
-    """Let others be reached from now on."""
+    """Mark these peers as connected."""
     node.host.connected |= {*names}
     for name in names:
         node.node.peer_connected(name)

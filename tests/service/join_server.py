@@ -25,7 +25,7 @@ MEMBERS = [("node-1", "127.0.0.1:7070", "127.0.0.1:7071"), ("node-4", "127.0.0.1
 
 @dataclass
 class Door(AdminServicer):
-    """The two calls of a node that a new one needs, signed by a real authority."""
+    """Serves the two calls that a joining node needs, and signs with a real CA."""
 
     authority: Authority | None
     refusals: list[Refuse | Bare] = field(default_factory=list)
@@ -60,7 +60,7 @@ class Door(AdminServicer):
 
 @contextmanager
 def door(made: certificates.Authority | None, *, tls: bool = True) -> Iterator[Door]:
-    """Serve it on loopback, by a certificate of its authority where it speaks TLS."""
+    """Serve the join calls on loopback. With TLS, the server's certificate is signed by its CA."""
     served = Door(Authority.open(made.path, made.key_path) if made else None)
     server = grpc.server(ThreadPoolExecutor(4), options=[("grpc.so_reuseport", 0)])
     add_AdminServicer_to_server(served, server)

@@ -18,11 +18,11 @@ from tallymq.service.server.node import Node, now_ms
 from tests.support.instant_host import InstantHost
 
 SECONDS = 60.0
-"""How long a test waits for what must happen; far more than it takes, for machines that do much else."""
+"""How long a test waits for an expected event. It is generous, to allow for busy machines."""
 
 
 class Running:
-    """A node, and stubs to it."""
+    """A running node and its gRPC stubs."""
 
     def __init__(self, node: Node, channel: grpc.aio.Channel) -> None:
         self.node = node
@@ -32,7 +32,7 @@ class Running:
         self.admin = admin_pb2_grpc.AdminStub(channel)
 
     def state(self) -> list[list[tuple[bytes, bytes]]]:
-        """Return everything every shard remembers."""
+        """Return the whole state of every shard."""
         return [shard.view.range(b"", b"\xff" * 8, 1_000_000) for shard in self.host.shards.values()]
 
     async def create_topic(self, name: str = "transfers", queue_count: int = 4) -> messaging_pb2.RouteTopic:
@@ -50,7 +50,7 @@ class Running:
 
 @asynccontextmanager
 async def running(data: Path, *, instant: bool, log_ahead_ms: int = 0, **options: str) -> AsyncIterator[Running]:
-    """Run a node in this process on free ports; `log_ahead_ms`: of the instant host's time before the node's."""
+    """Run a node in this process on free ports. `log_ahead_ms` puts the instant host's clock ahead of the node's."""
 
     async def start_instant(settings, listener, _version):
         host = InstantHost(settings.node, settings.shard_count, lambda: now_ms() + log_ahead_ms, settings.members)

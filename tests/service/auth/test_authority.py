@@ -99,7 +99,7 @@ def test_the_same_key_is_known_again_and_another_is_not() -> None:
 
 
 def tampered() -> bytes:
-    """A request whose key is another than the one that signed it."""
+    """Return a signing request whose public key is not the one that signed it."""
     keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(2)]
     points = [key.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint) for key in keys]
     signed = x509.load_pem_x509_csr(request(keys[0])).public_bytes(Encoding.DER)

@@ -59,7 +59,7 @@ def options(folder: Path) -> list[str]:
 
 
 class Output:
-    """Everything a node says, read as it comes; on a terminal or through a pipe."""
+    """Collects a node's output as it arrives, from a terminal or a pipe."""
 
     def __init__(self, *, terminal: bool) -> None:
         self.text = ""
@@ -78,7 +78,7 @@ class Output:
             self.text += data.decode("utf-8", "replace")
 
     def close(self) -> None:
-        """Return once everything was read: the node has ended, and this is the last holder of the other side."""
+        """Wait until all output is read. The node has exited, so this object holds the last copy of the write end."""
         os.close(self.writing)
         self._thread.join(SECONDS)
         os.close(self._reading)
@@ -108,7 +108,7 @@ def channel_to(folder: Path, running: Program) -> grpc.Channel:
 
 
 def drive(channel: grpc.Channel) -> None:
-    """Publish, prepare, be checked, decide, consume; then be refused in many ways."""
+    """Publish, prepare, answer a check, decide and consume, then provoke many kinds of error."""
     messaging, admin = messaging_pb2_grpc.MessagingStub(channel), admin_pb2_grpc.AdminStub(channel)
     admin.CreateTopic(admin_pb2.CreateTopicRequest(name="transfers", queue_count=1), timeout=SECONDS)
     made = batch("transfers", [RECORD], 0, 1)

@@ -75,7 +75,7 @@ async def test_a_required_client_certificate_is_required_and_its_name_owns_the_h
 async def test_a_name_that_is_longer_than_a_certificate_may_have_owns_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would become part of keys, and a snapshot carries none of more than 4,096 bytes."""
+    """The name would become part of store keys, and a snapshot cannot carry keys longer than 4,096 bytes."""
     authority = Authority(folder := tmp_path / "certs")
     authority.issue("node-1")
     monkeypatch.setattr(x509, "NameAttribute", partial(x509.NameAttribute, _validate=False))

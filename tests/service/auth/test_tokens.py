@@ -35,7 +35,7 @@ def test_a_token_never_shows_its_secret_by_accident() -> None:
 
 
 def test_a_token_with_any_character_changed_or_missing_is_refused_or_another_token() -> None:
-    """What is still readable has another secret or another authority, which the cluster or the machine refuses."""
+    """A token that still decodes has a different secret or CA, which the cluster or the joining node rejects."""
     text = ALL[0].text
     for place in range(len(text)):
         for other in ("", *(set(string.ascii_letters + string.digits + "-_. ") - {text[place]})):

@@ -77,7 +77,7 @@ def test_another_cluster_never_receives_the_secret(
         with pytest.raises(JoinFailed, match="another authority; the token was not sent"):
             run(tmp_path / "data", served.address, token_of(made), ports)
         assert served.asked == []
-        # It may well show everybody the certificate of the true one, which is no secret.
+        # An impostor can present the real CA's certificate, which is public.
         served.authority = Authority.open(made.path, made.key_path)
         with pytest.raises(JoinFailed, match="no node admitted this one"):
             run_briefly(tmp_path / "data", served.address, token_of(made), ports)
@@ -88,7 +88,7 @@ def test_another_cluster_never_receives_the_secret(
 def test_a_token_for_another_authority_is_never_spent(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str], is_tls: bool
 ) -> None:
-    """In plain text, or by an authority that the command line gives; the token is mistyped, or of another cluster."""
+    """The connection is plaintext or trusts a CA from the command line. The token is mistyped or foreign."""
     token = token_of(certificates.Authority(tmp_path / "other"), tls=is_tls)
     with door(made, tls=is_tls) as served:
         with pytest.raises(JoinFailed, match="another authority; the token was not sent"):
@@ -124,7 +124,7 @@ CHANGED = {
     "another curve": (b"\x2a\x86\x48\xce\x3d\x03\x01\x07", b"\x2a\x86\x48\xce\x3d\x03\x01\x42"),
     "a name of bits": (b"\x0c\x06node-4", b"\x03\x06\0ode-4"),
 }
-"""Bytes of a certificate, and others for which the library reads it later, or never."""
+"""Byte replacements in a certificate that the library detects only later, or never."""
 
 
 def changed(pem: str, found: bytes, other: bytes) -> str:
@@ -209,14 +209,14 @@ def test_an_error_with_malformed_details_is_reported_by_its_status(tmp_path: Pat
 
 
 class Killed(BaseException):
-    """Stands for the end of the process: nothing in the way may catch it."""
+    """Simulates the process's death. It is a BaseException so that no handler catches it."""
 
 
 @pytest.mark.parametrize("step", range(8))
 def test_the_same_command_resumes_after_a_kill_at_any_step(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
-    """A step is a file put in place, before it and behind it: key, authority, certificate, settings."""
+    """The kills come before and after each file is installed: key, CA, certificate and settings."""
     done = 0
     replace = Path.replace
 

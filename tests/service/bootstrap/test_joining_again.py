@@ -35,7 +35,7 @@ def test_a_removed_node_reports_it_and_does_not_start(
             SigningRequest.parse(first.certificate_request.encode()).key_digest
         )
         before = content(data)
-        # Also with a token that was given out since: it is for an empty directory.
+        # This also holds with a newer token, because a token is meant for an empty directory.
         anew = Token("node-4", bytes(32), token_of(made).authority, is_tls=True)
         for token in (token_of(made), anew):
             served.refusals = [Refuse("MEMBERSHIP_ENDED")]
@@ -72,7 +72,7 @@ def test_all_membership_calls_share_one_deadline(
     with door(made) as served:
         file = run(tmp_path / "data", served.address, token_of(made), ports)
         served.authority_questions = 0
-        # By this clock the first answer takes all the time that there is.
+        # On this clock, the first reply uses up the whole timeout.
         clock = SimpleNamespace(monotonic=lambda: served.authority_questions * calls.ASK_AGAIN_S_MAX)
         monkeypatch.setattr(calls, "time", clock)
         assert run(tmp_path / "data", served.address, token_of(made), ports) == file

@@ -37,14 +37,14 @@ def test_the_target_leads_the_fewest_shards_and_improves_the_balance(
 
 
 async def look(node: Running) -> dict[str, int]:
-    """Let the node look once; return how many shards each leads then."""
+    """Run one balancing pass, and return how many shards each node then leads."""
     await node.node.parts.balancing._balance()
     return Counter(shard.leader for shard in node.host.shards.values())
 
 
 @pytest.fixture
 async def leading(first: Running) -> Running:
-    """The first of three nodes, which leads all four shards, and has seen once that the others could as well."""
+    """The first of three nodes. It leads all four shards, and has seen once that the others are eligible."""
     for shard in first.host.shards.values():
         shard.caught_up |= {"node-2", "node-3"}
     assert await look(first) == {"node-1": 4}, "who has just come may be gone again in a moment"
@@ -140,7 +140,7 @@ async def test_a_shard_that_returns_at_once_gets_a_cooldown(leading: Running) ->
 async def test_a_node_that_fails_to_take_over_gets_a_cooldown(
     leading: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While it is tried nobody leads: the others may not reach it."""
+    """The shard is leaderless during each attempt, and the other nodes may be unable to reach the target."""
     monkeypatch.setattr(balancing, "TRANSFER_S_MAX", 0.01)
     handed: list[str] = []
 

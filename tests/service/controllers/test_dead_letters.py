@@ -25,7 +25,7 @@ DAY_MS = 86_400_000
 
 
 async def give_up(node: Running, queue: int, count: int = 1) -> None:
-    """Publish messages on a queue one by one, and let the group give them up."""
+    """Publish messages to a queue one by one, and have the group dead-letter them."""
     for _ in range(count):
         published = M.PublishRequest(batches=[batch(TOPIC, bodies("poison"), queue, QUEUES)])
         await node.messaging.Publish(published, timeout=SECONDS)
@@ -41,7 +41,7 @@ async def shown(node: Running) -> admin_pb2.GetGroupReply:
 
 
 async def counted(node: Running) -> dict[int, int]:
-    """The dead letters of each queue that has any."""
+    """Return the number of dead letters of each queue that has any."""
     return {each.queue: each.dead_letters for each in (await shown(node)).group.queues if each.dead_letters}
 
 
@@ -59,13 +59,13 @@ async def refused(node: Running, queue: int) -> tuple[str, str]:
 
 
 def later(node: Running, by_ms: int) -> None:
-    """Let the shards' time be so much later from now on."""
+    """Advance the shards' clock by `by_ms`."""
     before = node.host.now_ms
     node.host.now_ms = lambda: before() + by_ms
 
 
 async def look(node: Running) -> None:
-    """What every led shard does each few minutes."""
+    """Run the periodic expiry pass on every led shard."""
     for shard in node.node.parts.dead_letters._shards:
         await shard._scan()
 

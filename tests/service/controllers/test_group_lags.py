@@ -17,7 +17,7 @@ async def publish(node: Running, *texts: str) -> None:
 
 
 async def fetch(node: Running, group: str, records_max: int) -> None:
-    """Be given so many messages, and be done with them."""
+    """Fetch and acknowledge up to `records_max` messages."""
     request = messaging_pb2.FetchRequest(consumer_group=group, topic=TOPIC, consumer=1, records_max=records_max)
     found = (await node.messaging.Fetch(request, timeout=SECONDS)).deliveries
     leases = [

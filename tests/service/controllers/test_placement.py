@@ -250,7 +250,7 @@ async def test_an_operation_names_the_nodes_that_lack_disk_space(
     asked = admin_pb2.GetOperationRequest(operation=await add(first))
     shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
     assert shown.text == "new replicas are waiting for disk space on node-3"
-    # There is room for messages, and none for what is to come.
+    # There is space for messages, but not for a new replica.
     copies = (PeerCopy("node-2", 9, 0, False, refuses_copies=True), PeerCopy("node-3", 9, 0, False))
     shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
     assert shown.text == "new replicas are waiting for disk space on node-2"
@@ -283,7 +283,7 @@ async def test_an_unhealthy_replica_blocks_rejoining_under_the_same_name(first: 
 
 
 async def test_nothing_moves_before_the_first_operation(first: Running) -> None:
-    """The registry may lack a founder then: no reason to take that one out."""
+    """Until then the registry may lack a bootstrap member, which is no reason to remove it."""
     shard = first.host.shards[1]
     shard.configuration = founding((*shard.configuration.voters, Place("node-9", "node-9", "127.0.0.1", 1)))
     first.node.parts.placing.wake()
@@ -333,7 +333,7 @@ async def test_a_node_with_the_ca_key_signs_and_one_without_reports_it(tmp_path:
         before = node.host.digest()
         assert await refusal_of(node) == "NO_AUTHORITY"
         assert node.host.digest() == before
-        # One that could, but is not connected, and one that lacks too much of the log.
+        # One signer is not connected, and the other is too far behind in the log.
         node.host.admitting = {"node-2", "node-3"}
         node.host.connected = frozenset({"node-3"})
         assert await refusal_of(node) == "NO_AUTHORITY"
@@ -373,7 +373,7 @@ async def test_replicas_follow_the_zones_before_the_first_operation(tmp_path: Pa
 
         def is_there(shard: int) -> bool:
             copy = node.host.shards[shard]
-            # Whoever is to have none hands over, and leaves the rest to the next leader.
+            # A leader that is to lose its replica transfers leadership, and leaves the rest to the next leader.
             return set(copy.voters) == wished[shard] if "node-1" in wished[shard] else copy.leader != "node-1"
 
         node.host.connected |= set(zones) - {"node-1"}

@@ -28,7 +28,7 @@ async def test_bootstrap_members_are_registered_with_their_addresses(first: Runn
 async def test_bootstrap_members_are_registered_once_all_nodes_support_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An upgrade node by node: an entry that one of an earlier version does not know would stop it."""
+    """During a rolling upgrade, an unknown entry would stop a node of the earlier version."""
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         host = node.host
         host.rules = {"node-2": 0, "node-3": 2}
@@ -44,7 +44,7 @@ async def test_bootstrap_members_are_registered_once_all_nodes_support_it(
         await looks()
         assert registry._blockers(3) == ["node-3"]
         host.connected -= {"node-3"}
-        # It is away, to be upgraded or for good.
+        # The node is down, for an upgrade or for good.
         await looks()
         host.connected |= {"node-3"}
         host.rules = {}
@@ -100,7 +100,7 @@ async def test_bootstrap_members_are_registered_with_their_zones(tmp_path: Path)
         await until(lambda: len(lookup.nodes(view(node))) == 3)
         listed = await node.admin.ListNodes(admin_pb2.ListNodesRequest(), timeout=SECONDS)
         assert [each.zone for each in listed.nodes] == ["a", "a", "b"]
-        # As one entered it whose settings said something else.
+        # An entry written by a node with different settings.
         wrong = commands.PutNode("node-2", "127.0.0.1:7299", "127.0.0.1", 7298, "z")
         await node.host.shards[0].propose(wrong)
         await until(lambda: lookup.node(view(node), "node-2").zone == "a")

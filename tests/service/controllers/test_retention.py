@@ -140,9 +140,9 @@ async def test_a_failing_queue_blocks_no_other(tmp_path: Path) -> None:
 async def test_a_slow_scan_delays_the_next(
     instant: Running, monkeypatch: pytest.MonkeyPatch, look_s: float, wait_s: float, pause_ms: int
 ) -> None:
-    """There may be ten thousand topics: looking at them must not become most of what a node does.
+    """With ten thousand topics, retention passes must not become most of a node's work.
 
-    Where others keep it waiting it must not look less often: the disk of a busy node fills the soonest.
+    Time spent waiting for other work must not make them rarer, because a busy node's disk fills fastest.
     """
     await made(instant, retention_bytes=1)
     await publish(instant, "a")

@@ -18,7 +18,7 @@ from tests.support.waiting import until
 
 
 async def followed(node: Running) -> messaging_pb2.HalfBatch:
-    """Prepare a half; then another node leads its shard."""
+    """Prepare a half, then make another node the leader of its shard."""
     await node.create_topic(queue_count=1)
     half = await prepare(node, "a")
     node.host.lead(half.shard, "node-2")
@@ -26,11 +26,11 @@ async def followed(node: Running) -> messaging_pb2.HalfBatch:
 
 
 async def commit_comes_late(node: Running, other: OtherNode, half: messaging_pb2.HalfBatch) -> None:
-    """Be the leader that has applied its commit, and kept that entry from this node until it asked."""
+    """Act as a leader that has applied the commit, but withholds that entry until this node asks."""
     shard = node.host.shards[half.shard]
     answers(other, await asked(other, "applied_index"), shard.applied_index + 1)
     commit = Decide("bank-a", "", "call", (Decision(half.index, half.batch, 7, 1, commit=1, roll_back=0),))
-    # Later than a first look at the copy, and a second.
+    # Apply it only after the first two polls of the replica.
     asyncio.get_running_loop().call_later(3 * watching.POLL_S, shard._apply, commit, ())
 
 

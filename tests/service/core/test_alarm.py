@@ -18,7 +18,7 @@ from tests.support.waiting import until
 async def test_work_that_failed_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(alarm_module, "RETRY_MS", 1)
     alarm = Alarm(lambda: 0)
-    # As on a disk that is full for days: each reason is said once.
+    # As on a disk that stays full for days. Each reason is logged once.
     errors: list[Exception] = [*[Refused("DISK_FULL")] * 3, Refused("OVERLOADED"), *[ValueError("a bug")] * 3]
     done = asyncio.Event()
 

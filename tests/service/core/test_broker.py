@@ -85,7 +85,7 @@ async def test_a_front_publishes_commits_answers_checks_and_consumes_without_grp
 
 @pytest.fixture
 def denied(monkeypatch):
-    """Deny every action on a topic or a producer group, and record the questions."""
+    """Deny every action on a topic or a producer group, and record the authorization requests."""
     asked = []
 
     def authorize(_self, principal, action, resource):

@@ -63,7 +63,7 @@ async def test_it_looks_now_and_then_and_not_at_each_entry(instant: Running, mon
 async def test_who_begins_to_lead_looks_at_a_few_groups_of_producers_in_a_turn_of_the_loop(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """There may be thousands, and heartbeats go out in between."""
+    """There may be thousands of groups, and heartbeats must go out in between."""
     shard = instant.host.shards[1]
     opened = [relay_pb2.Opened(session=number, producer_group=f"bank-{number}", instance=1) for number in range(1, 201)]
     OtherNode(instant).says(relay_pb2.Relay(news=relay_pb2.News(opened=opened)))
@@ -88,7 +88,7 @@ async def test_who_begins_to_lead_looks_at_a_few_groups_of_producers_in_a_turn_o
 
 
 async def test_what_is_asked_of_several_groups_is_stored_together(instant: Running) -> None:
-    """After an outage thousands have something in doubt: an entry for each, one after the other, took half a minute."""
+    """After an outage, thousands of groups have transactions in doubt. One entry each would take half a minute."""
     await instant.create_topic(queue_count=1)
     groups = [f"bank-{number}" for number in range(1, 4)]
     halves = [await prepare(instant, "a", sequence=number, group=group) for number, group in enumerate(groups, 1)]
@@ -100,7 +100,7 @@ async def test_what_is_asked_of_several_groups_is_stored_together(instant: Runni
     def propose(command: Command, bodies: Sequence[bytes] = ()) -> asyncio.Future[Result]:
         if not isinstance(command, RecordChecks):
             return plain(command, bodies)
-        # Until its entry is stored.
+        # Block until the entry is stored.
         waiting.append(command)
         return asyncio.get_running_loop().create_future()
 

@@ -26,7 +26,7 @@ TOPIC = "transfers"
 
 @pytest.fixture
 async def lacking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Running]:
-    """The node that leads all shards but one, which had a queue, and which nobody leads any more."""
+    """A node that leads all shards but one, which has a queue and no leader."""
     async with running(tmp_path, instant=True, members=MEMBERS, copies="3") as node:
         await node.create_topic(TOPIC, 3)
         node.host.shards[AWAY].voters = NAMES[1:]

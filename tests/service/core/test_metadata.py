@@ -66,7 +66,7 @@ async def test_what_was_answered_elsewhere_before_the_question_is_seen(
     plain = metadata.read_barrier
 
     def behind() -> asyncio.Future[None]:
-        """The copy learns only now of what the leader before had answered."""
+        """The replica only now applies what the previous leader had acknowledged."""
         metadata._apply(CreateTopic("made-before", (1,), 1_000, 0), ())
         metadata._apply(PutGroup("seen-before", 16, 30_000, 1_000, 300_000), ())
         return plain()
@@ -86,7 +86,7 @@ async def test_reading_stores_nothing(instant: Running, read: str) -> None:
 
 
 async def test_a_group_that_was_shown_once_is_there_whoever_leads(instant: Running) -> None:
-    """First seen by the leader of another shard; the metadata shard has it before anybody is told that it is there."""
+    """The leader of another shard sees the group first. The metadata shard stores it before any client is told."""
     await instant.host.shards[2].propose(SETTINGS)
     assert lookup.group(instant.host.shards[0].view, GROUP) is None
     shown = await instant.admin.GetGroup(A.GetGroupRequest(name=GROUP), timeout=SECONDS)
@@ -116,7 +116,7 @@ async def test_two_who_delete_one_topic_are_told_the_same_once_it_is_gone(instan
 
 
 async def test_who_makes_a_topic_that_is_deleted_before_it_is_ready_is_answered(instant: Running) -> None:
-    """It was made. Waiting on for queues that nobody makes any more would end in not knowing."""
+    """The topic was created. Waiting for queues that will never be created would end in an unknown outcome."""
     instant.host.lead(1, "node-2")
     create = A.CreateTopicRequest(name=TOPIC, queue_count=4)
     making = asyncio.ensure_future(instant.admin.CreateTopic(create, timeout=SECONDS))

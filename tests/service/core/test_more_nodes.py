@@ -28,7 +28,7 @@ MEMBERS = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70" for
 
 
 def are(node: Running, voters: str, learners: str) -> None:
-    """Say who the members of the metadata shard are, by their numbers."""
+    """Set the metadata shard's voters and learners by node number."""
     places = {name[-1]: Place(name, name, "127.0.0.1", 7071) for name in NAMES}
     node.host.shards[0].configuration = founding(
         tuple(places[number] for number in voters), tuple(places[number] for number in learners)
@@ -42,7 +42,7 @@ def members(node: Running) -> tuple[str, str]:
 
 @pytest.fixture
 async def seven(tmp_path: Path) -> AsyncIterator[Running]:
-    """The first of seven founders, which leads the metadata shard, the only one."""
+    """The first of seven bootstrap members. It leads the metadata shard, which is the only shard."""
     async with running(tmp_path, instant=True, members=MEMBERS, copies="3", shards="1") as node:
         are(node, "12345", "67")
         node.host.connected |= set(NAMES[1:])
@@ -94,7 +94,7 @@ async def test_nobody_gives_its_vote_up_for_a_node_that_may_be_dead(
 
 
 async def test_where_all_nodes_have_all_shards_their_number_is_not_written(first: Running) -> None:
-    """An earlier version goes on there, and there are five at most as before."""
+    """An earlier version can still run such a cluster, and the limit stays at five nodes."""
     await first.admin.AddNode(admin_pb2.AddNodeRequest(node="node-4"), timeout=SECONDS)
     written = [each for each in first.host.shards[0].commands if isinstance(each, commands.PutNode | commands.BeginAdd)]
     assert [each.nodes_max for each in written] == [0] * 4
@@ -102,7 +102,7 @@ async def test_where_all_nodes_have_all_shards_their_number_is_not_written(first
 
 @asynccontextmanager
 async def founded(folder: Path, count: int, copies: int = 3) -> AsyncIterator[Running]:
-    """The first of so many founders."""
+    """Run the first of `count` bootstrap members."""
     members = ",".join(MEMBERS.split(",")[:count])
     async with running(folder, instant=True, members=members, copies=str(copies), shards="1") as node:
         node.host.connected |= set(NAMES[1:count])
@@ -114,7 +114,7 @@ async def founded(folder: Path, count: int, copies: int = 3) -> AsyncIterator[Ru
 
 @pytest.mark.parametrize("copies", [3, 5])
 async def test_up_to_five_nodes_all_that_is_written_is_known_to_the_version_before(tmp_path: Path, copies: int) -> None:
-    """So the whole cluster can go back to it."""
+    """The whole cluster can therefore be downgraded."""
     async with founded(tmp_path, 4, copies) as node:
         await node.admin.AddNode(admin_pb2.AddNodeRequest(node="node-5"), timeout=SECONDS)
         written = node.host.shards[0].commands
@@ -135,7 +135,7 @@ async def test_a_sixth_node_is_let_in_once_all_members_know_of_so_many(tmp_path:
         node.host.rules["node-2"] = 9
         begun = await node.admin.AddNode(admin_pb2.AddNodeRequest(node="node-6"), timeout=SECONDS)
         assert commands.rules_version(node.host.shards[0].commands[-1:]) == 9
-        # Once that is written nobody who is away holds others up, whoever leads.
+        # Once that is stored, a node that is down blocks nothing, whichever node leads.
         number = begun.operation.operation
         await node.admin.CancelOperation(admin_pb2.CancelOperationRequest(operation=number), timeout=SECONDS)
         node.host.connected -= {"node-2"}
@@ -144,7 +144,7 @@ async def test_a_sixth_node_is_let_in_once_all_members_know_of_so_many(tmp_path:
 
 
 async def test_more_than_five_founders_are_entered_so_from_the_first_on_whoever_is_away(tmp_path: Path) -> None:
-    """No earlier version founds such a cluster, so none can come back with one."""
+    """No earlier version can bootstrap such a cluster, so no node can return running one."""
     async with running(tmp_path, instant=True, members=MEMBERS, copies="3", shards="1") as node:
         are(node, "12345", "67")
         node.host.connected |= set(NAMES[1:5])

@@ -36,7 +36,7 @@ def wished(*names: str, shard: int = SHARD) -> frozenset[str]:
 
 @pytest.fixture
 async def spread(tmp_path: Path) -> AsyncIterator[Running]:
-    """The node that leads all shards, each of which is to be on three of four."""
+    """The node that leads all shards, each of which belongs on three of four nodes."""
     async with running(tmp_path, instant=True, members=MEMBERS, copies=str(COPIES)) as node:
         node.host.connected = frozenset(NAMES[1:])
         await until(lambda: len(lookup.nodes(view(node))) == len(NAMES))
@@ -64,7 +64,7 @@ async def test_a_copy_stays_until_the_one_that_replaces_it_is_there(
 async def test_copies_that_are_kept_for_a_node_that_is_away_are_looked_at_seldom_until_it_is_back(
     spread: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With thousands of shards it would take a good part of the loop, for days."""
+    """With thousands of shards, this would take much of the event loop's time for days."""
     monkeypatch.setattr(placement, "IDLE_POLL_MS", HOUR_MS)
     shard, alarm = spread.host.shards[SHARD], spread.node.parts.placing._shards[SHARD].alarm
     shard.voters = before = ("node-1", "node-2", "node-3")
@@ -81,7 +81,7 @@ async def test_copies_that_are_kept_for_a_node_that_is_away_are_looked_at_seldom
 async def test_what_a_lost_machine_had_is_taken_out_before_the_copy_has_come_that_was_to_replace_it(
     spread: Running,
 ) -> None:
-    """It joins again only then; and the copy may wait for room that others keep until it has joined."""
+    """The node rejoins only after that, and the replica may need space that others hold until it has joined."""
     shard = spread.host.shards[SHARD]
     shard.voters = ("node-1", "node-2", "node-3")
     spread.host.connected -= {"node-3"}
@@ -137,7 +137,7 @@ async def test_a_version_that_knows_nothing_of_copies_does_not_join(tmp_path: Pa
         assert error_info(caught.value).reason == "OUT_OF_RANGE"
         stages = {each.name: each.stage for each in lookup.nodes(view(node))}
         assert stages["node-4"] is NodeStage.WAITING, "its token is as good as before"
-        # What it will have copies of is known before it is there.
+        # The new node's replicas are known before it joins.
         request = admin_pb2.GetOperationRequest(operation=operation)
         wanted = (await node.admin.GetOperation(request, timeout=SECONDS)).operation.wanted_shards
         assert list(wanted) == [shard for shard in range(4) if shard == 0 or "node-4" in wished(*NAMES, shard=shard)]
@@ -148,7 +148,7 @@ async def test_a_version_that_knows_nothing_of_copies_does_not_join(tmp_path: Pa
 
 
 def lose(node: Running, shard: int, *away: str) -> None:
-    """Let nobody lead a shard of which this node has no copy, for too many of those that have are away."""
+    """Make a shard without a local replica leaderless, by taking too many of its members down."""
     copy = node.host.shards[shard]
     copy.voters = ("node-2", "node-3", "node-4")
     node.host.connected -= set(away)
@@ -170,7 +170,7 @@ async def test_a_dead_node_is_replaced_though_a_shard_has_too_few_copies_left(
     monkeypatch.setattr(leaderless, "AWAY_MS", 0)
     assert await refusal("node-4", "node-5") == "LAST_COPY"
     assert await refusal("node-2", "node-2") == "WOULD_LOSE_QUORUM"
-    # Of the other shards this node and the fourth are two of three.
+    # On the other shards, this node and the fourth form a quorum.
     for shard in (0, 2, 3):
         spread.host.shards[shard].voters = ("node-1", "node-2", "node-4")
     request = admin_pb2.ReplaceNodeRequest(node="node-2", by="node-5")
@@ -214,7 +214,7 @@ async def test_what_a_node_may_have_alone_goes_only_once_that_node_was_stopped(
 async def test_who_cancels_is_told_beforehand_on_whose_disks_that_waits_for_room(
     spread: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No other operation can begin meanwhile, for days perhaps."""
+    """No other operation can start meanwhile, possibly for days."""
     begun = await spread.admin.AddNode(admin_pb2.AddNodeRequest(node="node-5"), timeout=SECONDS)
     signed = signing_request("node-5")
     joining = join_request(token=begun.token, certificate_request=signed, format_version_max=SPREAD_FORMAT_VERSION)
@@ -238,7 +238,7 @@ async def test_who_cancels_is_told_beforehand_on_whose_disks_that_waits_for_room
 
 @pytest.fixture
 async def returning(spread: Running) -> admin_pb2.JoinRequest:
-    """What the third node asks, of which no copy here knows, once it was replaced by itself."""
+    """The join request of the third node after it was replaced under its own name. No local replica knows it."""
     token = Token("node-3", b"\4" * 32, b"", is_tls=False)
     expires_ms = spread.host.shards[0].clock_ms + HOUR_MS
     await begin(spread, commands.BeginReplace("node-3", "node-3", "", token.digest, expires_ms, "ops"))
@@ -250,7 +250,7 @@ async def returning(spread: Running) -> admin_pb2.JoinRequest:
 
 
 def move_away(node: Running, *shards: int) -> None:
-    """Have shards live on the other nodes alone."""
+    """Move these shards to the other nodes, leaving no local replica."""
     for shard in shards:
         node.host.shards[shard].voters = NAMES[1:]
         node.host.lead(shard, "node-2")
@@ -259,7 +259,7 @@ def move_away(node: Running, *shards: int) -> None:
 async def test_nobody_comes_back_under_its_name_while_its_former_self_is_connected(
     spread: Running, returning: admin_pb2.JoinRequest
 ) -> None:
-    """For some seconds that is so of a machine that has lost its power."""
+    """A machine that has lost power looks like this for a few seconds."""
     spread.host.connected |= {"node-3"}
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await spread.admin.Join(returning, timeout=SECONDS)

@@ -75,7 +75,7 @@ async def test_large_requests_that_begin_together_are_parsed_one_at_a_time(insta
 
 async def test_groups_are_compared_on_one_shard_at_a_time(instant: Running, looked: Looked) -> None:
     comparing = instant.node.parts.reconcile
-    # It would do the same beside this.
+    # Stop the background task, which would do the same work concurrently.
     comparing.stop()
     groups = [replace(GROUP, name=f"group-{number}") for number in range(GROUPS)]
     for group in groups:
@@ -100,7 +100,7 @@ async def test_topics_are_compared_one_at_a_time_and_what_is_as_it_ought_to_be_s
     comparing, compared = instant.node.parts.reconcile, looked(reconcile, "_is_in_sync")
     for number in range(9):
         await instant.create_topic(f"topic-{number}", queue_count=2)
-    # Twice at most, for each queue that is made changes nothing of the topics.
+    # At most twice, because creating a queue does not change the topics.
     assert len(compared) <= 9 * 2 * 2
     comparing.stop()
     comparing.wake()
@@ -132,7 +132,7 @@ async def test_where_all_groups_of_a_queue_stand_is_looked_up_some_at_a_time(
     await publish(instant, "a")
     for number in range(GROUPS):
         await instant.messaging.Fetch(fetch(consumer_group=f"group-{number}"), timeout=SECONDS)
-    # It would do the same beside this.
+    # Stop the background task, which would do the same work concurrently.
     instant.node.parts.retention.stop()
     shard, places = instant.host.shards[topic.queue_shards[0]], looked(trimming, "watermark_of")
     cluster, floors = instant.node.parts.cluster, {f"group-{number}": 0 for number in range(GROUPS)}
@@ -191,7 +191,7 @@ async def test_groups_are_listed_some_at_a_time_however_many_were_deleted(
 async def test_a_scrape_looks_for_the_first_of_anything_alone(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What was deleted behind it is passed over one by one."""
+    """A longer scan would have to skip the tombstones after it one by one."""
     limits = list[int]()
     for shard in instant.host.shards.values():
         whole = shard.view.range
@@ -251,7 +251,7 @@ async def test_a_batch_whose_records_were_decided_one_by_one_is_read_once(
 
 
 async def test_retention_looks_at_one_queue_at_a_time(instant: Running, looked: Looked) -> None:
-    # It would do the same beside this.
+    # Stop the background task, which would do the same work concurrently.
     instant.node.parts.retention.stop()
     await instant.create_topic(queue_count=40)
     trimmed = looked(lookup, "trim_until")

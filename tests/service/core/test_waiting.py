@@ -16,7 +16,7 @@ from tallymq.txn.model.outcomes import Done
 
 
 class Taking:
-    """A connection that takes whatever it is given."""
+    """A connection that accepts every write."""
 
     def __init__(self) -> None:
         self.taken: list[bytes] = []
@@ -69,13 +69,13 @@ async def test_a_proposal_goes_on_without_who_waited_for_it(kind: type[asyncio.F
 
 @pytest.mark.parametrize("cancelled", [1, 2])
 async def test_a_first_message_that_fails_when_nobody_waits_for_it_any_more_is_not_reported(cancelled: int) -> None:
-    """Who waits is cancelled when the node drains, and again once its client goes."""
+    """The waiter is cancelled when the node drains, and again when its client disconnects."""
     forgotten: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: forgotten.append(context))
     has_gone = asyncio.Event()
 
     class Going:
-        """A connection whose client goes before it has taken anything."""
+        """A connection whose client disconnects before it has read anything."""
 
         async def write(self, _message: bytes) -> None:
             await has_gone.wait()

@@ -16,12 +16,12 @@ from tallymq.service.fronts.grpc.accepting import CALLS_AHEAD, make_server
 from tests.service.running import SECONDS, running
 from tests.support.turns import most_in_one_turn
 
-# A call that comes before it is asked for is dropped, instead of waiting: so it can be told from one that was.
+# Drop calls that arrive before the server requests them, so that the test can tell them from pre-requested ones.
 NONE_WAITS = ("grpc.server_max_unrequested_time_in_server", 0)
 
 
 class Echo(grpc.GenericRpcHandler):
-    """Answers with what it is asked, and counts the calls that began."""
+    """Echoes each request, and counts the calls that started."""
 
     def __init__(self) -> None:
         self.begun: list[int] = []
@@ -36,8 +36,8 @@ class Echo(grpc.GenericRpcHandler):
 
 @asynccontextmanager
 async def calling(address: str, method: str) -> AsyncIterator[Any]:
-    """How a method is called without the loop, over a connection that is made."""
-    # A server that has just started asks for its calls in the next turn.
+    """Yield a blocking stub for the method, on an established connection, that does not need the event loop."""
+    # A server that has just started requests its calls in the next loop iteration.
     await asyncio.sleep(0)
     with grpc.insecure_channel(address) as channel:
         call = channel.unary_unary(method)
@@ -60,9 +60,9 @@ async def serving(echo: Echo) -> AsyncIterator[tuple[grpc.aio.Server, Any]]:
 
 
 def while_the_loop_is_held(call: Any, count: int = CALLS_AHEAD) -> list[Any]:
-    """Begin so many calls, and return them once they have reached the server."""
+    """Start `count` calls, and return them once they have reached the server."""
     calls = [call.future(b"", timeout=SECONDS) for _ in range(count)]
-    # It follows them on their connection, and gRPC refuses it without the loop.
+    # This call follows the others on their connection, and gRPC rejects it without the event loop.
     last = call.future(b"", timeout=SECONDS, metadata=[("too-long", "x" * 100_000)])
     assert last.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
     return calls
@@ -87,7 +87,8 @@ async def test_a_node_takes_so_many_calls_while_its_loop_is_held_again_and_again
 async def test_calls_that_have_arrived_begin_in_the_same_turn() -> None:
     echo = Echo()
     async with serving(echo) as (_, call):
-        # gRPC's thread may pass on one burst call by call; a server that takes a turn for each does so with all.
+        # gRPC's thread may deliver one burst call by call. A server that needs an iteration per call does so every
+        # time.
         for _ in range(20):
             together = await most_in_one_turn(echo.begun, codes_of(while_the_loop_is_held(call)))
             if together > 1:

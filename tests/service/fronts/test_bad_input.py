@@ -35,7 +35,7 @@ M = messaging_pb2
 
 
 async def known_things(node: Running) -> Known:
-    """Make a topic with a half batch of two in doubt on its queue, and a group."""
+    """Create a group, and a topic whose queue has a half batch of two records in doubt."""
     route = await node.create_topic()
     shards = list(route.queue_shards)
     other = next(queue for queue, shard in enumerate(shards) if shard != shards[0])
@@ -45,7 +45,7 @@ async def known_things(node: Running) -> Known:
         M.PrepareRequest(identity=identity, producer_group="bank-a", batches=[made], check_after_ms=86_400_000)
     )
     await node.messaging.Fetch(M.FetchRequest(consumer_group="bank-b", topic="transfers", consumer=1))
-    # The group follows onto every shard by itself; only then nothing moves any more.
+    # The group propagates to every shard in the background. Only then is the state stable.
     await until(lambda: all(lookup.group(shard.view, "bank-b") for shard in node.host.shards.values()))
     return Known(0, other, stored.batches[0])
 
@@ -88,7 +88,7 @@ async def test_the_state_does_change_when_the_request_is_good(node: Running) -> 
 
 @pytest.mark.long
 async def test_what_grpc_itself_finds_too_large_is_ended_by_it_and_changes_nothing(node: Running) -> None:
-    """Above twice a frame no call of ours sees the request; docs/errors.md says how that looks."""
+    """gRPC rejects a request above twice the frame limit before any handler sees it, as docs/errors.md describes."""
     known = await known_things(node)
     before = node.state()
     oversize = field(15, bytes(RECEIVE_BYTES_MAX))
@@ -104,7 +104,7 @@ async def test_what_grpc_itself_finds_too_large_is_ended_by_it_and_changes_nothi
 
 
 def frames_of(number: int, cases: list[tuple[str, Make]], known: Known) -> list[tuple[str, bytes]]:
-    """Each case as a frame of a producing stream, of the kind with this number, with its place as correlation."""
+    """Encode each case as a produce frame in field `number`, with its index as the correlation ID."""
     return [
         (name, b"\x08" + varint(place) + field(number, raw_of(make, known)))
         for place, (name, make) in enumerate(cases, start=1)
@@ -112,7 +112,7 @@ def frames_of(number: int, cases: list[tuple[str, Make]], known: Known) -> list[
 
 
 def decisions_of(known: Known) -> list[tuple[str, bytes]]:
-    """The same for decisions, and for a frame that is two at once."""
+    """Return such frames for decisions, and one frame that is of two kinds at once."""
     cases = [
         (name, M.DecideRequest(producer_group="bank-a", decisions=[decision(known)])) for name, decision in DECISIONS
     ]
@@ -127,7 +127,7 @@ def decisions_of(known: Known) -> list[tuple[str, bytes]]:
 
 
 async def refusals_of(node: Running, frames: list[tuple[str, bytes]]) -> list[tuple[int, str, bool]]:
-    """What a stream answers to these frames: correlation, name and whether it is definite."""
+    """Return the stream's replies to these frames: correlation ID, error name and `definite` flag."""
     stream = node.channel.stream_stream("/tallymq.v1.Messaging/Produce")()
     for _, raw in frames:
         await stream.write(raw)
@@ -151,7 +151,7 @@ async def test_bad_frames_of_a_stream_are_refused_one_by_one(node: Running, kind
         frames = frames_of(2, BATCHES + RECORDS, known)
     else:
         frames = frames_of(3, PREPARED + PREPARE, known)
-    # What cannot be read, or says a field twice, is refused before its correlation is believed.
+    # An unparsable frame, or one with a duplicate field, is rejected before its correlation ID is trusted.
     unread = ("MALFORMED_REQUEST", "REPEATED_FIELD")
     expected = [(0 if name in unread else place, name, True) for place, (name, _) in enumerate(frames, start=1)]
     assert await refusals_of(node, frames) == sorted(expected)
@@ -161,7 +161,7 @@ async def test_bad_frames_of_a_stream_are_refused_one_by_one(node: Running, kind
 async def test_streams_that_begin_wrongly_are_ended_with_a_named_refusal(node: Running) -> None:
     await known_things(node)
     before = node.state()
-    # Again and again: a refusal right behind a first message must not be lost beside it.
+    # Repeat, to catch a race that loses an error sent right after a first message.
     for rpc, name, messages in STREAMS * 10:
         stream = node.channel.stream_stream(f"/tallymq.v1.Messaging/{rpc}")()
         for message in messages:
@@ -176,7 +176,7 @@ async def test_streams_that_begin_wrongly_are_ended_with_a_named_refusal(node: R
 
 
 async def read_all(stream: grpc.aio.StreamStreamCall) -> None:
-    """Read until the stream ends; raises what it ended with."""
+    """Read until the stream ends, and raise its error."""
     while await stream.read() is not grpc.aio.EOF:
         pass
 

@@ -49,10 +49,10 @@ async def test_a_message_under_way_to_a_client_that_went_is_no_error(error: Exce
 async def test_who_goes_before_it_is_told_that_a_node_stops_ends_its_call_as_others_who_go(
     error: str, ends_with: type[BaseException]
 ) -> None:
-    """Of any other error gRPC logs a traceback, and there may be thousands of streams."""
+    """gRPC logs a traceback for any other error, and there may be thousands of streams."""
 
     class Ended:
-        """A call whose status could not be sent: it waited behind messages that nobody read, or was not even tried."""
+        """A call whose status could not be sent, because it was stuck behind unread messages or never attempted."""
 
         async def abort(self, *_status: object, **_metadata: object) -> None:
             raise grpc.aio.InternalError(error)
@@ -63,7 +63,7 @@ async def test_who_goes_before_it_is_told_that_a_node_stops_ends_its_call_as_oth
 
 
 async def test_a_call_for_another_cluster_is_refused(instant: Running) -> None:
-    """Whoever says nothing of it is served, as are those who mean this one."""
+    """Calls that name no cluster, or this one, are served."""
     for metadata in ((), ((CLUSTER_KEY, "tallymq"),)):
         reply = await instant.messaging.Route(messaging_pb2.RouteRequest(), metadata=metadata)
         assert reply.cluster == "tallymq"

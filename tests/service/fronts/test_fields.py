@@ -17,7 +17,7 @@ from tests.service.running import Running, error_info
 
 M = messaging_pb2
 UNKNOWN = b"\x78\x01"
-"""Field 15, which no request of ours has: two bytes."""
+"""Field 15, which no request defines, in two bytes."""
 
 
 async def test_a_request_of_millions_of_fields_is_refused_before_all_are_looked_at(
@@ -43,7 +43,7 @@ async def test_a_request_of_millions_of_fields_is_refused_before_all_are_looked_
 
 @pytest.mark.parametrize(("rpc", "bytes_max"), [("Commit", REQUEST_BYTES_MAX), ("Fetch", WAITING_REQUEST_BYTES_MAX)])
 async def test_a_request_without_records_is_small(instant: Running, rpc: str, bytes_max: int) -> None:
-    """Whatever it holds would lie in memory for as long as the call waits."""
+    """Its contents would stay in memory for as long as the call waits."""
     for size, reason in ((bytes_max - 100, "MISSING_FIELD"), (bytes_max, "MALFORMED_REQUEST")):
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await instant.raw(rpc, field(15, b"x" * size))
@@ -68,13 +68,13 @@ def test_a_frame_of_more_batches_than_allowed_is_not_looked_through() -> None:
 
 
 def test_the_greatest_requests_there_are_pass_however_they_are_written() -> None:
-    """Lists that are not packed, and a field of a newer client in every message."""
+    """They use unpacked lists, and have a newer client's field in every message."""
     each = RECORDS_MAX // BATCHES_MAX
     header = field(1, b"t") + b"\x10\x01\x18\x04" + b"\x20\x03" * each + b"\x28\x00" * each + UNKNOWN
     batch = field(1, header) + field(2, b"") + UNKNOWN
     frame = fields.decode(frames_pb2.PublishRequest, field(3, batch) * BATCHES_MAX + UNKNOWN, fields.singles_of_frame)
     assert sum(len(made.header.delivery_times_ms) for made in frame.batches) == RECORDS_MAX
-    # An index written in more bytes than it needs has every field looked at.
+    # An overlong varint for the index forces a scan of every field.
     decision = b"\x08\x01\x10\x81\x00\x18\x01\x21" + bytes(8) + b"\x28\x01" + field(6, b"a") + field(7, b"b") + UNKNOWN
     decide = fields.decode(M.DecideRequest, field(1, b"g") + field(2, decision) * DECISIONS_MAX)
     assert len(decide.decisions) == DECISIONS_MAX

@@ -43,7 +43,7 @@ async def test_connections_beyond_the_limit_are_closed_and_the_others_served(tmp
 
 @pytest.mark.parametrize(("hard", "room"), [(1_000, 232), (10_000, 500)])
 def test_connections_leave_the_store_its_files(hard: int, room: int) -> None:
-    """In a process of its own: a hard limit is lowered for good."""
+    """This runs in its own process, because a lowered hard limit cannot be raised again."""
     program = (
         "import resource; from tallymq.service.server.open_files import make_room_for; "
         f"resource.setrlimit(resource.RLIMIT_NOFILE, (300, {hard})); print(make_room_for(500))"
@@ -99,7 +99,7 @@ def test_a_request_of_millions_of_parts_is_refused_before_it_is_parsed(raw: byte
 
 
 def test_a_frame_has_so_many_headers_and_no_more() -> None:
-    """Each is looked at by itself, while the node does nothing else."""
+    """Each header is validated separately, which blocks the event loop."""
     record = M.Record(headers=[M.Header(name="n", value=b"") for _ in range(HEADERS_MAX)])
     most = FRAME_HEADERS_MAX // HEADERS_MAX
 
@@ -132,7 +132,7 @@ def test_a_record_of_millions_of_parts_is_refused_before_they_are_looked_at(
 
 
 async def test_of_many_large_frames_that_come_at_once_each_turn_of_the_loop_takes_some() -> None:
-    """In between, the node says that it leads: it would be taken for dead."""
+    """The node must send heartbeats in between, or its peers would take it for dead."""
     loop, pace = asyncio.get_running_loop(), Pace()
     turn = 0
     taken_in: list[int] = []
@@ -165,7 +165,7 @@ async def test_a_large_frame_is_not_passed_by_small_ones_that_came_later() -> No
 
 
 async def test_a_producer_that_reads_nothing_is_sent_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Checks would wait for it, more and more, with their records."""
+    """Otherwise checks, with their records, would pile up for it."""
     monkeypatch.setattr(sessions, "STALLED_S", 0.01)
     session = session_of()
     session.ask(sessions.OpenCheck(0, 1, 0, 7, 1, 1), CHECK)

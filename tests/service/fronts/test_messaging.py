@@ -154,7 +154,7 @@ async def test_a_route_names_topics_shards_and_the_node(node: Running) -> None:
 
 
 async def test_nobody_is_told_that_a_topic_does_not_exist_by_a_node_that_cannot_know(instant: Running) -> None:
-    """As one that was started again, and has forgotten what was not flushed, until somebody leads."""
+    """A restarted node is missing its unflushed state until a leader is elected."""
     instant.host.lead(0, "")
     with pytest.raises(grpc.aio.AioRpcError) as asked:
         await instant.messaging.Route(M.RouteRequest(topics=["transfers"]), timeout=SECONDS)
@@ -175,7 +175,7 @@ async def test_nobody_is_told_that_a_topic_does_not_exist_by_a_node_that_cannot_
 async def test_a_node_whose_copy_is_on_its_way_does_not_say_that_a_topic_does_not_exist(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As one that was just added: it hears the leader, and has nothing yet."""
+    """A node that was just added hears the leader, but has no data yet."""
     instant.host.lead(0, "node-2")
     request = M.RouteRequest(topics=["transfers"])
     assert not (await instant.messaging.Route(request, timeout=SECONDS)).topics

@@ -36,7 +36,7 @@ async def asked(port: int, request: bytes = REQUEST, tls: ssl.SSLContext | None 
 
 
 async def idle(stack: AsyncExitStack, port: int, count: int) -> list[asyncio.StreamReader]:
-    """Open connections that say nothing."""
+    """Open connections that send nothing."""
     readers = []
     for _ in range(count):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -54,7 +54,7 @@ async def test_health_says_why_a_node_that_serves_takes_no_writes(instant: Runni
 
 @pytest.fixture
 def tls(tmp_path: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """What the server and the client use."""
+    """The TLS contexts of the server and the client."""
     authority = Authority(tmp_path)
     files = authority.issue("node-1")
     server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -70,7 +70,7 @@ async def test_health_is_answered_while_hundreds_of_connections_are_idle() -> No
         readers = await idle(stack, port, IDLE)
         for _ in range(3):
             assert (await asked(port)).startswith(b"HTTP/1.1 200 OK")
-        # The first to come were the first to go.
+        # The oldest connections were closed first.
         assert await readers[0].read() == b""
 
 

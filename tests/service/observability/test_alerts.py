@@ -27,7 +27,7 @@ NOBODY = re.compile(r"max by \(job, shard\) \((\w+)\) == 0")
 
 
 def rules() -> dict[str, str]:
-    """The expression of each alert. Raises ValueError for one that is not written as all of them are."""
+    """Return each alert's expression. Raise ValueError for a rule that is not in the usual format."""
     text = RULES.read_text(encoding="utf-8")
     found = dict(RULE.findall(text))
     if len(found) != text.count("- alert:"):
@@ -45,7 +45,7 @@ def shown(node: Running) -> dict[str, list[float]]:
 
 
 def holding(node: Running) -> set[str]:
-    """Which of the alerts about values, not about how they grow, hold now, were this node all there is."""
+    """Return the alerts on values (not on rates) that would fire now if this were the only node."""
     values, held = shown(node), set()
     for name, expression in rules().items():
         if highest := HIGHEST.fullmatch(expression):
@@ -116,10 +116,10 @@ async def test_a_group_that_stays_behind_is_alerted_until_it_has_done_with_what_
 
 
 async def test_alerts_ask_for_metrics_that_a_node_has(instant: Running) -> None:
-    # One about which there is nothing to say has no value.
+    # A metric with nothing to report has no samples.
     names = {family.name for family in text_string_to_metric_families(instant.node._metrics.page().decode())}
     for name, expression in rules().items():
-        asked = set(re.findall(r"tallymq_\w+", expression)) - {"tallymq_process_running"}  # Of the supervisor.
+        asked = set(re.findall(r"tallymq_\w+", expression)) - {"tallymq_process_running"}  # A supervisor metric.
         assert asked, name
         assert {each.removesuffix("_total") for each in asked} <= {each.removesuffix("_total") for each in names}, name
 

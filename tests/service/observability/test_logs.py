@@ -12,7 +12,7 @@ from tallymq.service.observability.logs import Relay
 
 
 def on_full_disk() -> io.TextIOWrapper:
-    """A file that has no room; nothing is held back, so that closing it fails at nothing."""
+    """Return a file on a full disk. It is unbuffered, so closing it does not fail."""
     return io.TextIOWrapper(Path("/dev/full").open("wb", buffering=0), write_through=True)
 
 

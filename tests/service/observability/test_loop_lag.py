@@ -11,7 +11,7 @@ from tests.service.running import running
 
 
 def lags(busy_s: float, starved_s: float) -> list[tuple[float, float]]:
-    """What is noted of three looks, in the middle of which something takes that long."""
+    """Return the lags of three samples, with a delay of the given length in the middle."""
     found: list[tuple[float, float]] = []
     cpu_s = [5.0]
 
@@ -43,7 +43,7 @@ def test_a_loop_with_nothing_to_do_is_never_late() -> None:
 
 def test_what_the_loop_computes_too_long_is_late_by_its_own_doing() -> None:
     (late,) = {found for found in lags(0.3, 0.0) if found[0] > 0}
-    # The look was due half a pause after it began.
+    # The sample was due half a pause after the delay began.
     assert late == (round(0.3 - 0.5 * PAUSE_S, 6), round(0.3 - 0.5 * PAUSE_S, 6))
 
 
@@ -69,7 +69,7 @@ async def test_a_node_looks_at_its_loop_from_start_to_stop(tmp_path) -> None:
 
 
 def looks(metrics: Metrics) -> int:
-    """How often the loop was looked at."""
+    """Return the number of lag samples."""
     found = re.search(r"tallymq_loop_lag_seconds_count ([0-9.]+)", metrics.page().decode())
     assert found is not None
     return int(float(found[1]))

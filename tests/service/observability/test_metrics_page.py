@@ -13,7 +13,7 @@ PAGE = Path(__file__).resolve().parents[3] / "docs/metrics.md"
 
 
 def told() -> list[list[str]]:
-    """The rows of the page: name, kind, unit, labels, meaning, what to do."""
+    """Return the page's rows: name, type, unit, labels, meaning and action."""
     lines = PAGE.read_text(encoding="utf-8").splitlines()
     rows = [line for line in lines if line.startswith("| `") and not line.startswith("| `TallyMQ")]  # Not the alerts.
     return [[cell.strip() for cell in line.strip("|").split("|")] for line in rows]
@@ -36,5 +36,5 @@ async def test_the_page_about_the_metrics_has_each_that_a_node_shows(tmp_path: P
         told_kind, unit, told_labels, words, _advice = rows[name]
         assert (told_kind, bool(unit)) == (kind, True), name
         assert words.startswith(f"{documentation}."), name
-        # What has no value yet shows no labels.
+        # A metric without samples shows no labels.
         assert labels <= set(re.findall(r"`(\w+)`", told_labels)), name

@@ -32,15 +32,15 @@ from tests.support.waiting import until
 NAMES = ("node-1", "node-2", "node-3", "node-4")
 MEMBERS = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70" for name in NAMES)
 AWAY = 3
-"""The shard that has no copy here."""
+"""The shard without a local replica."""
 GROUP = PutGroup("bank-b", 3, 30_000, 1_000, 2_000)
 RECORDS = 16_384
-"""The most that a batch may have."""
+"""The maximum number of records in a batch."""
 
 
 @pytest.fixture
 async def spread(tmp_path: Path) -> AsyncIterator[Running]:
-    """The node that leads all shards but one, which lives on the three others."""
+    """A node that leads all shards but one, whose replicas are on the three other nodes."""
     async with running(tmp_path, instant=True, members=MEMBERS, copies="3") as node:
         node.host.shards[AWAY].voters = NAMES[1:]
         node.host.shards[AWAY].leader = ""
@@ -52,7 +52,7 @@ def leads(*led: tuple[int, int]) -> relay_pb2.Relay:
 
 
 async def answer(other: OtherNode, shard: int, question: str, arguments: object = ()) -> relay_pb2.QueryReply:
-    """What this node answers another one."""
+    """Return this node's answer to a peer's query."""
     query = relay_pb2.Query(query=7, shard=shard, question=question, arguments=msgspec.json.encode(arguments))
     other.says(relay_pb2.Relay(query=query))
     while True:
@@ -63,7 +63,7 @@ async def answer(other: OtherNode, shard: int, question: str, arguments: object 
 
 
 async def asked(other: OtherNode, question: str) -> relay_pb2.Query:
-    """The next question of this name; nobody answers what else is asked meanwhile."""
+    """Return the next query of this name. Other queries stay unanswered."""
     async with asyncio.timeout(SECONDS):
         while (said := await other.hears()).query.question != question:
             pass
@@ -89,7 +89,7 @@ def test_the_later_term_wins_and_a_disconnected_node_leads_nothing() -> None:
 
 
 async def led(other: OtherNode) -> dict[int, int]:
-    """What this node tells another one next of what it leads: terms by shard."""
+    """Return this node's next leadership announcement to a peer, as terms by shard."""
     while True:
         said = await other.hears()
         if said.WhichOneof("what") == "leads":
@@ -269,7 +269,7 @@ async def test_the_largest_half_batches_fit_a_reply(spread: Running) -> None:
     async def listed(shard: int) -> list[HalfInfo]:
         return await transaction_queries.halves_of(spread.node.parts.cluster, shards[shard], Listed.ALL, 0, 0)
 
-    # As if the other node had the same on another shard.
+    # Pretend that the other node has the same half batch on another shard.
     away = half.shard % AWAY + 1
     shards[away].voters, shards[away].leader = NAMES[1:], "node-2"
     listing = asyncio.ensure_future(listed(away))

@@ -10,7 +10,7 @@ from tallymq.service.peers.rpc import PeerRpc
 
 
 async def turns() -> None:
-    """Let what is ready go on, and what that makes ready."""
+    """Run the ready tasks, and those that they wake."""
     for _ in range(4):
         await asyncio.sleep(0)
 

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_for
 
 
 def said(node: Node) -> list[str]:
-    """Return what it said on standard output so far, whole lines only."""
+    """Return the complete lines of the node's standard output so far."""
     text = node.log.read_text(encoding="utf-8")
     return [line for line in text[: text.rfind("\n") + 1].splitlines() if line.startswith("TallyMQ ")]
 

@@ -19,7 +19,7 @@ HOUR_MS = 3_600_000
 
 @pytest.fixture(params=[-HOUR_MS, HOUR_MS], ids=["clock an hour ahead", "clock an hour behind"])
 async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Running]:
-    """A node whose log's time is not its own, from the first entry on."""
+    """A node whose clock differs from its log's time from the first entry on."""
     options = {"orphan_after_ms": "0", "checks_per_session": "2"}
     async with running(tmp_path, instant=True, log_ahead_ms=request.param, **options) as found:
         yield found
@@ -39,7 +39,7 @@ async def test_a_lease_ends_in_its_time_however_wrong_the_clock_is(node: Running
     first = await node.messaging.Fetch(fetch, timeout=SECONDS)
     second = await node.messaging.Fetch(fetch, timeout=SECONDS)
     assert [reply.deliveries[0].attempt for reply in (first, second)] == [1, 2]
-    # With a clock that is ahead of the log's, what is not due yet would be expired again and again.
+    # A node that used its own fast clock would repeatedly propose expiries that are not yet due.
     expiries = [each for shard in node.host.shards.values() for each in shard.commands if isinstance(each, Expire)]
     assert len(expiries) <= 3
 

@@ -27,7 +27,7 @@ def test_what_a_stranger_sends_is_no_line_of_the_log(tmp_path: Path) -> None:
             goaway = frame(GOAWAY, bytes(4) + (99).to_bytes(4, "big") + FORGED)
             stranger.sendall(PREFACE + frame(SETTINGS, b"") + goaway + frame(PING, b"has read"))
             answer = b""
-            # Whether it answers or hangs up: it has read what came before.
+            # Whether the node answers or disconnects, it has read the earlier bytes.
             while b"has read" not in answer and (more := stranger.recv(4_096)):
                 answer += more
         running.process.send_signal(signal.SIGTERM)

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.needs_root
 
 TOPIC = "transfers"
 CALL_S = 30.0
-# Rounds of looking at the disk and of flushing while it is full: one each second.
+# The number of disk checks and flushes while the disk is full, at one per second.
 REFUSALS = 40
 ROOM_BYTES = 300 << 20
 RETENTION_MS = 20_000
@@ -38,7 +38,7 @@ def disk(tmp_path: Path) -> Iterator[LoopFileSystem]:
 
 @pytest.fixture
 def cluster(tmp_path: Path, disk: LoopFileSystem) -> Iterator[Cluster]:
-    """A node on the disk, which brings its store to the disk as often as it can."""
+    """A node on the test disk that flushes its store as often as it can."""
     with Cluster.create(tmp_path / "cluster", 1, settings={"flush_interval_ms": 100, "segment_bytes": 1 << 20}) as made:
         node = made.nodes[0]
         configuration = node.folder / "node.toml"
@@ -48,7 +48,7 @@ def cluster(tmp_path: Path, disk: LoopFileSystem) -> Iterator[Cluster]:
 
 
 def publish(node: Node, text: str) -> str:
-    """Publishes one message; the name of the refusal, or "" if it is stored."""
+    """Publish one message. Return the error name, or "" if it was stored."""
     request = messaging_pb2.PublishRequest(batches=[batch(TOPIC, bodies(text), 0, 1)])
     with grpc.insecure_channel(node.client_address) as channel:
         try:
@@ -119,14 +119,14 @@ def other_disk(tmp_path: Path) -> Iterator[LoopFileSystem]:
 
 
 def move(node: Node, disk: LoopFileSystem) -> None:
-    """Has a node's data on a disk."""
+    """Put a node's data on the disk."""
     file = node.folder / "node.toml"
     text = file.read_text(encoding="utf-8").replace(str(node.data), str(disk.folder / node.name))
     file.write_text(text, encoding="utf-8")
 
 
 def hand_to(cluster: Cluster, shard: int, node: Node) -> str:
-    """Asks the leader of a shard to hand it over; the name of the refusal, or "" if it is done."""
+    """Ask a shard's leader to transfer leadership. Return the error name, or "" on success."""
     leader = cluster.node(cluster.wait_leaders()[shard])
     with grpc.insecure_channel(leader.client_address) as channel:
         try:
@@ -140,7 +140,7 @@ def hand_to(cluster: Cluster, shard: int, node: Node) -> str:
 def test_a_leader_whose_disk_is_full_lets_one_lead_that_has_room(
     tmp_path: Path, disk: LoopFileSystem, other_disk: LoopFileSystem
 ) -> None:
-    """node-1 leads all and has the one disk, the others share the other one."""
+    """node-1 leads all shards and has its own disk. The other nodes share the second disk."""
     settings = {"free_bytes_min": 64 << 20, "flush_interval_ms": 200, "segment_bytes": 1 << 20}
     with Cluster.create(tmp_path / "cluster", 3, settings) as cluster:
         victim, *others = cluster.nodes
@@ -167,12 +167,12 @@ def test_a_leader_whose_disk_is_full_lets_one_lead_that_has_room(
             try:
                 return browse_all(leader.client_address, TOPIC, 0) == stored
             except grpc.RpcError as error:
-                # It may have handed over meanwhile; nothing else keeps anybody from reading.
+                # Leadership may have moved meanwhile. No other error is acceptable for a read.
                 if error_info(error).reason != "NOT_LEADER":
                     raise
                 return False
 
-        # Who was just given the lead takes messages a moment later.
+        # A new leader accepts messages only a moment after the transfer.
         wait_for("a message to be taken", is_stored)
         disk.fill()
         wait_for("the others to lead", lambda: victim.name not in cluster.wait_leaders().values())
@@ -197,7 +197,7 @@ def test_a_leader_whose_disk_is_full_lets_one_lead_that_has_room(
 
 
 def browse(node: Node) -> None:
-    """Reads what is there; raises if reading is refused."""
+    """Browse the stored messages, and raise if the read is rejected."""
     with grpc.insecure_channel(node.client_address) as channel:
         request = admin_pb2.BrowseRequest(topic=TOPIC, queue=0, offset=0, records_max=10)
         admin_pb2_grpc.AdminStub(channel).Browse(request, timeout=CALL_S)
@@ -214,7 +214,7 @@ def room(disk: LoopFileSystem) -> int:
 def test_a_full_disk_empties_by_retention_and_writes_resume_by_themselves(
     cluster: Cluster, disk: LoopFileSystem, free_bytes_min: int
 ) -> None:
-    """Nobody frees anything: messages grow old, are trimmed, and the files that held them are given back."""
+    """The node recovers by itself: messages expire and are trimmed, and their segments are deleted."""
     with (disk.folder / "hog").open("wb") as hog:
         os.posix_fallocate(hog.fileno(), 0, room(disk) - ROOM_BYTES)
     node = cluster.nodes[0]

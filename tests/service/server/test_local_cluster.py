@@ -86,7 +86,7 @@ def test_more_processes_than_copies_share_the_work_and_a_cluster_keeps_what_it_w
         prepare(told(tmp_path, 5, shards="4"))
     with pytest.raises(SettingsError, match="was made with copies = 3, the settings say 4"):
         prepare(told(tmp_path, 5, copies="4"))
-    # As an earlier version left it.
+    # Make the files look as an earlier version wrote them.
     for file in tmp_path.glob("data/*/node.toml"):
         lines = file.read_text(encoding="utf-8").replace("shards = 16", "shards = 4").splitlines(keepends=True)
         file.write_text("".join(line for line in lines if not line.startswith("copies")), encoding="utf-8")
@@ -109,7 +109,7 @@ def test_a_directory_stays_what_it_was_made_as(tmp_path: Path) -> None:
     prepare(told(tmp_path, 2))
     for settings, what in (
         (told(tmp_path, 3), "was made with --processes 2, which stays so: say that again, and add nodes with"),
-        # Not that `copies`, which nobody said, are too many for so many nodes.
+        # The error must not blame `copies`, which the user did not set.
         (told(tmp_path, 6), "was made with --processes 2, which stays so: say that again, and add nodes with"),
         (told(tmp_path, 2, shards="5"), "was made with shards = 4, the settings say 5"),
         (told(tmp_path, 2, listen="127.0.0.1:8070"), "was made with listen = 127.0.0.1:7070"),

@@ -50,7 +50,7 @@ def test_one_command_makes_a_cluster_that_mends_itself_and_is_there_again(tmp_pa
     with machine(tmp_path, port, 3) as again:
         listed = typed(f"tallymq --server 127.0.0.1:{port} topic list -o json")
         assert [topic["name"] for topic in json.loads(listed.stdout)] == ["hello"]
-        # Told alone it does not wait for the others, which stay.
+        # A node that is stopped alone does not wait for the others, which keep running.
         again.nodes["node-3"].terminate()
         wait_for("another process", lambda: 'starts_total{node="node-3"} 2.0' in again.page("/metrics"), SECONDS)
         again.look()
@@ -73,7 +73,7 @@ def test_a_second_signal_ends_all_at_once_though_one_does_not_drain(tmp_path: Pa
 
 
 async def test_a_node_that_has_drained_stays_until_all_have(tmp_path: Path) -> None:
-    """What is under way with the others needs a majority."""
+    """The other nodes' in-flight requests need a quorum."""
     said = io.StringIO()
     node = one_of_two(tmp_path, said)
     keeping = asyncio.ensure_future(node.keep())

@@ -42,7 +42,7 @@ class Program:
             command, stdout=subprocess.PIPE, stderr=errors, text=True, env=ENVIRONMENT, cwd=folder
         )
         self.line = self.process.stdout.readline()
-        # One of several whose others do not come serves all the same, and says for whom it waits.
+        # A node whose peers are missing still serves, and says which ones it is waiting for.
         found = re.search(r"is ready on (\S+)\. Type next: tallymq|runs on (\S+) and waits: ", self.line)
         assert found, self.line + (self.process.stderr.read() if self.process.stderr else "")
         self.address = found[1] or found[2]
@@ -163,7 +163,7 @@ def test_sigterm_ends_a_waiting_browse_with_what_there_is(tmp_path: Path) -> Non
         admin.CreateTopic(admin_pb2.CreateTopicRequest(name="transfers", queue_count=1), timeout=SECONDS)
         begun = time.monotonic()
         waiting = admin.Browse.future(admin_pb2.BrowseRequest(topic="transfers", wait_ms=60_000))
-        # Calls of one connection are taken in order: once this is answered, the other one is waiting.
+        # A connection's calls are accepted in order, so once this is answered the other one is waiting.
         admin.GetClusterStatus(admin_pb2.GetClusterStatusRequest(), timeout=SECONDS)
         running.process.send_signal(signal.SIGTERM)
         reply = waiting.result(SECONDS)
@@ -173,7 +173,7 @@ def test_sigterm_ends_a_waiting_browse_with_what_there_is(tmp_path: Path) -> Non
 
 
 def iter_then_wait(first: messaging_pb2.SessionRequest, running: Program) -> Iterator[messaging_pb2.SessionRequest]:
-    """Say one thing, then keep the stream open as long as the program runs."""
+    """Send one message, then keep the stream open as long as the program runs."""
     yield first
     running.process.wait()
 
@@ -181,8 +181,8 @@ def iter_then_wait(first: messaging_pb2.SessionRequest, running: Program) -> Ite
 def test_without_an_argument_it_is_ready_soon_and_says_what_to_type_next(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Promised are 3 s; a machine that does much else is allowed ten times as much. The figure measured is printed."""
-    # Other programs may have the default ports; where they are is said by the environment, not by an argument.
+    """The promise is 3 s, and a busy machine is allowed ten times that. The measured time is printed."""
+    # The default ports may be taken, so others are set through the environment instead of arguments.
     ports = free_ports(2)
     environment = ENVIRONMENT | {
         "TALLYMQ_LISTEN": f"127.0.0.1:{ports[0]}",

@@ -16,7 +16,7 @@ from tests.support.instant_host import InstantHost
 async def test_the_founder_of_a_cluster_that_grew_hears_who_leads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The others say it once, as soon as they are connected; its settings know of no others."""
+    """Peers announce their leaderships once, on connecting, and this node's settings list no peers."""
     is_heard: list[bool] = []
 
     def grown(node: str, shard_count: int, now_ms: Callable[[], int], _members: Sequence[Member]) -> InstantHost:

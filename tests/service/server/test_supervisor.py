@@ -61,7 +61,7 @@ def test_pauses_grow_to_a_bound_and_begin_anew_after_a_long_life() -> None:
 def test_many_nodes_have_longer_to_be_ready_before_it_is_said_for_whom_all_wait(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Each takes the processor from the others."""
+    """The nodes compete for the CPU."""
 
     async def greet(count: int) -> str:
         nodes = nodes_of(load(None, {}, {"data": str(tmp_path), "processes": str(count)}))

@@ -31,14 +31,14 @@ SETTINGS = PutGroup(GROUP, 16, 30_000, 1_000, 300_000)
 
 
 async def publish_and_fetch(node: Running) -> list[messaging_pb2.Delivery]:
-    """A message on every queue, each given to the group, and none acknowledged."""
+    """Publish a message to every queue, and lease each to the group without acknowledging it."""
     for queue in range(QUEUES):
         await node.messaging.Publish(M.PublishRequest(batches=[batch(TOPIC, bodies("a"), queue, QUEUES)]))
     return await fetch_all(node)
 
 
 async def fetch_all(node: Running) -> list[messaging_pb2.Delivery]:
-    """What the group is given, until it has a message of every queue."""
+    """Fetch for the group until it has a message from every queue."""
     found: list[messaging_pb2.Delivery] = []
     while len(found) < QUEUES:
         request = M.FetchRequest(consumer_group=GROUP, topic=TOPIC, consumer=1, wait_ms=1_000)
@@ -57,7 +57,7 @@ async def refused(node: Running) -> str:
 
 
 def held(node: Running) -> list[int]:
-    """How many messages of each queue some group has not done with."""
+    """Return, for each queue, how many messages some group has not finished."""
     infos = [(shard.view, info) for shard in node.host.shards.values() for info in lookup.queues(shard.view, "", 0, 9)]
     floors = [lookup.group_floors(view, TOPIC, info.queue).values() for view, info in infos]
     return [
@@ -141,7 +141,7 @@ async def test_concurrent_callers_share_one_dead_letter_count_that_yields(
 
 
 async def consumer() -> AsyncIterator[messaging_pb2.SubscribeRequest]:
-    """Has room for what comes, until it is cancelled."""
+    """Grant credit, and stay open until cancelled."""
     yield M.SubscribeRequest(start=M.SubscribeStart(consumer_group=GROUP, topic=TOPIC, consumer=1))
     yield M.SubscribeRequest(credit=M.Credit(records=100, record_bytes=1 << 20))
     await asyncio.Event().wait()
@@ -224,7 +224,7 @@ def on_shard(node: Running, shard: int, name: str = GROUP) -> bool:
 
 
 async def compared(node: Running, name: str = "another") -> None:
-    """All shards led here were compared once more: another group came to each of them."""
+    """Wait for another reconciliation of all led shards, shown by a new group reaching each of them."""
     await node.admin.PutGroup(A.PutGroupRequest(name=name))
     led = [number for number, shard in node.host.shards.items() if shard.is_leader]
     await until(lambda: all(on_shard(node, number, name) for number in led))
@@ -237,7 +237,7 @@ async def test_reverted_settings_reach_every_shard_at_once(instant: Running) -> 
     for lease_ms in (30_000, 5_000, 30_000):
         await shards[0].propose(replace(SETTINGS, lease_ms=lease_ms))
         await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
-    # Once more, before the last shard has taken what is set back.
+    # Change and revert the settings again, while the last shard rejects writes.
     shards[2].fail_next = [DiskFull()] * 1_000
     await shards[0].propose(replace(SETTINGS, lease_ms=5_000))
     await until(lambda: lookup.group(shards[1].view, GROUP) == lookup.group(shards[0].view, GROUP))
@@ -247,7 +247,7 @@ async def test_reverted_settings_reach_every_shard_at_once(instant: Running) -> 
 
 
 async def settled_at_once(_shard: object) -> None:
-    """Only the node that leads the metadata shard looks for groups to adopt."""
+    """Only the leader of the metadata shard looks for groups to adopt."""
 
 
 async def test_settings_reverted_during_a_sweep_reach_every_shard(
@@ -264,7 +264,7 @@ async def test_settings_reverted_during_a_sweep_reach_every_shard(
         if alarm is reconcile._alarm and lookup.group(shards[0].view, GROUP) == lookup.group(shards[1].view, GROUP):
             await shards[0].propose(other)
             await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
-            # In this very turn of the loop all ends to be compared.
+            # The full reconciliation ends in this same loop iteration.
             shards[0]._apply(SETTINGS, ())
 
     await shards[0].propose(SETTINGS)

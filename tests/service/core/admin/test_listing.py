@@ -21,7 +21,7 @@ RECORDS = 200
 
 
 async def decided_singly(node: Running, sequence: int, records: list[int]) -> messaging_pb2.HalfBatch:
-    """Store a half batch and decide these of its records, one after the other; the odd ones are committed."""
+    """Store a half batch and decide these records one at a time, committing the odd ones."""
     half = await prepare(node, *["x"] * RECORDS, sequence=sequence)
     for record in records:
         bits = (1 << record, 0) if record % 2 else (0, 1 << record)
@@ -31,7 +31,7 @@ async def decided_singly(node: Running, sequence: int, records: list[int]) -> me
 
 
 class Reads:
-    """Counts the decisions read from the one shard that has a queue, by turns of the loop."""
+    """Counts the decisions read from the only shard with a queue, per event loop iteration."""
 
     def __init__(self, node: Running, shard: int) -> None:
         self.by_turn: Counter[int] = Counter()
@@ -78,7 +78,7 @@ async def test_a_list_reads_many_decisions_of_one_half_batch_in_parts(
 ) -> None:
     monkeypatch.setattr(transaction_queries, "DECISIONS_AT_ONCE", 30)
     await instant.create_topic(queue_count=1)
-    # The other way round, so that what is shown first was decided last; one is left in doubt.
+    # Decide in reverse, so that the first record listed was decided last. One stays in doubt.
     half = await decided_singly(instant, 1, list(range(RECORDS - 1, 0, -1)))
     with Reads(instant, half.shard) as reads:
         shown = await listed(instant, limit=1_000)
@@ -155,6 +155,6 @@ async def test_a_filter_that_matches_little_is_answered_in_parts(
     pages = await every_page(instant, limit=2, producer_group="nobody")
     assert len(pages) > 2
     assert not any(pages)
-    # Each part begins with the last half batch of the one before, of which there may be more to show.
+    # Each chunk starts at the previous chunk's last half batch, which may have more to list.
     found = [each.transaction_id for page in await every_page(instant, limit=2) for each in page]
     assert found == [id_of(0, sequence=sequence) for sequence in range(1, 6)]

@@ -36,7 +36,7 @@ async def refused(call: Awaitable[object]) -> str:
 
 
 async def of_three(node: Running, connected: tuple[str, ...] = NAMES[1:]) -> Running:
-    """Let the node be one of three, the others of which are connected. No shard's members change meanwhile."""
+    """Make the node one of three, with the given peers connected. No shard's membership changes meanwhile."""
     node.host.connected = frozenset(connected)
     for shard in node.host.shards.values():
         shard.voters = NAMES
@@ -122,14 +122,14 @@ async def test_a_token_pins_the_cluster_authority(tmp_path: Path) -> None:
 
 
 def method(node: Running, call: str) -> Callable[[object, Principal], Awaitable[object]]:
-    """A call as it is made by a client with a certificate."""
+    """Return a call as made by a client with a certificate."""
     return getattr(
         admin_service(node.node.parts.broker, node.node.settings), re.sub(r"(?<=[a-z])(?=[A-Z])", "_", call).lower()
     )
 
 
 def changes(number: int = 1) -> dict[str, object]:
-    """What changes the nodes."""
+    """Return the requests that change the set of nodes."""
     return {
         "AddNode": add(), "RemoveNode": A.RemoveNodeRequest(node="node-3"),
         "ReplaceNode": A.ReplaceNodeRequest(node="node-3", by="node-5"),

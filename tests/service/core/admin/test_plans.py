@@ -136,18 +136,18 @@ def test_a_removal_that_would_stop_a_shard_is_rejected(voters: str, node: str, r
         ("abc", "c", "d", "ab", ""),
         ("abc", "c", "c", "ab", ""),
         ("abc", "a", "d", "abc", ""),
-        # One that lives is replaced while another is dead: four voters, of which three are heard.
+        # A live node is replaced while another is dead: three of the four voters are reachable.
         ("abc", "a", "d", "ab", ""),
-        # The same under its own name would leave one of two.
+        # Replacing it under its own name would leave one live voter of two.
         ("abc", "a", "a", "ab", "WOULD_LOSE_QUORUM"),
         ("a", "a", "d", "a", ""),
         ("a", "a", "a", "a", "LAST_COPY"),
-        # Five are as many as there may be: the old one makes room first.
+        # Five voters is the limit, so the old node leaves first.
         ("abcde", "e", "f", "abc", ""),
         ("abcde", "a", "f", "abc", "WOULD_LOSE_QUORUM"),
         ("abcd", "d", "e", "ab", ""),
         ("abcd", "d", "e", "a", "WOULD_LOSE_QUORUM"),
-        # Who is to come is no copy yet.
+        # The incoming node does not count as a replica yet.
         ("c", "c", "d", "", "LAST_COPY"),
     ],
 )

@@ -65,13 +65,13 @@ async def delete(node: Running) -> admin_pb2.DeleteTopicReply:
 
 
 async def stop_short_of(node: Running, shard: int) -> None:
-    """Wait until every queue is marked but that of a shard that another node leads."""
+    """Wait until every queue is marked, except the one on a shard that another node leads."""
     others = [each for each in node.host.shards.values() if each.number != shard]
     await until(lambda: all(info.dropping for each in others for info in lookup.queues(each.view, "", 0, 100)))
 
 
 def prepare_on(node: Running, shard: int) -> Prepared:
-    """Store a half batch on the shard's queue as its leader does, whatever this node knows of the topic."""
+    """Store a half batch on the shard's queue as its leader would, ignoring this node's view of the topic."""
     (info,) = lookup.queues(node.host.shards[shard].view, "", 0, 100)
     record = messaging_pb2.RecordBatch(records=bodies("half")).SerializeToString()
     half = Batch(TOPIC, info.queue, QUEUES, 1, 0, len(record), google_crc32c.value(record))
@@ -94,7 +94,7 @@ async def test_a_concurrent_prepare_aborts_a_deletion_and_offsets_continue(insta
     await stop_short_of(node, shard)
     assert topic(node).deleting
     assert not topic(node).confirmed
-    # This node leads the shard again, and stores the half before it looks at the topics.
+    # This node leads the shard again, and stores the half before it reconciles the topics.
     node.host.lead(shard, "node-1")
     half = await prepare_on(node, shard)
     assert isinstance(half, Prepared)
@@ -104,7 +104,7 @@ async def test_a_concurrent_prepare_aborts_a_deletion_and_offsets_continue(insta
     await until(lambda: not any(info.dropping for info in queue_infos(node)))
     assert removals(node) == []
     assert await publish(node, 2) == [1] * QUEUES
-    # Refused while it is in doubt; once decided, the same call succeeds.
+    # The call is rejected while the half is in doubt, and succeeds once it is decided.
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await delete(node)
     assert error_info(refused.value).reason == "TOPIC_IN_DOUBT"
@@ -119,7 +119,7 @@ async def test_a_concurrent_prepare_aborts_a_deletion_and_offsets_continue(insta
 async def test_a_queue_that_cannot_be_marked_triggers_no_sweep(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is tried each second while a deletion waits for a shard without a leader, maybe for days."""
+    """The step is retried every second, possibly for days, while a deletion waits for a leaderless shard."""
     node, removal = instant, instant.node.parts.reconcile.removal
     await node.create_topic(TOPIC, QUEUES)
     await prepare_on(node, 1)
@@ -196,7 +196,7 @@ async def test_a_mark_applied_after_an_abort_is_soon_undone(instant: Running, mo
 async def test_a_queue_reopens_if_its_deletion_is_aborted_during_a_sweep(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This node leads a shard anew on which another one had marked a queue, and a group of which it has not heard."""
+    """This node becomes leader of a shard with a queue that another leader marked, and an unknown group."""
     monkeypatch.setattr(reconcile, "SWEEP_MS", 3_600_000)
     (number,) = (await instant.create_topic(TOPIC, 1)).queue_shards
     metadata, shard = instant.host.shards[0], instant.host.shards[number]
@@ -221,7 +221,7 @@ async def test_a_queue_reopens_if_its_deletion_is_aborted_during_a_sweep(
     instant.host.lead(number, "node-1")
     await comparing.wait()
     metadata._apply(UndeleteTopic(TOPIC, deleted.topic_id), ())
-    # What is new is compared meanwhile, topics before groups.
+    # Changes are reconciled meanwhile, topics before groups.
     metadata._apply(default_group("bank-b"), ())
     await until(lambda: lookup.group(other.view, "bank-b") is not None)
     assert any(info.dropping for info in queue_infos(instant))
@@ -232,7 +232,7 @@ async def test_a_queue_reopens_if_its_deletion_is_aborted_during_a_sweep(
 async def test_a_lagging_replica_does_not_free_a_name_too_early(instant: Running) -> None:
     node = instant
     await node.create_topic(TOPIC, QUEUES)
-    # This node's copy of a shard that another one leads has not heard of the topic yet; elsewhere all was marked.
+    # This node's follower replica of one shard does not have the topic yet. All other queues are marked.
     behind = node.host.shards[3]
     copy, behind.view = behind.view, SortedView()
     node.host.lead(3, "node-2")
@@ -241,7 +241,7 @@ async def test_a_lagging_replica_does_not_free_a_name_too_early(instant: Running
     found = topic(node)
     await metadata.propose(ConfirmDelete(TOPIC, found.topic_id, found.deletion))
     await until(lambda: queue_infos(node) == [])
-    # Compared once more from beginning to end.
+    # Run one more full reconciliation.
     await node.node.parts.reconcile.removal._remove()
     assert topic(node).confirmed
     behind.view = copy

@@ -25,7 +25,7 @@ START = M.SubscribeStart(consumer_group=GROUP, topic=TOPIC, consumer=1, lease_ms
 
 
 class Hung:
-    """A consumer's connection that is subscribed and takes nothing."""
+    """A subscribed consumer connection that reads nothing."""
 
     def __init__(self) -> None:
         credit = M.Credit(records=1_000, record_bytes=1 << 20)
@@ -43,7 +43,7 @@ class Hung:
 
 
 async def make(node: Running, shard: int) -> None:
-    """Make the topic with its one queue on that shard."""
+    """Create the topic with its only queue on this shard."""
     await node.host.shards[0].propose(CreateTopic(TOPIC, (shard,), 3_600_000, 0))
     await until(lambda: lookup.queue(node.host.shards[shard].view, TOPIC, 0) is not None)
 
@@ -73,7 +73,7 @@ async def test_a_fetch_ends_when_its_topic_is_deleted(instant: Running) -> None:
     waiting = asyncio.ensure_future(fetch(instant))
     await until(lambda: lookup.group(instant.host.shards[1].view, GROUP) is not None)
     await delete(instant)
-    # Long before it would have ended by itself.
+    # Well before the fetch would time out.
     assert await refusal(asyncio.wait_for(waiting, SECONDS / 2)) == "UNKNOWN_TOPIC"
 
 
@@ -81,7 +81,7 @@ async def test_a_fetch_ends_when_its_topic_is_deleted(instant: Running) -> None:
 async def test_a_topic_made_again_is_consumed_though_a_consumer_of_the_old_one_is_not_gone_yet(
     instant: Running, monkeypatch: pytest.MonkeyPatch, shard: int
 ) -> None:
-    # As long as gRPC takes its time over a message to the old one; what is a second at most is here without an end.
+    # Let a write to the old consumer block without limit, instead of for a second at most.
     monkeypatch.setattr(calls, "WRITE_S", None)
     await make(instant, 1)
     hung: Any = Hung()
@@ -97,7 +97,7 @@ async def test_a_topic_made_again_is_consumed_though_a_consumer_of_the_old_one_i
 
 
 class HeldUp:
-    """Groups are made on the metadata shard only once `goes_on` is set."""
+    """Delays group creation on the metadata shard until `goes_on` is set."""
 
     def __init__(self, node: Running, monkeypatch: pytest.MonkeyPatch) -> None:
         self.begun, self.goes_on = asyncio.Event(), asyncio.Event()

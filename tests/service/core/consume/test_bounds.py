@@ -24,7 +24,7 @@ M = messaging_pb2
 
 
 class Deaf:
-    """A connection whose client sends, and takes nothing before it is told to listen."""
+    """A connection whose client sends, but reads nothing until told to."""
 
     def __init__(self, requests: list[bytes]) -> None:
         self.read_count = 0
@@ -45,7 +45,7 @@ class Deaf:
 
 
 async def turns() -> None:
-    """Let everything happen that can without the client."""
+    """Run the event loop until nothing more can happen without the client."""
     for _ in range(2_000):
         await asyncio.sleep(0)
 

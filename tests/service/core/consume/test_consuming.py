@@ -276,7 +276,7 @@ async def test_a_subscription_ends_when_its_topic_is_deleted(node: Running) -> N
     await node.create_topic(queue_count=2)
     subscriber = await Subscriber(node).start()
     await publish(node, "a", queue_count=2)
-    # By now it is subscribed: who comes while the topic is being deleted is refused for that.
+    # This proves that it has subscribed. A subscription that starts during the deletion gets a different error.
     assert await subscriber.texts(1) == ["a"]
     await node.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name="transfers"), timeout=SECONDS)
     try:
@@ -336,7 +336,7 @@ async def test_a_refused_lane_pauses_and_then_serves(instant: Running) -> None:
     await until(lambda: refused)
     for _ in range(1_000):
         await asyncio.sleep(0)
-    # Without a pause it would ask again every few turns of the loop.
+    # Without a backoff it would retry every few loop iterations.
     assert len(refused) < 100
     refuses.clear()
     assert (await subscriber.read()).delivery.count == 1
@@ -354,7 +354,7 @@ async def test_who_answers_too_late_may_hold_less_and_more_again_once_it_answers
     held = [(await subscriber.read()).delivery for _ in range(LIMIT_FIRST)]
     await subscriber.acknowledge(held[0])
     assert (await subscriber.read()).lease.results == [M.LEASE_RESULT_OK]
-    # As many again as were answered, and as many more: it doubles.
+    # Each acknowledgement frees one slot and adds another, so the window doubles.
     more = [(await subscriber.read()).delivery for _ in range(2)]
     assert [delivery.first_offset for delivery in held + more] == list(range(1, LIMIT_FIRST + 3))
     await subscriber.acknowledge(late)
@@ -362,7 +362,7 @@ async def test_who_answers_too_late_may_hold_less_and_more_again_once_it_answers
 
 
 async def test_where_not_all_dead_letters_are_asked_for_those_of_the_first_queues_are_shown(node: Running) -> None:
-    """Also where a later queue lies on the same shard as the first one."""
+    """This also holds if a later queue is on the same shard as the first."""
     topic = await node.create_topic(queue_count=5)
     assert topic.queue_shards[0] == topic.queue_shards[4]
     for queue in (4, 1):

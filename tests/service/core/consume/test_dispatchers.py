@@ -28,7 +28,7 @@ async def publish(node: Running, text: str) -> None:
 
 
 def joined(node: Running, group: str, given: list[str]) -> Delivery:
-    """Let a consumer wait for every message of the topic; its group is noted for each that it gets."""
+    """Add a consumer that waits for every message of the topic, and record its group for each one that it gets."""
     parts = node.node.parts
     assert parts is not None
 

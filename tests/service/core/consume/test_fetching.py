@@ -39,7 +39,7 @@ async def test_a_fetch_returns_though_something_comes_during_each_lease(
 
 
 def events_awaited() -> int:
-    """How many tasks there are that wait for an event and do nothing else."""
+    """Return the number of tasks that only wait for an event."""
     return sum(getattr(task.get_coro(), "__qualname__", "") == "Event.wait" for task in asyncio.all_tasks())
 
 

@@ -73,7 +73,8 @@ def test_answers_only_just_in_time_let_it_grow_slowly() -> None:
 def done_after(window: Window, seconds: float, answers_per_s: float) -> int:
     """A consumer that takes all it is given at once, and whose answers go through a line that is slow.
 
-    Returns how many were answered in time: `CREDIT` messages wait for a second or for an answer all the time.
+    Return how many were acknowledged in time. `CREDIT` messages are always waiting, for a second or for an
+    acknowledgement.
     """
     line: deque[tuple[int, float]] = deque()
     done, number, now_s, ended_s = 0, 0, 0.0, 0.0
@@ -99,6 +100,6 @@ def test_a_line_longer_than_a_lease_degrades_and_does_not_collapse() -> None:
         def answered_late(self, *_: object) -> None:
             pass
 
-    # 256 that wait for 9 a second: 28 s, and a lease has 8. So it was measured on a machine with too much to do.
+    # 256 messages at 9 per second take 28 s, and a lease lasts 8 s. These figures come from an overloaded machine.
     assert done_after(Unlimited(), 600.0, 9.0) < 9 * LEASE_S + 1, "and nothing more is ever done"
     assert done_after(Window(), 600.0, 9.0) > 0.85 * 600 * 9

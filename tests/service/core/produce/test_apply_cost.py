@@ -37,13 +37,13 @@ def frame(sequence: int, *participants: M.Participant) -> M.PrepareRequest:
 
 
 async def prepare(node: Running, sequence: int) -> M.Handle:
-    """Store one; return what it is decided by."""
+    """Store a transaction and return its handle."""
     half = (await node.messaging.Prepare(frame(sequence), timeout=SECONDS)).batches[0]
     return M.Handle(shard=half.shard, index=half.index, batch=half.batch, record=0, instance=7, sequence=sequence)
 
 
 def decided(node: Running, shard: int) -> list[int]:
-    """How many decisions each entry had."""
+    """Return the number of decisions in each entry."""
     return [len(command.decisions) for command in node.host.shards[shard].commands if isinstance(command, Decide)]
 
 
@@ -123,7 +123,7 @@ def deciding(handle: M.Handle, **bits: bytes) -> M.Decision:
 
 
 async def test_what_nobody_was_told_of_needs_no_entry(ordered: Running) -> None:
-    """Not applied yet, it would have to be taken for the largest, and each would be an entry of its own."""
+    """An unapplied half batch would have to be assumed to be of maximum size, so each would need its own entry."""
     known = await prepare(ordered, 1)
     shard = ordered.host.shards[known.shard]
     for decisions in ([deciding(known, commit_bits=b"\x01")], []):
@@ -135,7 +135,7 @@ async def test_what_nobody_was_told_of_needs_no_entry(ordered: Running) -> None:
 
 
 async def test_a_leader_that_was_deposed_does_not_say_that_it_knows_nothing(ordered: Running) -> None:
-    """Another one may have stored it meanwhile."""
+    """Another leader may have stored the half meanwhile."""
     known = await prepare(ordered, 1)
     shard = ordered.host.shards[known.shard]
 

@@ -35,7 +35,7 @@ def test_a_slice_is_exactly_the_chosen_records(sizes: list[int], data: st.DataOb
 
 
 class Watched(bytes):
-    """Counts the bytes that are looked at one by one."""
+    """Counts the bytes that are read individually."""
 
     looks = 0
 
@@ -45,7 +45,7 @@ class Watched(bytes):
 
 
 def test_a_batch_whose_messages_go_one_by_one_is_looked_through_once() -> None:
-    """Sixteen thousand may lie in one, and each may have been decided by itself."""
+    """A batch may hold sixteen thousand messages, each decided separately."""
     whole = Watched(M.RecordBatch(records=records([5] * 500)).SerializeToString())
     sliced = Sliced(whole)
     found = [M.RecordBatch.FromString(sliced.cut(1 << number)).records for number in reversed(range(500))]
@@ -76,7 +76,7 @@ def test_consecutive_bits_are_told_from_others(bits: int, expected: bool) -> Non
 
 @pytest.mark.parametrize("later", ["text", ""])
 def test_a_tag_that_is_no_text_is_refused_also_where_another_one_comes_after_it(later: str) -> None:
-    """The later one counts, and yet no consumer could read the batch; the fuzzer `batches` found it."""
+    """Protobuf keeps the later tag, but no consumer could parse the batch. The `batches` fuzzer found this."""
     record = b"\x12\x01\xa5\x12" + bytes([len(later)]) + later.encode()
     header = M.BatchHeader(topic="t", record_lengths=[len(record)])
     made = frames_pb2.Batch(header=header, records=b"\x0a" + bytes([len(record)]) + record)
@@ -106,7 +106,7 @@ def test_lists_written_without_packing_are_accepted() -> None:
     assert list(decode(M.BatchHeader, raw).record_lengths) == [3, 4]
 
 
-# CommitRequest: producer_group twice is refused; handles may repeat, but not what is within one.
+# CommitRequest: producer_group must not repeat. Handles may repeat, but the fields within one must not.
 @pytest.mark.parametrize("raw", [b"\x0a\x01a\x0a\x01b", b"\x12\x04\x08\x01\x08\x02"])
 def test_a_field_that_stands_twice_is_refused_at_any_depth(raw: bytes) -> None:
     with pytest.raises(Refused, match="REPEATED_FIELD"):

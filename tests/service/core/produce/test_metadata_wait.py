@@ -33,7 +33,7 @@ async def refusal(call: Any) -> str:
 
 @pytest.fixture
 def waited(instant: Running, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """What was waited for, one after the other, by a node that only follows the metadata shard."""
+    """Records, in order, what a follower of the metadata shard waits for."""
     instant.host.lead(0, "node-2")
     names: list[str] = []
     plain = instant.node.parts.cluster.wait_for_topic
@@ -89,7 +89,7 @@ async def test_few_bytes_wait_at_a_time_and_what_is_more_is_answered_at_once(
     await until(lambda: waited == ["just-made"])
     assert await refusal(instant.messaging.Publish(other, timeout=SECONDS)) == "METADATA_BEHIND"
     assert not waiting.done()
-    # Heard of now, whether its queue is made yet or not.
+    # The node now knows the topic, whether or not its queue exists yet.
     instant.host.shards[0]._apply(CreateTopic("just-made", (1,), 3_600_000, 0), ())
     await asyncio.wait({waiting})
     assert waiting.exception() is None or error_info(waiting.exception()).reason == "TOPIC_NOT_READY"

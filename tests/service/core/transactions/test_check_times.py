@@ -23,11 +23,11 @@ from tests.support.waiting import until
 
 DAY_MS = 86_400_000
 RESOLVED_S = 100.0
-"""Ten times what is promised: how long a test waits in real time."""
+"""How long a test waits in real time: ten times the promised bound."""
 
 
 class Clock:
-    """The time of a node, moved by hand."""
+    """A node's clock, moved by the test."""
 
     def __init__(self, node: Running) -> None:
         self.begun_ms = now_ms()
@@ -35,7 +35,7 @@ class Clock:
         self.put(0)
 
     def put(self, after_ms: int) -> int:
-        """It is so long after the beginning now, and nobody sleeps through it; returns the time."""
+        """Set the clock to `after_ms` past its start, wake the sleepers, and return the time."""
         clock_ms = self.begun_ms + after_ms
         self._node.host.now_ms = lambda: clock_ms
         for shard in self._node.host.shards:
@@ -64,7 +64,7 @@ async def test_waits_grow_from_five_seconds_to_five_minutes_and_are_spread(insta
         waits_ms = [check.next_check_ms - clock_ms for check in checks if check.counted]
         assert len(waits_ms) == halves
         assert all(0.8 * longest_ms <= wait_ms <= longest_ms for wait_ms in waits_ms), (age_ms, waits_ms)
-        # All were prepared in the same moment, and must not come again in the same moment.
+        # All halves were prepared together, so jitter must spread their next checks.
         assert len(set(waits_ms)) > halves // 2
 
 
@@ -72,7 +72,7 @@ async def test_checks_are_counted_of_every_group_however_much_another_one_has_du
     instant_hasty: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = instant_hasty
-    # As with many more than are counted at once: of each group something is always due.
+    # Simulate far more than one sweep can count, so that every group always has something due.
     monkeypatch.setattr(shard_checks, "SWEEP_AT_ONCE", 1)
     monkeypatch.setattr(shard_checks, "SWEEP_PAUSE_MS", 1)
     monkeypatch.setattr(shard_checks, "back_off_ms", lambda *_: 0)
@@ -102,7 +102,7 @@ async def test_while_a_producer_answers_that_it_does_not_know_it_is_asked_again_
 async def test_after_a_day_away_a_producer_that_returns_resolves_all_it_left_in_ten_seconds(
     instant_hasty: Running, tmp_path: Path
 ) -> None:
-    """Every second one had committed in its database when the machine died; the new process has the database alone."""
+    """Every other transaction had committed when the machine died. The new process has only the database."""
     node, halves = instant_hasty, 40
     clock = Clock(node)
     await node.create_topic(queue_count=1)
@@ -122,7 +122,7 @@ async def test_after_a_day_away_a_producer_that_returns_resolves_all_it_left_in_
     async with AsyncTally(f"tally://{node.node.address}", group="bank-a", checker=f"sqlite:///{path}") as tally:
         await tally.start()
         await until(lambda: lookup.in_doubt_total(shard.view) == 0, "all resolved", RESOLVED_S)
-    # None of them waited for the shard's time to go on.
+    # None of them had to wait for the shard's clock to advance.
     assert shard.clock_ms == clock.begun_ms + DAY_MS
     fetched = await node.messaging.Fetch(
         messaging_pb2.FetchRequest(consumer_group="bank-b", topic="transfers", consumer=1)
@@ -135,7 +135,7 @@ async def test_after_a_day_away_a_producer_that_returns_resolves_all_it_left_in_
 
 @pytest.mark.soak
 async def test_a_million_in_doubt_resolve_at_the_pace_of_the_producer_that_returns(instant_hasty: Running) -> None:
-    """It takes two checks at a time, whatever waits for it; each is about a thousand transactions."""
+    """The producer takes two checks at a time, whatever the backlog. Each covers about a thousand transactions."""
     node, frames, each = instant_hasty, 1_000, 1_000
     clock = Clock(node)
     await node.create_topic(queue_count=1)

@@ -110,7 +110,7 @@ async def test_an_unknown_answer_leaves_it_in_doubt_and_it_is_asked_again(instan
     check = await producer.check()
     await producer.answer(check)
     assert (await transaction(node, id_of(0))).state == IN_DOUBT
-    # An operator need not wait for the back-off.
+    # An operator does not have to wait for the backoff.
     await moved(node, at_least=2)
     asked = await node.admin.CheckTransaction(A.CheckTransactionRequest(transaction_id=id_of(0)))
     assert asked.sessions == 1
@@ -121,7 +121,7 @@ async def test_an_unknown_answer_leaves_it_in_doubt_and_it_is_asked_again(instan
 
 
 async def moved(node: Running, at_least: int) -> None:
-    """Wait until the check scheduler has recorded so often what it did."""
+    """Wait until the check scheduler has recorded its progress `at_least` times."""
     await until(lambda: len(recorded(node)) >= at_least)
 
 
@@ -159,7 +159,7 @@ async def test_a_producer_that_returns_is_asked_at_once_about_what_nobody_answer
     await node.create_topic(queue_count=1)
     await prepare(node, "a")
     await moved(node, at_least=1)
-    # By the back-off alone the next check would be seconds away; both waits end long before.
+    # The backoff alone would delay the next check by seconds. Both waits end well before that.
     await until(lambda: any(check.counted for command in recorded(node) for check in command.checks))
     producer = await Producer(node, instance=8).start()
     await producer.answer(await producer.check(), commit=b"\x01")
@@ -238,7 +238,7 @@ async def test_an_operator_decides_and_the_reason_is_kept(node: Running) -> None
 
 
 async def test_what_is_in_doubt_is_not_said_by_a_copy_that_hears_no_leader(instant: Running) -> None:
-    """It may lack what is in doubt, and would say that nothing is."""
+    """Such a replica may be missing transactions in doubt, and would report that there are none."""
     (shard,) = (await instant.create_topic(queue_count=1)).queue_shards
     await prepare(instant, "a")
     other = next(number for number in instant.host.shards if number != shard)
@@ -293,7 +293,7 @@ async def test_a_half_whose_bytes_are_damaged_does_not_keep_others_from_being_ch
     await producer.answer(check, commit=b"\x01")
     await wait_for_state(node, id_of(0, sequence=2), COMMITTED)
     assert (await transaction(node, id_of(0, sequence=1))).state == IN_DOUBT
-    # Counted, so its waits grow: it may never be readable.
+    # The attempt counts, so the backoff grows: the half may never become readable.
     tried = [check for command in recorded(node) for check in command.checks if check.index == damaged.index]
     assert tried
     assert all(check.counted and not check.asked for check in tried)
@@ -301,7 +301,7 @@ async def test_a_half_whose_bytes_are_damaged_does_not_keep_others_from_being_ch
 
 
 async def test_that_halves_cannot_be_read_is_logged_now_and_then_with_how_often(instant_hasty: Running) -> None:
-    """A bad disk has thousands; and those count that nobody was there to be asked about for a while."""
+    """A bad disk can have thousands of them, including halves whose producers were absent for a while."""
     node, reads = instant_hasty, list[Reference]()
     await node.create_topic(queue_count=1)
     (number,) = {(await prepare(node, "damaged", sequence=sequence)).shard for sequence in range(1, 4)}

@@ -47,7 +47,7 @@ async def test_an_answer_to_a_question_of_an_earlier_process_or_from_another_nod
     asked = (await other.hears()).question
     third.answers(asked, commit=b"\x01")
     for number in range(100):
-        # As they would be numbered from a start.
+        # These are the numbers that a counter would produce after a restart.
         other.answers(relay_pb2.Question(question=number), commit=b"\x01")
     other.answers(asked, roll_back=b"\x01")
     assert (await wait_for_state(node, id_of(0), ROLLED_BACK)).decided_by == "check"
@@ -69,7 +69,7 @@ async def test_the_preparing_instance_is_asked_on_another_node_before_any_other_
     await wait_for_state(node, id_of(0), COMMITTED)
     decided = [event for event in await events(node, id_of(0)) if event.kind == E.TRANSACTION_EVENT_KIND_DECIDED]
     assert [event.by for event in decided] == ["instance 0000000000000007 at node-2 (teller)"]
-    # What it left in doubt waits for it, though the other one could be asked.
+    # Its transactions in doubt wait for it, although the other producer could be asked.
     assert (await transaction(node, id_of(1))).state == A.TRANSACTION_STATE_IN_DOUBT
     await other.leave()
 
@@ -94,7 +94,7 @@ async def test_when_the_other_node_is_gone_so_are_its_sessions_and_others_are_as
 async def test_others_are_asked_only_after_the_preparing_instance_was_away_for_its_grace(
     instant: Running, is_known: bool
 ) -> None:
-    """By default for three seconds; without it they would be asked as soon as the check is due."""
+    """The default wait is three seconds. Without it, other producers would be asked as soon as the check is due."""
     node, grace_ms = instant, 3_000
     clock, producers = Clock(node), node.node.parts.checks.producers
     left_s = producers._now_s()
@@ -130,7 +130,7 @@ async def test_a_check_of_another_node_is_asked_here_and_its_answer_goes_back(in
     for number in range(1, 4):
         question = relay_pb2.Question(question=number, session=session.session, check=check.SerializeToString())
         elsewhere.says(relay_pb2.Relay(question=question))
-    # It takes two at a time, from whichever node they come.
+    # The producer takes two checks at a time, from whichever node they come.
     first, second = await producer.check(), await producer.check()
     assert node.node.parts.checks.producers.next_ready(("bank-a", "")) is None
     await producer.answer(first, commit=b"\x01", roll_back=b"\x02")
@@ -139,7 +139,7 @@ async def test_a_check_of_another_node_is_asked_here_and_its_answer_goes_back(in
     assert (reply.commit_bits, reply.roll_back_bits) == (b"\x01", b"\x02")
     assert (await producer.check()).check == second.check + 1
     await producer.leave()
-    # Whoever asked must not wait for nothing.
+    # The asking node must not be left waiting.
     said = [await elsewhere.hears() for _ in range(3)]
     gone = {each.reply.question for each in said if each.HasField("reply")}
     assert gone == {2, 3}
@@ -182,7 +182,7 @@ async def test_a_session_that_is_said_twice_to_be_closed_is_closed_and_the_rest_
 
 
 async def test_a_peer_that_tells_of_more_sessions_than_any_frame_has_is_not_heard(instant: Running) -> None:
-    """Millions of them fit into one, and each would take many times the room it has there."""
+    """Millions of sessions fit into one frame, and each would take many times its encoded size in memory."""
     elsewhere = OtherNode(instant)
     opened = [relay_pb2.Opened(session=number, producer_group="bank-x", instance=1) for number in range(1, 10_000)]
     elsewhere.says(
@@ -216,7 +216,7 @@ async def test_a_group_whose_producers_are_busy_holds_up_no_other(instant_hasty:
     assert check.half == reply.batches[0]
     await other.answer(check, commit=b"\x01")
     await wait_for_state(node, id_of(0, instance=21), COMMITTED)
-    # What waits for a busy producer is left where it is: nothing of it was put off, again and again.
+    # Checks that wait for a busy producer stay queued, and are not rescheduled repeatedly.
     put_off = [check for command in recorded(node) for check in command.checks if not check.counted]
     assert put_off == []
 
@@ -240,7 +240,7 @@ async def test_after_a_day_without_a_producer_all_is_there_and_asked_at_once_whe
     begun_ms = now_ms()
     shard = next(each for each in node.host.shards.values() if lookup.in_doubt_total(each.view))
     for hours in range(1, 25):
-        # The clock stands but where it is moved, so whatever is asked then is asked without waiting.
+        # The clock moves only when the test moves it, so any check that is sent now was sent without waiting.
         clock_ms = begun_ms + hours * HOUR_MS
         node.host.now_ms = lambda clock_ms=clock_ms: clock_ms
         node.node.parts.checks.began_to_lead(shard.number)

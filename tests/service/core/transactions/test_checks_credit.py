@@ -25,7 +25,7 @@ async def test_when_the_link_to_a_busy_process_breaks_it_is_asked_through_anothe
     elsewhere.opens(session=5, instance=7)
     producer = await Producer(node, instance=7).start()
     halves = [await prepare(node, "a", sequence=sequence) for sequence in range(1, 4)]
-    # It takes no more than these two at a time, so the third waits for room.
+    # The producer takes two checks at a time, so the third waits for credit.
     await producer.check()
     await producer.check()
     await producer.leave()
@@ -40,7 +40,7 @@ async def test_when_the_link_to_a_busy_process_breaks_it_is_asked_through_anothe
 async def test_a_producer_that_reads_again_after_a_long_pause_can_be_asked_more(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nobody waits for its answers any more by then, so only what it reads makes room."""
+    """Its open checks have timed out by then, so only its reading frees credit."""
     monkeypatch.setattr("tallymq.service.core.transactions.sessions.ANSWER_WAIT_S", 0.0)
     session = session_of()
     told: list[bool] = []
@@ -62,7 +62,7 @@ async def test_a_producer_that_reads_again_after_a_long_pause_can_be_asked_more(
 async def test_sessions_that_go_all_at_once_are_not_searched_for_among_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With a node thousands go in one turn of the loop."""
+    """When a node dies, thousands of sessions end in one loop iteration."""
     compared: list[object] = []
     monkeypatch.setattr(Session, "__eq__", lambda one, other: compared.append(other) or one is other)
     producers, line = Producers(lambda: 0.0), ("bank-a", "")
@@ -77,7 +77,7 @@ async def test_sessions_that_go_all_at_once_are_not_searched_for_among_the_other
 
 
 async def test_a_group_whose_last_producer_went_while_it_was_its_turn_is_forgotten(instant: Running) -> None:
-    """Some have a new name with each start of a program."""
+    """Some programs use a new group name on every start."""
     checks = instant.node.parts.checks._shards[1]
     await checks._send_checks(("bank-a", ""))
     assert not checks._full

@@ -34,7 +34,7 @@ def checks(node: Running) -> list[CheckSent]:
 
 
 def age_sessions(node: Running) -> None:
-    """All that are open were opened a day ago: the waits for what they do not answer are minutes long."""
+    """Make all open sessions a day old, so that the backoff for their unanswered checks is minutes long."""
     producers = node.node.parts.checks.producers
     now_s = producers._now_s
     producers._now_s = lambda: now_s() + DAY_MS / 1_000
@@ -75,7 +75,7 @@ async def test_an_answer_that_a_slow_connection_does_not_take_is_said_until_it_d
     refused: list[bytes] = []
     tell, node.host.tell = node.host.tell, lambda peer, payload: refused.append(payload)
     await producer.answer(asked, commit=b"\x01")
-    # It leaves before the answer is through: whoever hears that first takes no answer of it.
+    # The producer leaves while its answer is in flight. If the node sees the departure first, it drops the answer.
     await producer.leave()
     await until(lambda: refused and not len(node.node.parts.checks.sessions))
     node.host.tell = tell
@@ -85,7 +85,7 @@ async def test_an_answer_that_a_slow_connection_does_not_take_is_said_until_it_d
 
 
 def half_a_minute_passes(node: Running) -> None:
-    """Nobody waits any more for the answers that are open now, here or at another node."""
+    """Time out all open checks, on this node and on others."""
     parts = node.node.parts.checks
     for session in [parts.sessions.get(number) for number in parts.sessions.numbers()]:
         waited(session, session._open)
@@ -154,7 +154,7 @@ async def test_an_answer_that_comes_after_half_a_minute_counts(instant_hasty: Ru
 
 
 class Asking:
-    """A session that may have two checks open, and how it is asked."""
+    """A session with credit for two checks, and helpers to send them."""
 
     def __init__(self) -> None:
         self.session = session_of()
@@ -162,11 +162,11 @@ class Asking:
         self.count = 0
 
     def fill(self) -> list[int]:
-        """Ask it as much as it has room for; return the numbers of the checks."""
+        """Send as many checks as the session has credit for, and return their numbers."""
         first = self.count + 1
         while self.session.has_capacity:
             self.ask()
-            # As if it had been sent.
+            # Treat the check as sent.
             self.session._outbox.clear()
         return list(range(first, self.count + 1))
 
@@ -186,7 +186,7 @@ async def test_a_slow_producer_is_not_asked_ever_more_and_a_silent_one_is_still_
     asking = Asking()
     first = asking.fill()
     asking.half_a_minute_passes()
-    # It has said nothing yet, so all others of its transactions would wait for ever.
+    # The producer has not answered yet, so all its other transactions would otherwise wait forever.
     second = asking.fill()
     assert (first, second) == ([1, 2], [3, 4])
     for number in first:
@@ -195,7 +195,7 @@ async def test_a_slow_producer_is_not_asked_ever_more_and_a_silent_one_is_still_
     assert asking.fill() == [], "it answers, and has two to answer yet"
     asking.answer(3)
     assert asking.fill() == [5]
-    # The fourth it never answers, whatever else it does: that takes room for some minutes.
+    # The producer never answers the fourth check, which therefore holds credit for some minutes.
     for _ in range(WAITS_MAX):
         asking.answer(asking.count)
         asking.fill()

@@ -26,11 +26,11 @@ from tests.service.running import Running
 from tests.support.waiting import until
 
 MOMENT_MS = 2_000
-"""More than the pause after a refusal, less than the wait for any check that was stored."""
+"""Longer than the pause after a rejection, and shorter than the backoff of any stored check."""
 
 
 class Overload:
-    """While it lasts, nothing that is asked or answered is stored. The time of the shards stands, but for `later`."""
+    """While it lasts, no check or answer is stored. The shards' clock moves only through `later`."""
 
     def __init__(self, node: Running) -> None:
         self.lasts = False
@@ -46,7 +46,7 @@ class Overload:
         self._node.host.now_ms = lambda: self._clock_ms
 
     async def refuses(self, kind: type[Command], count: int = 1) -> None:
-        """Wait until it has refused so many."""
+        """Wait until `count` commands of this kind have been rejected."""
         await until(lambda: sum(isinstance(command, kind) for command in self.refused) >= count)
 
     def _propose(
@@ -59,7 +59,7 @@ class Overload:
 
 
 async def answer_in_vain(overload: Overload, producer: Producer, check: messaging_pb2.Check | None = None) -> None:
-    """The producer is asked and answers while neither is stored; then the overload ends."""
+    """Check the producer and let it answer while neither can be stored, then end the overload."""
     await producer.answer(check or await producer.check(), commit=b"\x01")
     await overload.refuses(Decide)
     overload.lasts = False
@@ -83,7 +83,7 @@ async def test_who_returns_while_nothing_can_be_stored_is_asked_again_as_soon_as
     await node.create_topic(queue_count=1)
     await prepare(node, "a")
     overload.later()
-    # Nobody could be asked, so the next check by itself is seconds away.
+    # No producer was available, so the next scheduled check is seconds away.
     await moved(node, at_least=1)
     overload.lasts = True
     producer = await Producer(node).start()
@@ -99,7 +99,7 @@ async def test_who_gave_an_answer_that_could_not_be_stored_is_asked_again_at_onc
     await prepare(node, "a")
     overload.later()
     check = await producer.check()
-    # That it was asked is stored: the next check by itself is seconds away.
+    # The check was recorded, so the next scheduled one is seconds away.
     await moved(node, at_least=1)
     overload.lasts = True
     await answer_in_vain(overload, producer, check)

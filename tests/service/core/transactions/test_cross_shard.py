@@ -43,12 +43,12 @@ class Transaction:
         self.home, self.away = route.queue_shards[HOME], route.queue_shards[AWAY]
 
     def view(self, queue: int) -> View:
-        """Of the shard of a queue."""
+        """Return a view of the queue's shard."""
         view: View = self.node.host.shards[self.home if queue == HOME else self.away].view
         return view
 
     def visible(self) -> list[int]:
-        """How many messages each queue has."""
+        """Return the number of visible messages in each queue."""
         found = [lookup.queue(self.view(queue), "transfers", queue) for queue in (HOME, AWAY)]
         return [0 if info is None else info.next_offset for info in found]
 
@@ -146,7 +146,7 @@ async def test_an_operator_decides_it_by_any_of_its_own_messages_and_not_by_a_pa
 
 
 async def test_an_operator_has_the_producer_asked_by_any_of_its_own_messages(node: Running) -> None:
-    """Also by one in a half batch that follows: asked about is the first, which stands for all."""
+    """This includes a message of a participant. The check is about the coordinator, which stands for all of them."""
     transaction = Transaction(node, await node.create_topic())
     more = await node.create_topic("receipts")
     request = joint_frame(transaction, 2)
@@ -214,7 +214,7 @@ async def test_it_is_refused_while_a_member_may_be_of_a_version_that_does_not_kn
 
 
 async def test_once_all_members_know_it_nobody_who_is_away_holds_it_up(first: Running) -> None:
-    """Not even where the node that leads has begun anew since, and nobody told it anything."""
+    """This holds even if the leader has restarted since, and has heard nothing from its peers."""
     transaction = Transaction(first, await first.create_topic())
     first.host.connected -= {"node-2", "node-3"}
     first.node.parts.cluster._reported_versions.clear()
@@ -227,7 +227,7 @@ async def test_once_all_members_know_it_nobody_who_is_away_holds_it_up(first: Ru
 
 @pytest.fixture
 async def unwritten(tmp_path: Path) -> AsyncIterator[Running]:
-    """As `first`, but that all members know the rules is not written yet, and will not be."""
+    """Like `first`, but the members' state machine version is not stored, and will not be."""
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         node.node.parts.resolvers.stop()
         node.host.connected |= {"node-2", "node-3"}
@@ -237,7 +237,7 @@ async def unwritten(tmp_path: Path) -> AsyncIterator[Running]:
 async def test_a_member_that_comes_back_with_an_earlier_version_is_not_taken_to_know_it(unwritten: Running) -> None:
     first, transaction = unwritten, Transaction(unwritten, await unwritten.create_topic())
     assert (await transaction.coordinate()).joint
-    # One that is down holds nobody up.
+    # A node that is down blocks nothing.
     first.host.connected -= {"node-2"}
     first.host.rules["node-2"] = 0
     assert (await transaction.take_part()).joint
@@ -287,7 +287,7 @@ def report(of: relay_pb2.Errand, *outcomes: int, **other: int) -> relay_pb2.Repo
 
 
 async def heard(other: OtherNode, kind: str) -> relay_pb2.Relay:
-    """The next thing of this kind that the other node is told."""
+    """Return the next message of this kind that is sent to the other node."""
     while True:
         said = await other.hears()
         if said.WhichOneof("what") == kind:
@@ -312,7 +312,7 @@ async def test_a_participant_on_another_node_is_told_until_it_confirms(instant: 
         2,
     )
     assert told.producer_group == GROUP
-    # What makes no sense is no confirmation.
+    # An invalid report is not a confirmation.
     other.says(relay_pb2.Relay(report=report(first, DECIDED, errand=first.errand ^ 1)))
     other.says(relay_pb2.Relay(report=report(first, DECIDED, DECIDED)))
     again = (await heard(other, "errand")).errand
@@ -323,7 +323,7 @@ async def test_a_participant_on_another_node_is_told_until_it_confirms(instant: 
 
 
 async def test_a_participant_of_what_stays_in_doubt_asks_once_an_hour(instant: Running) -> None:
-    """It is told once that is decided, and a million of them may wait for a week."""
+    """The participant is notified of the decision anyway, and a million of them may wait for a week."""
     transaction = Transaction(instant, await instant.create_topic())
     part = await transaction.take_part()
     await transaction.coordinate(*part.batches)
@@ -374,7 +374,7 @@ async def test_what_another_node_has_it_do_is_done_and_reported(instant: Running
         found = (await heard(other, "report")).report
     assert found == report(told, relay_pb2.PART_OUTCOME_REFUSED, relay_pb2.PART_OUTCOME_REFUSED, DECIDED)
     assert "tallymq_resolutions_refused_total 2.0" in metrics_of(instant)
-    # A line for each would let a client fill the disk.
+    # One log line for each would let a client fill the disk.
     assert [line["participants"] for line in logs if line["log_level"] == "error"] == [2]
 
 

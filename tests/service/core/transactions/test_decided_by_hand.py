@@ -29,7 +29,7 @@ def decision(**changes: object) -> admin_pb2.DecideTransactionRequest:
 
 
 def transactions(node: Running) -> Admin:
-    """What is asked by clients with a certificate."""
+    """Return the Admin service as clients with a certificate call it."""
     found: Admin = admin_service(node.node.parts.broker, node.node.settings)
     return found
 
@@ -39,7 +39,7 @@ async def test_where_operators_are_named_nobody_else_decides_by_hand(tmp_path: P
         await node.create_topic(queue_count=1)
         await prepare(node, "a")
         before = node.state()
-        # Whatever it is about: nobody else learns even whether there is such a transaction.
+        # The error is the same for any ID, so other clients cannot learn whether a transaction exists.
         for request in (decision(), decision(transaction_id=id_of(0, sequence=9))):
             with pytest.raises(Refused, match="leia is not in `operators`") as refused:
                 await transactions(node).decide_transaction(request, Principal("leia"))
@@ -62,7 +62,7 @@ async def test_where_operators_are_named_nobody_else_decides_by_hand(tmp_path: P
         ("han", "han", "r", "operator han: r"),
         ("", "han", "r", "operator han: r"),
         ("leia", "han", "r", "operator leia (han): r"),
-        # No more than any decision says, whatever is in the certificate: what is too long loses its end.
+        # The text is truncated to a decision's size limit, whatever the certificate contains.
         ("é" * 64, "o" * 64, "r" * 255, f"operator {'é' * 30}… ({'o' * 64}): {'r' * 186}…"),
     ],
     ids=["itself", "nameless", "under another name", "too long"],

@@ -31,7 +31,7 @@ AWAY = 1
 
 
 class Asker:
-    """A node that has errands for node-2; `process` makes it as it is after a start."""
+    """A node that sends resolution RPCs to node-2. `process` returns it as it is after a restart."""
 
     def __init__(self) -> None:
         self.host = InstantHost()
@@ -74,7 +74,7 @@ async def test_an_answer_that_outlives_its_asker_is_no_answer_to_the_next_proces
         assert not await is_taken(restarted, "node-2", report(before, DECIDED), waiting)
         assert await is_taken(restarted, "node-2", report(now, DECIDED), waiting)
         assert waiting.result() == [DECIDED]
-    # No small numbers, and no two alike.
+    # The request IDs are large and distinct.
     assert len({relay_pb2.Relay.FromString(said).errand.errand >> 16 for said in asker.heard}) == 2
 
 
@@ -91,7 +91,7 @@ async def test_an_answer_is_taken_from_who_was_told_for_that_shard_and_of_that_k
         assert not await is_taken(rpc, "node-2", report(told, outcome, shard=2), waiting)
         assert await is_taken(rpc, "node-2", report(told, outcome), waiting)
         assert waiting.result() == [outcome]
-    # Numbers of the other kind, and some that mean nothing: it was not done.
+    # Outcome codes of the other RPC kind, and undefined ones, count as not done.
     for number in (other, 0, 1, 2, 3, 99):
         async with asker.asks(rpc, errand) as (told, waiting):
             assert await is_taken(rpc, "node-2", report(told, number), waiting)
