@@ -23,7 +23,7 @@ from tallymq.proto.refusals import BY_NAME
 
 
 class Refuse:
-    """An answer that is a refusal of the table, as the service words it."""
+    """A reply that is an error from the error table, in the service's format."""
 
     def __init__(self, name: str, leader_address: str = "", detail: str = "") -> None:
         self.row = BY_NAME[name]
@@ -46,7 +46,7 @@ class Refuse:
 
 
 class Garbled(Refuse):
-    """A refusal whose details cannot be read, as of a program that is not ours, or is broken."""
+    """An error with unparsable details, as from a foreign or broken server."""
 
     def status(self) -> Any:
         detail = AnyMessage(type_url="type.googleapis.com/google.rpc.ErrorInfo", value=b"\xff")
@@ -55,7 +55,7 @@ class Garbled(Refuse):
 
 
 class Bare:
-    """An answer that is a gRPC status without our details, as a proxy or gRPC itself would give."""
+    """A gRPC status without TallyMQ's details, as from a proxy or gRPC itself."""
 
     def __init__(self, code: grpc.StatusCode, details: str = "") -> None:
         self.code = code
@@ -63,7 +63,7 @@ class Bare:
 
 
 class Hang:
-    """No answer until the caller gives up; `asked` is set once the question is here."""
+    """No reply until the caller gives up. `asked` is set when the request arrives."""
 
     def __init__(self, asked: threading.Event | None = None) -> None:
         self.asked = asked or threading.Event()
@@ -76,9 +76,9 @@ class Hang:
 
 
 class Canned:
-    """What the server answers, by call; the last answer stays. `asked` is every request that came, by call.
+    """The server's replies by method; the last reply repeats. `asked` holds the requests by method.
 
-    `left_s` is how long the caller still waited when the last came.
+    `left_s` is the time that remained until the last request's deadline.
     """
 
     def __init__(self) -> None:

@@ -16,7 +16,7 @@ from tests.cli.canned import Canned, canned_server
 
 
 class Terminal(io.StringIO):
-    """A standard input where somebody answers, or an output that somebody reads."""
+    """A stream that claims to be a terminal, for input or output."""
 
     def isatty(self) -> bool:
         return True
@@ -24,7 +24,7 @@ class Terminal(io.StringIO):
 
 @dataclass
 class Outcome:
-    """What a command line did."""
+    """The result of a command line."""
 
     code: int
     out: str
@@ -36,7 +36,7 @@ class Outcome:
 
     @property
     def error(self) -> Any:
-        """The error as programs read it: the last line of stderr that is one."""
+        """Return the machine-readable error: the last line of stderr that holds one."""
         found = [json.loads(line) for line in self.err.splitlines() if line.startswith('{"error"')]
         return found[-1]["error"]
 
@@ -58,7 +58,7 @@ def server() -> Iterator[Canned]:
 
 @pytest.fixture
 def bare(capfd: pytest.CaptureFixture[str]) -> Tallymq:
-    """Runs the program with exactly these words."""
+    """Runs the CLI with exactly the given arguments."""
 
     def run(*words: str) -> Outcome:
         capfd.readouterr()

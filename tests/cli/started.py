@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def started(*words: str, limit_s: float) -> Iterator[subprocess.Popen[str]]:
-    """Run `tallymq` with these words; it is killed at the end, or after `limit_s`, so that no reading hangs."""
+    """Run `tallymq` with these arguments. It is killed on exit or after `limit_s`, so that no read hangs."""
     command = (sys.executable, "-P", "-m", "tallymq.cli", *words)
     with subprocess.Popen(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True

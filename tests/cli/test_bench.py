@@ -33,7 +33,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def node(bare: Tallymq, cluster: Cluster) -> Tallymq:
-    """Runs the program against the real node, for programs to read."""
+    """Runs the CLI against the real node, with JSON output."""
     return lambda *words: bare("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *words)
 
 
@@ -62,7 +62,7 @@ def test_it_commits_at_a_rate_and_deletes_its_topic(node: Tallymq) -> None:
     assert ran.code == 0, ran.err
     found = ran.data
     for one in found["runs"]:
-        # A busy machine ends a run later than asked, and what was due by then counts.
+        # A busy machine ends the run late, and operations that were due by then count.
         seconds = one["operations"] / one["operations_per_s"]
         assert 49 <= one["operations"] + one["unsent"] <= 50 * seconds + 1
     assert found["rate"] == 50

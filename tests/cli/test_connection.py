@@ -22,7 +22,7 @@ def other() -> Iterator[Canned]:
 
 @pytest.fixture
 def dead() -> Iterator[str]:
-    """An address that nobody listens at, kept so while the test runs."""
+    """An address that is reserved during the test, and on which nothing listens."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{taken.getsockname()[1]}"
@@ -52,7 +52,7 @@ def test_an_election_is_waited_for(tallymq: Tallymq, server: Canned) -> None:
 
 
 def test_nothing_is_asked_for_again_without_time_for_an_answer(tallymq: Tallymq, server: Canned) -> None:
-    """Whether that was done would be in doubt, where a refusal is certain."""
+    """A retry that times out has an unknown outcome, whereas the rejection is definite."""
     server.will("CreateTopic", Refuse("NOT_LEADER"), Refuse("NOT_LEADER"), Hang())
     failed = tallymq("topic", "create", "transfers", "--timeout", "600ms", "-o", "json")
     assert (failed.error["name"], failed.error["definite"]) == ("NOT_LEADER", True)

@@ -171,7 +171,7 @@ def test_dead_letters_on_a_shard_whose_leader_does_not_answer_here_are_not_said_
 ) -> None:
     status = admin.NodeStatus(node="n1", client_address=server.address, connected=True)
     server.will("ListNodes", admin.ListNodesReply(cluster="tally", node="n1", nodes=[status]))
-    # Of two shards the only copies may be on nodes that do not answer.
+    # The only replicas of two shards may be on nodes that do not answer.
     for leader, count, found in (("n1", 1, "ok"), ("n2", 1, "notice"), ("n1", 2, "notice")):
         report = admin.NodeReport(dead_letters=admin.DeadLetterCounts(), shards=count)
         server.will("GetNode", admin.GetNodeReply(cluster="tally", node=status, report=report))

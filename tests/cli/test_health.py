@@ -61,7 +61,7 @@ def test_a_cluster_that_is_well_lets_one_sleep() -> None:
 
 
 class Counted(list[admin.ShardReport]):
-    """Shards that count how often they are looked through."""
+    """A list of shards that counts how often it is iterated."""
 
     times = 0
 
@@ -71,7 +71,7 @@ class Counted(list[admin.ShardReport]):
 
 
 def test_thousands_of_shards_are_not_looked_through_for_each_of_them() -> None:
-    """There may be 4,096."""
+    """There may be 4,096 shards."""
     whole = well()
     for each in whole.answers:
         each.shards = Counted(shard(number, each.node) for number in range(100))
@@ -194,7 +194,7 @@ def copies_wait(whole: Survey) -> None:
     ],
 )
 def test_a_disk_that_is_short_of_room_is_said_to_hold_up_new_copies(spoil: Callable[[Survey], None], said: str) -> None:
-    """Also once the operation that brings them about is done: that waits for its own node alone."""
+    """This also holds after the operation that causes them is done, because it waits only for its own node."""
     whole = well()
     spoil(whole)
     for number, synced_index in ((0, 5_000), (1, 0)):
@@ -347,7 +347,7 @@ def test_a_node_that_was_removed_and_still_runs_is_named_and_not_believed() -> N
 
 
 def test_no_name_is_looked_up_where_all_nodes_are_known_by_theirs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where the name server is away each takes many seconds, and a cluster has up to sixteen."""
+    """With the name server down, each lookup takes many seconds, and a cluster has up to sixteen nodes."""
     looked_up: list[object] = []
     monkeypatch.setattr(socket, "getaddrinfo", lambda *asked, **_options: looked_up.append(asked) or [])
     silent = Answer("", "n3:7070", silent="connection refused")

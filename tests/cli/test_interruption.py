@@ -16,7 +16,7 @@ DEADLINE_S = 60
 MODULE = (sys.executable, "-P", "-m", "tallymq.cli")
 SCRIPT = (str(Path(sys.executable).with_name("tallymq")),)
 
-# Stands in for a library, which it becomes, and waits until standard input ends: before that, or at the program's end.
+# A shim that loads the real library, and waits for the end of standard input either before that or at exit.
 WAITING = """
 import atexit, sys
 def wait():
@@ -31,7 +31,7 @@ __import__(__name__)
 
 @contextmanager
 def waiting(folder: Path, library: str, *command: str, wait: str = "wait()") -> Iterator[subprocess.Popen[str]]:
-    """Start the program and hold it where it imports `library`, or where else that says to wait."""
+    """Start the CLI and pause it at its import of `library`, or at the point that `wait` selects."""
     (folder / f"{library}.py").write_text(WAITING.format(folder=str(folder), wait=wait), encoding="utf-8")
     running = subprocess.Popen(
         command, env={**os.environ, "PYTHONPATH": str(folder), "PYTHONDONTWRITEBYTECODE": "1"}, text=True,
@@ -82,6 +82,6 @@ def test_what_is_imported_before_ctrl_c_is_taken_is_next_to_nothing() -> None:
     ran = subprocess.run(
         (sys.executable, "-P", "-c", asking), capture_output=True, text=True, timeout=DEADLINE_S, check=True
     )
-    # The script that pip makes imports `re` first, Python itself has `os` by then, and `atexit` is within it.
+    # pip's launcher script imports `re` first. Python has loaded `os` by then, and `atexit` is built in.
     ours = ["tallymq", "tallymq.cli", "tallymq.cli.exits", "tallymq.cli.interruption"]
     assert ran.stdout.split() == ["__future__", *ours]

@@ -192,7 +192,7 @@ def test_tail_prints_the_last_messages_of_all_queues_by_time(tallymq: Tallymq, s
         "2026-11-22T16:34:56.128Z  transfers/1@0  li-lei  a\n"
         "2026-11-22T16:34:56.128Z  transfers/1@1  li-lei  c\n"
     )
-    # Where a queue ends is for its leader to say, however many it gives at a time.
+    # The leader determines where a queue ends, however many messages it returns at a time.
     asked = [(ask.queue, ask.from_end, ask.offset, ask.records_max) for ask in server.asked["Browse"]]
     assert asked == [(1, 3, 0, 3), (1, 0, 2, 1), (0, 3, 0, 3), (0, 0, 6, 2)]
 
@@ -209,7 +209,7 @@ def test_tail_goes_on_where_it_was_once_somebody_answers_again(tallymq: Tallymq,
     before, after = (admin.GetTopicReply(topic=replies.topic(with_queues=True)) for _ in range(2))
     after.topic.queues[0].next_offset = 4
     away = Refuse("SHUTTING_DOWN")
-    # A topic that is gone ends it: here nobody presses Ctrl-C.
+    # Deleting the topic ends the command, since the test cannot press Ctrl-C.
     server.will("GetTopic", before, after, away, after, Refuse("UNKNOWN_TOPIC"))
     server.will(
         "Browse",

@@ -100,7 +100,7 @@ def test_a_later_revision_adds_what_came_later_and_leaves_it(bare: Tallymq, foll
 
     indexes = apply("tallymq_0001", *(["--after", "8f3ac1"] if follows else []))
     with engine.begin() as connection:
-        # As an earlier build made it.
+        # Restore the schema of an earlier version.
         connection.exec_driver_sql("DROP INDEX tallymq_outbox_waiting")
     assert apply("tallymq_0002", "--rev-id", "tallymq_0002", "--after", "tallymq_0001") == indexes
     migrate(engine, tmp_path, "downgrade", "tallymq_0001" if follows else "tallymq@tallymq_0001")
@@ -110,11 +110,11 @@ def test_a_later_revision_adds_what_came_later_and_leaves_it(bare: Tallymq, foll
 
 @pytest.mark.needs_postgres
 def test_tables_are_brought_up_to_date_while_others_use_them() -> None:
-    """If it waited, whoever uses the outbox would wait behind it, for as long as the others take."""
+    """If the migration waited for a lock, all users of the outbox would queue behind it."""
     with Postgres() as server, server.connect() as migration, server.connect() as other:
         for sql in statements("postgresql"):
             migration.execute(sql.encode())
-        # As an earlier build made them.
+        # Restore the schema of an earlier version.
         migration.execute("DROP INDEX tallymq_outbox_waiting")
         migration.execute("CREATE INDEX tallymq_outbox_group ON tallymq_outbox (producer_group, txn_id, row_id)")
         migration.execute("SET lock_timeout = '5s'")

@@ -15,7 +15,7 @@ from tests.support.ports import free_port
 from tests.support.waiting import wait_for
 
 NAMES = ["node-1", "node-2", "node-3"]
-# Patient enough that nobody but these tests moves a lead, also where the nodes get little of the machine.
+# Long timeouts, so that only the tests move leadership, even on a busy machine.
 SETTINGS = {"free_bytes_min": 1, "election_ms_min": 3_000, "election_ms_max": 4_000}
 
 
@@ -28,12 +28,12 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def program(bare: Tallymq, three: Cluster) -> Tallymq:
-    """Runs the program, told of one node only, for programs to read."""
+    """Runs the CLI with one node's address and JSON output."""
     return lambda *words: bare("--server", three.nodes[0].client_address, "--timeout", "60s", "-o", "json", *words)
 
 
 def healthy(program: Tallymq) -> Outcome:
-    """The answer once it is yes: links and followers need a moment after a start."""
+    """Return the health report once it is healthy. Links and followers need a moment after startup."""
     outcomes: list[Outcome] = []
 
     def look() -> Outcome | None:

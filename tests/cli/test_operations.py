@@ -70,7 +70,7 @@ def shard(number: int, synced_index: int, *, votes: bool) -> admin.ShardReport:
 
 
 def be_a_cluster(server: Canned, *, admits: bool = True) -> None:
-    """Let the server be node-1, alone, which can sign certificates."""
+    """Make the server act as the single node node-1, which can sign certificates."""
     status = admin.NodeStatus(node="node-1", client_address=server.address, connected=True)
     report = admin.NodeReport(version="1", admits=admits, log_bytes=200 << 20)
     server.will("GetNode", admin.GetNodeReply(cluster="tally", node=status, report=report))
@@ -138,7 +138,7 @@ def test_a_removal_is_followed_to_its_end(tallymq: Tallymq, server: Canned) -> N
     removed = tallymq("node", "remove", "node-4", "--yes")
     assert removed.code == 0
     assert removed.out.splitlines()[4] == "STAGE:           done"
-    # One shard counts it, of the other it has half: 100 % and 45 %.
+    # The node is a voter of one shard and has half of the other: 100% and 45%.
     assert removed.err.splitlines() == [
         "1. node-4 joins.", "2. It gets copies.", "1 of 2 shards, 72 %, about 150.0 MiB of 200.0 MiB",
         "node-4 is no member any more: stop it. The others have all that it had.",
@@ -173,7 +173,7 @@ def test_a_new_node_that_gets_no_vote_is_there_once_it_has_its_copy(
 def test_the_time_that_is_left_follows_from_how_fast_it_went() -> None:
     speed = Speed(began_s=0.0)
     looks = ((0.25, 100.0), (0.25, 110.0), (0.5, 120.0), (0.125, 130.0), (0.625, 180.0))
-    # Nothing is known before something moved, and again where a copy begins anew.
+    # There is no estimate before any progress, or after a replica's transfer restarts.
     assert [speed.left_s(share, now_s) for share, now_s in looks] == [None, None, 40.0, None, 37.5]
 
 
@@ -303,7 +303,7 @@ def other() -> Iterator[Canned]:
 
 
 def test_the_death_of_the_node_it_talked_to_is_survived(bare: Tallymq, server: Canned, other: Canned) -> None:
-    """The first node names the second and says nothing more; the second says how it ended."""
+    """The first node names the second and goes silent. The second reports the outcome."""
     status = admin.NodeStatus(node="node-2", client_address=other.address, connected=True)
     report = admin.NodeReport(version="1")
     first = admin.NodeStatus(node="node-1", client_address=server.address, connected=True)

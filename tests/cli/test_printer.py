@@ -63,7 +63,7 @@ def test_a_narrow_terminal_gets_whole_cells(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_a_table_of_thousands_of_rows_is_plain(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its lines would take longer than all questions to the service."""
+    """Drawing its borders would take longer than all the requests to the service."""
     monkeypatch.setenv("COLUMNS", "100")
     out = Terminal()
     Printer("table", out).list([ITEMS[0]] * 1_001, COLUMNS, "nothing")

@@ -30,7 +30,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def node(bare: Tallymq, cluster: Cluster) -> Tallymq:
-    """Runs the program against the real node, for programs to read."""
+    """Runs the CLI against the real node, with JSON output."""
     return lambda *words: bare("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *words)
 
 
@@ -82,7 +82,7 @@ def test_a_topic_from_creation_to_deletion(node: Tallymq, topic: str) -> None:
 
 
 def test_a_node_of_another_cluster_than_is_meant_changes_nothing(node: Tallymq, topic: str) -> None:
-    """It may have got the address that --server names, and have topics of the same names."""
+    """It may have taken over the address in --server, and have topics of the same names."""
     refused = node("--cluster", "another", "topic", "delete", topic, "--yes")
     assert (refused.code, refused.error["name"], refused.error["definite"]) == (5, "OTHER_CLUSTER", True)
     assert node("topic", "show", topic).code == 0
