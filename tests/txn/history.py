@@ -47,7 +47,7 @@ TOPIC_ID = 7
 
 
 class History:
-    """One random history of one shard, beside the model."""
+    """One random history, applied to a shard and to the model."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -56,7 +56,7 @@ class History:
         self.shard = Shard()
         self.ordered = self.random.random() < 0.5
         self.model = Model(*settings, ordered=self.ordered)
-        # Drawn apart, so that the histories without it are what they were before there was such a thing.
+        # Drawn separately, so that cross-shard commands do not change the histories that have none.
         self.words = Words(self.random, self.model.joint, INSTANCE) if random.Random(~seed).random() < 0.3 else None
         self.of_a_key = random.Random(f"{seed} of a key")
         self.leaving = random.Random(f"{seed} leaving")
@@ -76,7 +76,7 @@ class History:
             self.seats.put(self.shard, group)
 
     def run(self) -> None:
-        """At least `STEPS_MIN` entries, then everything to its end."""
+        """Apply at least `STEPS_MIN` entries, then drain the shard."""
         for _ in range(STEPS_MIN + self.random.randrange(10)):
             self._pass_time()
             if self.leaving.random() < 0.02:
@@ -94,7 +94,7 @@ class History:
         self.shard.now_ms += self.random.choices(kinds, (40, 40, 17, 3))[0]
 
     def _delete_group(self, group: str) -> None:
-        """All that a group ever had goes, however little at a time; then another of its name begins anew."""
+        """Delete all of a group's state, in chunks of any size, then create a new group of the same name."""
         self.seats.delete(self.shard, group, self.leaving)
         self.model.append_visible(self.shard.now_ms)
         for known in (self.model.groups, self.floors, self.buried):
@@ -159,7 +159,7 @@ class History:
         return Batch(TOPIC, queue, queue_count, count, 0, 100 * count, crc32c, times, key_hashes)
 
     def _key_hashes(self, queue: int, count: int) -> tuple[int, ...]:
-        """Few keys, so that they meet; now and then none are given, or one of the other queue."""
+        """Pick from few keys, so that they collide. Sometimes give none, or a key of the other queue."""
         if not self.ordered or self.random.random() < 0.01:
             return ()
         wrong = self.random.random() < 0.01
@@ -183,10 +183,10 @@ class History:
         return frame
 
     def _again(self) -> Publish | Prepare:
-        """A frame sent before, as it was or, while it is remembered, with a later deadline."""
+        """Return an earlier frame, unchanged or, while the shard remembers it, with a later deadline."""
         frame = self.random.choice(self.sent)
         stored = self.model.frames.get((INSTANCE, frame.identity.sequence))
-        # A later deadline only for the frame that is stored: two frames of one identity are a client's fault.
+        # Only the stored frame gets a later deadline: two different frames with one identity are a client bug.
         if stored is not None and stored[0].batches == frame.batches and self.random.random() < 0.3:
             later = replace(frame.identity, deadline_ms=self.shard.now_ms + 900_000)
             frame = replace(frame, identity=later)
@@ -300,7 +300,7 @@ class History:
         self.spoken_of.update(self.model.groups)
 
     def _compare(self) -> None:
-        """Everything that can be asked is as the model has it."""
+        """Assert that every query agrees with the model."""
         view, model, now_ms = self.shard.view, self.model, self.shard.now_ms
         doubt = {name: half for name, half in model.halves.items() if half.settled_ms == 0}
         in_doubt = [0] * QUEUE_COUNT
@@ -325,7 +325,7 @@ class History:
         assert lookup.next_check_ms(view) == min((half.next_check_ms for half in checked.values()), default=0)
         if self.words is not None:
             compare_joint(view, model.joint)
-        # Every group on a queue that a command spoke of or whose keys changed; the others stay as compared before.
+        # Compare only the (group, queue) pairs that a command named or whose keys changed.
         seats, self.spoken_of = self.spoken_of | self.seats.changed(self.shard), set()
         for name in seats:
             if name in model.groups:
@@ -351,7 +351,7 @@ class History:
                 assert lookup.is_body_needed(self.shard.view, letter.reference.index)
 
     def _drain(self) -> None:
-        """Decide what is left, deliver and acknowledge everything: what was committed came, and only that."""
+        """Decide, deliver and acknowledge everything. Exactly the committed messages must arrive."""
         for half in list(self.model.halves.values()):
             commit = (1 << len(half.ids)) - 1 if half.role == "alone" else 1
             decision = Decision(half.index, half.batch, *half.ids[0][:2], commit, 0)
@@ -370,7 +370,7 @@ class History:
         self._compare_counts()
 
     def _drain_queues(self) -> bool:
-        """Lease all there is for every group, then acknowledge it: two entries, for each costs more than a command."""
+        """Lease everything for every group, then acknowledge it. Use two entries, as entries are expensive."""
         seen = len(self.ranges)
         places = [(group, TOPIC, queue) for group in GROUPS for queue in range(QUEUE_COUNT)]
         self._entry([Lease(*place, 5, 10_000, PLENTY, 0, False) for place in places])
@@ -394,7 +394,7 @@ class History:
         assert not self.model.delayed
 
     def _compare_counts(self) -> None:
-        """What counting along left is what counting everything at once finds: old state is brought up to date so."""
+        """Assert that the incremental counts equal a full recount, which is how old state is upgraded."""
         view = self.shard.view
         counted = view.range(keys.BODIES, keys.end_of(keys.BODIES), 10_000)
         assert counted == count_all(view)

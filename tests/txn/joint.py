@@ -26,7 +26,7 @@ from tests.txn.parts import Half
 
 QUARTER_MS = 15 * 60 * 1000
 OWN = 3
-"""The number of the shard, which it does not know itself."""
+"""The shard's number, which the shard itself does not know."""
 ELSEWHERE = (0, 5)
 
 STATES = {
@@ -39,7 +39,7 @@ Frames = Mapping[Name, tuple[Publish | Prepare, Stored | Prepared]]
 
 
 class Joint:
-    """Who listed whom, who is still to be told, and which frames may not come any more."""
+    """Tracks coordinators and their participants, undelivered decisions, and fenced frames."""
 
     def __init__(self, halves: dict[Name, Half], frames: Frames) -> None:
         self.halves = halves
@@ -57,7 +57,7 @@ class Joint:
         return Rejection.FENCED if isinstance(frame, PrepareCoordinator) and name in self.fences else None
 
     def stored(self, frame: Prepare, half: Half, *, is_first: bool) -> None:
-        """Note what a half batch is part of."""
+        """Record the cross-shard transaction that a half batch belongs to."""
         if isinstance(frame, PrepareParticipant):
             half.role, half.coordinator = "participant", frame.coordinator
         elif isinstance(frame, PrepareCoordinator):
@@ -68,7 +68,7 @@ class Joint:
     def decide(
         self, half: Half, decision: Decision, move: Callable[[Half, Decision], DecisionOutcome]
     ) -> DecisionOutcome:
-        """The first record of the first batch stands for everything."""
+        """The decision for the first record of the first batch applies to the whole transaction."""
         if half.role != "coordinator":
             return DecisionOutcome(0, 0, Rejection.NOT_COORDINATOR)
         if decision.commit > 1 or decision.roll_back > 1:
@@ -90,7 +90,7 @@ class Joint:
         return DecisionOutcome(0, 0)
 
     def _is_neighbour(self, one: Participant, half: Half) -> bool:
-        """Whether it is on this shard: in doubt, and of this coordinator on the shard where it is said to be."""
+        """Return whether the participant is on this shard, in doubt, and names this coordinator and shard."""
         other = self.halves.get((one.index, one.batch))
         if other is None or other.coordinator is None or other.states[0] != "in doubt":
             return False
@@ -151,13 +151,13 @@ class Joint:
 
 
 def whole(half: Half, *, commit: bool) -> Decision:
-    """Every record of a half batch, one way."""
+    """Return one decision for every record of a half batch."""
     every = (1 << len(half.ids)) - 1
     return Decision(half.index, half.batch, *half.ids[0][:2], every if commit else 0, 0 if commit else every)
 
 
 class Words:
-    """Random commands about such transactions: right, wrong, late, and said twice."""
+    """Generates random cross-shard commands: valid, invalid, late and duplicate."""
 
     def __init__(self, chance: random.Random, joint: Joint, instance: int) -> None:
         self.random = chance
@@ -165,13 +165,13 @@ class Words:
         self.instance = instance
 
     def next_sequence(self, last: int) -> int:
-        """The one after the last, or one that participants that are here wait for."""
+        """Return the next sequence number, or one that local participants are waiting for."""
         named = [half.coordinator.sequence for half in self.joint.halves.values() if half.coordinator is not None]
         awaited = [one for one in named if last < one < last + 10]
         return min(awaited) if awaited and self.random.random() < 0.8 else last + 1
 
     def participants(self, sequence: int) -> tuple[Participant, ...]:
-        """Some that are here, rather those that name this frame, and some that may be elsewhere."""
+        """Return some local participants, preferring those that name this frame, and some remote ones."""
         named = {name: half.coordinator for name, half in self.joint.halves.items() if half.coordinator is not None}
         here = [Participant(OWN, *name) for name, one in named.items() if one.sequence == sequence]
         if not here or self.random.random() < 0.3:
@@ -183,7 +183,7 @@ class Words:
         return (*self.random.sample(here, min(len(here), 2)), *elsewhere)
 
     def coordinator(self, sequence: int, now_ms: int) -> Coordinator:
-        """One that is there, one that is about to come, or one that never does."""
+        """Return a coordinator that exists, is about to arrive, or never arrives."""
         named = sequence + self.random.choice((-3, -2, -1, 1, 1, 2, 3, 50))
         shard = OWN if self.random.random() < 0.8 else self.random.choice(ELSEWHERE)
         ahead_ms = self.random.choice((-1, 60_000, 60_000, 900_000, 900_001))
@@ -194,7 +194,7 @@ class Words:
         return self.random.choice(names) if names and self.random.random() < 0.95 else (1, 7)
 
     def inquire(self, now_ms: int) -> Command:
-        """Mostly what a participant that is here would ask."""
+        """Return an inquiry, usually one that a local participant would send."""
         half = self.joint.halves.get(self._name())
         named = self.coordinator(self.random.randrange(60), now_ms)
         listed = Participant(OWN, 1, 0)
@@ -209,7 +209,7 @@ class Words:
         return Inquire((Question(listed, named, *owner),) * self.random.choice((1, 1, 2)))
 
     def resolve(self, now_ms: int) -> Command:
-        """Mostly of a participant that is here, by its own coordinator."""
+        """Return a resolution, usually for a local participant from its own coordinator."""
         name = self._name()
         half = self.joint.halves.get(name)
         named = half.coordinator if half is not None else None
@@ -221,7 +221,7 @@ class Words:
         return Resolve((Resolution(*name, named, *owner, self.random.random() < 0.6),))
 
     def confirm(self) -> Command:
-        """Somebody who was to be told, and now and then somebody who was not."""
+        """Return a confirmation from a pending participant or, sometimes, from an unrelated one."""
         open_ = [(name, one) for name, those in self.joint.to_tell.items() for one in those]
         if not open_ or self.random.random() < 0.1:
             return Confirm((Confirmation(*self._name(), Participant(5, 1, 0)),))
@@ -250,7 +250,7 @@ def compare_joint(view: View, joint: Joint) -> None:
 
 
 def last_words(joint: Joint) -> Iterator[Command]:
-    """Participants here are told, and those elsewhere confirm."""
+    """Yield the commands that resolve local participants and confirm remote ones."""
     for half in list(joint.halves.values()):
         if half.coordinator is not None:
             owner = (half.producer_group, half.principal)

@@ -11,7 +11,7 @@ Place = tuple[int, int, int]
 
 @dataclass
 class Lines:
-    """Who is in doubt, who is decided and held back, and who was freed by the present entry; each by its place."""
+    """Tracks, by place, the messages that are in doubt, decided but held, or released by the current entry."""
 
     in_doubt: dict[Place, tuple[int, int]] = field(default_factory=dict)
     held: dict[Place, tuple[int, int, MessageId]] = field(default_factory=dict)
@@ -21,7 +21,7 @@ class Lines:
         self.in_doubt[place] = (queue, key_hash)
 
     def decided(self, place: Place, queue: int, key_hash: int, one: MessageId | None) -> None:
-        """Nobody waits for it any more; it goes on itself if it is committed and due (then `one` is its id)."""
+        """Stop a message from blocking others. If it is committed and due, `one` is its ID and it proceeds."""
         self.in_doubt.pop(place, None)
         if one is not None:
             self.held[place] = (queue, key_hash, one)
@@ -38,7 +38,7 @@ class Lines:
                 self.freed[place] = (queue, one)
 
     def take_freed(self) -> list[tuple[int, list[MessageId]]]:
-        """Return queue and messages of each batch that goes on now, by the order they were stored in."""
+        """Return the queue and messages of each batch that is released now, in storage order."""
         batches: dict[tuple[int, int], tuple[int, list[MessageId]]] = {}
         for place in sorted(self.freed):
             queue, one = self.freed[place]

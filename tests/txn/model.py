@@ -43,7 +43,7 @@ TOPIC, QUEUE_COUNT = "transfers", 2
 
 
 class Model:
-    """A topic of two queues, `ordered` by key or not, and groups that all have the same settings."""
+    """A topic of two queues, optionally `ordered` by key, and groups that share the same settings."""
 
     def __init__(
         self, attempts_max: int, lease_ms: int, backoff_ms_min: int, backoff_ms_max: int, *, ordered: bool
@@ -64,7 +64,7 @@ class Model:
         self.groups: dict[tuple[str, int], Group] = {}
         self.deleted: set[str] = set()
         self.rolled_back: set[MessageId] = set()
-        # Where each message's bytes are, where each queue begins, and what became visible together: (offset, when).
+        # Each message's entry, each queue's first offset, and the (offset, time) of what became visible together.
         self.index_of: dict[MessageId, int] = {}
         self.first = [0] * QUEUE_COUNT
         self.together: list[list[tuple[int, int]]] = [[] for _ in range(QUEUE_COUNT)]
@@ -154,12 +154,12 @@ class Model:
     def _part(
         self, queue: int, index: int, batch: int, ids: list[MessageId], due_ms: list[int], now_ms: int
     ) -> list[MessageId]:
-        """Keep what is due later, return what is visible now."""
+        """Hold back the delayed messages, and return those that are visible now."""
         self.delayed += [(due, queue, index, batch, one) for one, due in zip(ids, due_ms, strict=True) if due > now_ms]
         return [one for one, due in zip(ids, due_ms, strict=True) if due <= now_ms]
 
     def _is_held_back(self, queue: int, one: MessageId) -> bool:
-        """A published message stands behind all others of its key."""
+        """A published message queues behind all other messages of its key."""
         if not self.ordered or not self.lines.has_line(queue, self.key_of[one]):
             return False
         self.lines.held[self.queue_id_of[one]] = (queue, self.key_of[one], one)
@@ -225,7 +225,7 @@ class Model:
             self.logs[queue] += ids
 
     def append_visible(self, now_ms: int) -> None:
-        """What one entry decided becomes visible half batch by half batch; by key, in the order they were stored."""
+        """Append one entry's decided messages by half batch or, on an ordered topic, in storage order."""
         for name, ids in self.visible.items():
             self._append(self.halves[name].queue, sorted(ids), now_ms)
         self.visible = {}
@@ -247,13 +247,13 @@ class Model:
         return QueueTrimmed(self.first[queue], removed, held)
 
     def pieces(self, queue: int) -> list[tuple[int, int]]:
-        """When what is still on a queue became visible, and the offset after it."""
+        """Return the visibility time and end offset of each run of messages still on the queue."""
         parts = [part for part in self.together[queue] if part[0] >= self.first[queue]]
         ends = [offset for offset, _ in parts[1:]] + [len(self.logs[queue])]
         return [(when_ms, after) for (_, when_ms), after in zip(parts, ends, strict=False)]
 
     def past(self, queue: int, now_ms: int, retention_ms: int, messages_max: int) -> int:
-        """The offset below which nothing need be kept: too old, or too many behind it."""
+        """Return the offset below which messages exceed the retention time or count."""
         until = self.first[queue]
         for when_ms, after in self.pieces(queue):
             too_many = messages_max and len(self.logs[queue]) - until > messages_max
@@ -263,7 +263,7 @@ class Model:
         return until
 
     def needed(self) -> list[int]:
-        """The entries whose bytes somebody may still ask for."""
+        """Return the entries whose bodies are still needed."""
         ids = [one for first, log in zip(self.first, self.logs, strict=True) for one in log[first:]]
         ids += [one for *_, one in self.delayed]
         ids += [one for *_, one in self.lines.held.values()]
@@ -273,7 +273,7 @@ class Model:
         return sorted({self.index_of[one] for one in ids})
 
     def expire(self, now_ms: int) -> None:
-        """Everything that is due by now."""
+        """Fire every timer that is due."""
         for (_, queue), group in self.groups.items():
             late = [offset for offset in group.offsets("leased") if group.by_offset[offset].due_ms <= now_ms]
             self._fail(group, queue, late, now_ms, 0, dead=False)
@@ -308,7 +308,7 @@ class Model:
         self.delayed = [delayed for delayed in self.delayed if delayed[0] > now_ms]
 
     def _fail(self, group: Group, queue: int, offsets: list[int], now_ms: int, delay_ms: int, *, dead: bool) -> None:
-        """By key, the first of each alone has failed: it, and what is leased behind it, were not handled yet."""
+        """On an ordered topic only each key's first message has failed. Those leased behind it were not handled."""
         if self.ordered and not dead:
             offsets = group.step_back(offsets, self.key_at(queue))
         for offset in offsets:
@@ -327,7 +327,7 @@ class Model:
         return lambda offset: self.key_of[self.logs[queue][offset]]
 
     def take(self, name: tuple[str, int], answer: Leased, command: Lease, now_ms: int, until_ms: int) -> None:
-        """Check what was leased, offset by offset, and take it over."""
+        """Verify a lease offset by offset, and record it in the model."""
         group, records_max, key_records_max = self.groups[name], command.records_max, max(command.key_records_max, 1)
         due = {o for o in group.offsets("waiting") if group.by_offset[o].due_ms <= now_ms}
         if self.ordered:
@@ -367,7 +367,7 @@ class Model:
     def about_ranges(
         self, group_name: str, command: Acknowledge | NegativeAcknowledge | Extend, now_ms: int
     ) -> RangesDone:
-        """Acknowledge, ask again, extend."""
+        """Apply an acknowledgement, negative acknowledgement or extension."""
         return RangesDone(tuple(self._about(group_name, leased, command, now_ms) for leased in command.ranges))
 
     def _about(

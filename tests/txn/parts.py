@@ -11,7 +11,7 @@ from tests.txn.lines import MessageId
 
 @dataclass
 class Half:
-    """One half batch, a word for each record. `key_hashes`: on an ordered topic alone. `role`: see `joint`."""
+    """A half batch with one state per record. Only ordered topics have `key_hashes`. For `role`, see `joint`."""
 
     index: int
     batch: int
@@ -29,7 +29,7 @@ class Half:
 
 
 OPEN = ("leased", "waiting", "behind")
-"""What is said of a message that a group is not done with."""
+"""The states of a message that a group has not finished."""
 
 
 @dataclass
@@ -57,12 +57,12 @@ class Group:
         return min(self.offsets(*OPEN), default=self.next_offset)
 
     def is_busy(self, key_hash: int, offset: int, key_at: Callable[[int], int]) -> bool:
-        """Whether a message of that key before that offset is not done with."""
+        """Return whether the key has an unfinished message before this offset."""
         open_ = self.offsets(*OPEN)
         return any(other < offset and key_at(other) == key_hash for other in open_)
 
     def go_on(self, end: int, records_max: int, key_records_max: int, key_at: Callable[[int], int]) -> list[int]:
-        """Come to new messages, as far as `records_max` of them may be leased; return these."""
+        """Advance over new messages until `records_max` can be leased, and return those."""
         free, given = list[int](), dict[int, int]()
         while len(free) < records_max and self.next_offset < end:
             offset, key_hash = self.next_offset, key_at(self.next_offset)
@@ -78,7 +78,7 @@ class Group:
         return free
 
     def behind_those(self, offsets: set[int], count: int, key_at: Callable[[int], int]) -> set[int]:
-        """The next messages, `count` at most, of the keys whose turn came with one of these offsets."""
+        """Return up to `count` next messages of the keys whose lock went to one of these offsets."""
         found: set[int] = set()
         for offset in offsets:
             if self.by_offset[offset].attempt == 0:
@@ -87,7 +87,7 @@ class Group:
         return found
 
     def step_back(self, offsets: list[int], key_at: Callable[[int], int]) -> list[int]:
-        """Leased messages failed: return the first of their keys; all that are leased behind those go back."""
+        """Fail leased messages. Return the first of each key, and requeue those leased behind it."""
         foremost: dict[int, int] = {}
         for offset in sorted(offsets):
             foremost.setdefault(key_at(offset), offset)
@@ -98,7 +98,7 @@ class Group:
         return firsts
 
     def check_turns(self, key_at: Callable[[int], int]) -> None:
-        """Of each key only the first are leased, all in one lease, or the first alone waits."""
+        """Assert that each key has a prefix of its messages in one lease, or only its first message waiting."""
         by_key: dict[int, list[Status]] = {}
         for offset in sorted(self.offsets(*OPEN)):
             by_key.setdefault(key_at(offset), []).append(self.by_offset[offset])
@@ -108,7 +108,7 @@ class Group:
             assert words.count("waiting") + len({s.lease for s in line if s.word == "leased"}) == 1, "one at a time"
 
     def give_turns(self, now_ms: int, key_at: Callable[[int], int]) -> None:
-        """Whoever stands behind nobody any more may be leased."""
+        """Make every message that is no longer behind another one leasable."""
         taken: set[int] = set()
         if not self.offsets("behind"):
             return

@@ -13,11 +13,11 @@ from tests.support.view import Shard
 from tests.txn.model import TOPIC, Model
 
 SEAT_LETTERS = keys.CURSORS + keys.IN_FLIGHT + keys.WAITING + keys.DEAD_LETTERS + keys.KEY_LOCKS
-"""What the keys of all that a group has on a queue begin with; the seat follows."""
+"""The prefixes of a group's keys on a queue. The cursor id follows the prefix."""
 
 
 class Seats:
-    """Whose seat is whose: group and queue by what the keys have in common, also of groups that are gone."""
+    """Maps the cursor ids in keys to their group and queue, including those of deleted groups."""
 
     def __init__(
         self, topic_id: int, queue_count: int, settings: tuple[int, int, int, int], chooser: random.Random
@@ -31,7 +31,7 @@ class Seats:
         self.whose: dict[bytes, tuple[str, int]] = {}
 
     def put(self, shard: Shard, group: str) -> None:
-        """Make a group."""
+        """Create a group."""
         made = shard.do(PutGroup(group, *self.settings, deletion=self.deletions.get(group, 0)))
         assert isinstance(made, Done)
         self.made += 1
@@ -39,13 +39,13 @@ class Seats:
             self.whose[keys.cursor_id_of(self.topic_id, queue, self.made)] = (group, queue)
 
     def changed(self, shard: Shard) -> set[tuple[str, int]]:
-        """Every group on a queue whose keys were written or removed since this was asked last."""
+        """Return the (group, queue) pairs whose keys were written or deleted since the last call."""
         seats = {key[1:21] for key in shard.changed if key[0] in SEAT_LETTERS}
         shard.changed.clear()
         return {self.whose[seat] for seat in seats}
 
     def drop_dead_letters(self, shard: Shard, model: Model) -> None:
-        """Now and then the oldest dead letters of a group on a queue go: from then on they are done with."""
+        """Sometimes delete a group's oldest dead letters on a queue. They then count as finished."""
         if not model.groups or self.chooser.random() < 0.8:
             return
         (name, queue), group = self.chooser.choice(list(model.groups.items()))
@@ -58,7 +58,7 @@ class Seats:
             group.by_offset[letter.offset].word = "acknowledged"
 
     def delete(self, shard: Shard, group: str, chooser: random.Random) -> None:
-        """Delete a group, and drop what it left, a little at a time: nothing is left."""
+        """Delete a group and remove its state in chunks, until nothing is left."""
         shard.do(DeleteGroup(group))
         deletion, is_gone = shard.index, False
         self.deletions[group] = deletion

@@ -26,7 +26,7 @@ def key_of(number: int) -> bytes:
 
 @given(st.lists(st.tuples(st.sampled_from(("put", "delete", "write")), NUMBERS, NUMBERS, st.integers(0, 5))))
 def test_ranges_see_the_changes_of_the_entry(steps: list[tuple[str, int, int, int]]) -> None:
-    """As a dict does: each step puts or deletes all keys from one to another, or writes what was changed so far."""
+    """Compare with a dict. Each step puts or deletes a range of keys, or writes out the changes so far."""
     view = SortedView()
     expected: dict[bytes, CursorState] = {}
     draft = draft_of(view)

@@ -52,7 +52,7 @@ from tallymq.txn.queries.apply_cost import (
 from tests.support.view import Shard
 
 HOME = 0
-"""Number of the shard."""
+"""The shard's number."""
 
 
 def shard_with(*, ordered: bool) -> Shard:
@@ -87,7 +87,7 @@ def deciding(*decisions: Decision, group: str = "p") -> Decide:
 
 
 def take_part(shard: Shard, sequence: int, of: int, count: int) -> Participant:
-    """Store a half batch that a coordinator on the same shard is to list."""
+    """Store a participant of a coordinator on the same shard."""
     owner = Coordinator(HOME, 1, of, shard.now_ms + 60_000)
     batches = (batch(0, count, ordered=True),)
     prepared(shard.do(PrepareParticipant(named(shard, sequence), "p", "x", batches, 6_000, owner)))
@@ -133,7 +133,7 @@ def test_decisions_are_chunked_by_the_records_they_move(monkeypatch: pytest.Monk
     portions = list(decisions_in_chunks(shard.view, deciding(*decisions), shard.index))
     assert [len(portion) for portion in portions] == [2, 2, 1]
     assert [one for portion in portions for one in portion] == decisions
-    # One that is too large by itself stands alone.
+    # A decision that exceeds the limit by itself gets its own chunk.
     large = coordinate(shard, 6, 200)
     portions = list(decisions_in_chunks(shard.view, deciding(large, *decisions), shard.index))
     assert [len(portion) for portion in portions] == [1, 2, 2, 1]
@@ -239,7 +239,7 @@ def test_what_falls_due_together_is_released_in_portions(monkeypatch: pytest.Mon
 
 
 def test_timers_due_after_the_estimate_are_left_for_the_next_expire() -> None:
-    """An entry is stamped later than it is thought of."""
+    """An entry's timestamp is later than the time of its estimate."""
     shard = shard_with(ordered=True)
     due_ms = shard.now_ms + 1_000
     for sequence in range(1, 11):
@@ -278,7 +278,7 @@ def test_rejected_and_whole_batch_decisions_cost_little() -> None:
 
 
 def test_a_lease_counts_the_messages_it_may_scan() -> None:
-    """On a topic that is ordered by key also what it may have to pass over."""
+    """On a key-ordered topic this includes the messages that it may have to skip."""
     command = Lease("g", "t", 0, 1, 300, 1 << 20, 1_000, start_at_latest=False, key_records_max=2)
     for ordered, before in ((True, 500), (False, 300)):
         shard = shard_with(ordered=ordered)
@@ -304,7 +304,7 @@ def test_a_lease_counts_redeliveries() -> None:
 
 
 def test_a_lease_counts_messages_behind_key_lock_holders() -> None:
-    """Of one key: the others wait behind the first, and one lease may hold some of them."""
+    """The other messages of a key wait behind the first, and one lease may include some of them."""
     shard = shard_with(ordered=True)
     shard.do(default_group("g"))
     of_one_key = replace(batch(0, 50, ordered=True), key_hashes=(2,) * 50)
@@ -312,7 +312,7 @@ def test_a_lease_counts_messages_behind_key_lock_holders() -> None:
     command = Lease("g", "t", 0, 1, 1, 1 << 20, 1_000, start_at_latest=False)
     first = shard.do(command)
     assert isinstance(first, Leased)
-    # It comes to all of them, and finds none whose turn it is.
+    # This scans all of them, and finds none that holds its key lock.
     shard.do(replace(command, records_max=100))
     held = LeasedRange("t", 0, first.runs[0].lease, 0, 1)
     assert shard.do(Acknowledge("g", (held,))) == RangesDone((None,))
@@ -338,7 +338,7 @@ def test_a_removal_costs_its_limit(command: Command) -> None:
 
 
 def test_cross_shard_commands_cost_per_half_batch() -> None:
-    """After an outage all of them ask one at the same time, and what comes together is stored together."""
+    """After an outage all participants inquire at once, and concurrent commands share an entry."""
     owner = Coordinator(HOME, 1, 1, 60_000)
     questions = (Question(Participant(3, 7, 0), owner, "p", "x"),) * 256
     confirmations = (Confirmation(7, 0, Participant(3, 7, 0)),) * 256

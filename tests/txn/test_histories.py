@@ -32,7 +32,7 @@ def check_histories(seeds: range) -> None:
 
 @pytest.fixture
 def without_collector() -> Iterator[None]:
-    """Everything of a history goes with its last reference; looking for cycles cost an eighth of the time."""
+    """Disable the cycle collector. Reference counting frees a history, and collecting cost an eighth of the time."""
     gc.disable()
     yield
     gc.enable()
@@ -46,7 +46,7 @@ def test_random_histories_end_as_the_model_says(seeds: range) -> None:
 
 @pytest.mark.soak
 def test_all_other_histories_end_as_the_model_says() -> None:
-    """In a process for each core: here nothing is waited for."""
+    """The work is CPU-bound, so it runs in one process per core."""
     with ProcessPoolExecutor(mp_context=multiprocessing.get_context("spawn"), initializer=gc.disable) as pool:
         under_way = [pool.submit(check_histories, seeds) for seeds in LONG_BLOCKS]
         assert [block.exception() for block in under_way] == [None] * len(LONG_BLOCKS)

@@ -10,7 +10,7 @@ NAMES = ["a", "a.", "a/b", "a0", "ab", "aa", "b"]
 
 
 def test_every_kind_of_key_has_a_unique_prefix() -> None:
-    """That of checks in older states too: it is still looked for in a store that an earlier version wrote."""
+    """This includes the old prefix of checks, which is still read in stores written by an earlier version."""
     letters = {name: value for name, value in vars(keys).items() if name.isupper() and isinstance(value, bytes)}
     letters = {name: value for name, value in letters.items() if not name.startswith("_")}
     assert {keys.CHECKS, keys.UNANSWERED, keys.HOLD_QUEUES, keys.KEY_LOCKS} <= set(letters.values())

@@ -44,7 +44,7 @@ def decide(shard: Shard, index: int, sequence: int, commit: int, roll_back: int 
 
 
 def visible(shard: Shard) -> list[int]:
-    """Sequences of the frames of what has an offset, by offset."""
+    """Return the frame sequence numbers of the visible messages, in offset order."""
     pieces = lookup.browse(shard.view, "t", 0, 0, 100_000)
     return [piece.sequence for piece in pieces for _ in range(piece.count)]
 
@@ -71,7 +71,7 @@ def test_state_from_before_key_ordering_decodes_as_unordered(
     known = [getattr(stored, name) for name in kind.__struct_fields__]
     assert known[length:] == list(kind.__struct_defaults__[length - len(known) :])
     assert not any(known[length:])
-    # All that was known then is known now: the same values at the same places.
+    # The old fields keep their values and positions.
     assert msgpack.decode(encode(stored))[:length] == msgpack.decode(bytes.fromhex(recorded))
     assert len(msgpack.decode(bytes.fromhex(recorded))) == length
 
@@ -84,7 +84,7 @@ def test_one_entry_releases_a_limited_number_and_timers_release_the_rest(monkeyp
         shard.do(Publish(Identity(1, sequence, shard.now_ms + 60_000), "p", "x", (batch(KEY),)))
     decide(shard, first, 1, commit=1)
     assert visible(shard) == list(range(1, 12))
-    # Who comes while some still wait stands behind them.
+    # A message that arrives while others are held queues behind them.
     shard.do(Publish(Identity(1, 40, shard.now_ms + 60_000), "p", "x", (batch(KEY),)))
     assert visible(shard) == list(range(1, 12))
     steps = 0
@@ -128,7 +128,7 @@ def test_delayed_records_keep_their_key_hashes_in_any_decision_order(seed: int) 
 
 @pytest.mark.long
 def test_of_conflicting_rows_the_first_prepared_is_the_first_delivered() -> None:
-    """Two transactions on one row, each prepared while it holds the row; what comes after is in whatever order."""
+    """Two transactions each prepare while they hold the same row's lock. The later steps run in any order."""
     for run in range(RUNS):
         if run % 100 == 0:
             shard = ordered_shard()

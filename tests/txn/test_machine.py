@@ -54,7 +54,7 @@ def test_the_state_machine_imports_no_clock_randomness_or_io(path: Path) -> None
 
 def test_an_unknown_command_stops_the_shard() -> None:
     class Unheard(Struct, frozen=True, tag=99):
-        """Of another version."""
+        """A command from another version."""
 
     with pytest.raises(machine.UnknownCommandError):
         machine.apply(SortedView(), Entry(1, 1, (Unheard(),)))  # type: ignore[arg-type]
@@ -92,7 +92,7 @@ def test_commands_survive_encoding() -> None:
 
 
 def large(count: int) -> int:
-    """Bytes of effects of a frame and its decision."""
+    """Return the size in bytes of the effects of a frame and its decision."""
     shard = Shard()
     shard.do(EnsureQueue("t", 1, 0, 1, 0, 0))
     batch = Batch("t", 0, 1, count, 0, 4_000_000, 9)
@@ -110,7 +110,7 @@ def large(count: int) -> int:
 
 
 def test_a_frame_costs_the_same_whatever_it_holds() -> None:
-    # Bits are what grows: an eighth of a byte a record, for the committed set and for who decided.
+    # Only bit sets grow, by one bit per record: the committed set and the set of who decided.
     assert large(16_384) - large(16) < 2 * 16_384 // 8 + 64
 
 

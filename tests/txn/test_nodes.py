@@ -54,7 +54,7 @@ def founded(count: int = 3) -> Shard:
 
 
 def asked(chance: random.Random, shard: Shard) -> Command:
-    """Anything that an operator, a new machine or a leader may say."""
+    """Return a random command from an operator, a joining node or a leader."""
     name, secret = chance.choice(NAMES), chance.choice(SECRETS)
     number = chance.choice([shard.index, *(one.operation for one in lookup.operations(shard.view, 0, 2))])
     ends_ms = shard.now_ms + chance.choice([0, 1_000, 60_000])
@@ -72,7 +72,7 @@ def asked(chance: random.Random, shard: Shard) -> Command:
 
 
 def check(shard: Shard) -> None:
-    """What holds after every entry."""
+    """Assert the invariants that hold after every entry."""
     stages = {one.name: one.stage for one in lookup.nodes(shard.view)}
     unended = [one for one in lookup.operations(shard.view, 0, 500) if one.stage in UNENDED]
     running = lookup.running_operation(shard.view)
@@ -109,7 +109,7 @@ def test_any_command_order_keeps_a_node_and_runs_one_operation_at_most(seed: int
 
 
 def test_a_command_can_raise_the_node_limit_above_five() -> None:
-    """Only so an entry means the same to every version that ever applies it."""
+    """Only a limit set by a command makes an entry mean the same to every version that applies it."""
     shard = founded(5)
     sixth = replace(put("n6"), nodes_max=7)
     assert [shard.do(put("n6")), shard.do(sixth)] == [Rejection.TOO_MANY_NODES, Done()]
@@ -137,7 +137,7 @@ def test_only_the_metadata_shard_accepts_node_commands() -> None:
 
 
 def test_every_change_of_a_node_or_operation_is_announced() -> None:
-    """Who links the nodes and moves the copies looks only then."""
+    """The controllers that connect nodes and move replicas run only on an announcement."""
     chance = random.Random(7)
     shard = founded()
     for _ in range(300):

@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 
 
 class CountingView(SortedView):
-    """Counts the ranges that were looked at, the pairs that they gave, and the deleted keys between these.
+    """Counts range scans, the pairs that they return, and the deleted keys between those pairs.
 
-    A store has a mark for each of them until it merges its files, and passes over all of them.
+    A real store keeps a tombstone for each deleted key until compaction, and a scan has to skip them all.
     """
 
     def __init__(self) -> None:
@@ -64,7 +64,7 @@ class CountingView(SortedView):
 
 
 def counting_shard(*, ordered: bool) -> tuple[Shard, CountingView]:
-    """Return a shard with a queue and a group, and what counts for it."""
+    """Return a shard with a queue and a group, and its counting view."""
     shard = Shard()
     shard.view = view = CountingView()
     shard.do(EnsureQueue("t", 1, 0, 1, 0, 0, ordered_by_key=ordered))
@@ -86,7 +86,7 @@ def lease(shard: Shard, count: int) -> LeasedRange:
 
 
 def hot_key(count: int) -> tuple[Shard, Command]:
-    """Return a shard and what decides as many transactions of one key, each prepared by itself, from the first on."""
+    """Return a shard, and a command that decides `count` separately prepared transactions of one key in order."""
     shard, _ = counting_shard(ordered=True)
     decisions: list[Decision] = []
     for sequence in range(count):
@@ -97,9 +97,9 @@ def hot_key(count: int) -> tuple[Shard, Command]:
 
 
 def turns_from_behind(count: int) -> tuple[Shard, Command]:
-    """Return a shard and what acknowledges messages, behind each of which another one of its key has its turn then.
+    """Return a shard, and a command whose acknowledgements each pass a key lock to the key's next message.
 
-    The next of the first key is the last one.
+    The first key's next message is the last on the queue.
     """
     shard, _ = counting_shard(ordered=True)
     publish_one_by_one(shard, [*range(count), *reversed(range(count))], ordered=True)
@@ -109,7 +109,7 @@ def turns_from_behind(count: int) -> tuple[Shard, Command]:
 
 
 def delayed_one_by_one(count: int) -> tuple[Shard, Command]:
-    """Return a shard and what decides the transactions of one half batch one by one; all wait for one moment."""
+    """Return a shard, and a command that decides a half batch record by record. All share one delivery time."""
     shard, _ = counting_shard(ordered=True)
     times = (shard.now_ms + 100_000,) * count
     batch = Batch("t", 0, 1, count, 0, 100 * count, 1, times, tuple(range(count)))
@@ -119,7 +119,7 @@ def delayed_one_by_one(count: int) -> tuple[Shard, Command]:
 
 
 def lines_run(work: Callable[[], object]) -> int:
-    """Return how many lines of Python were run, each time that they were."""
+    """Return the number of Python lines executed, counting repetitions."""
     count = 0
 
     def trace(frame: FrameType, event: str, _: object) -> TraceFunction:
@@ -178,7 +178,7 @@ def test_retention_reads_only_the_start_of_a_young_queue() -> None:
 
 
 def one_stays(count: int, *, ordered: bool = False) -> tuple[Shard, CountingView, list[LeasedRange]]:
-    """Return a shard on which a group has done with all messages but the first, and what its leases of them were."""
+    """Return a shard on which a group has finished all messages but the first, and the group's leases."""
     shard, view = counting_shard(ordered=ordered)
     publish_one_by_one(shard, list(range(count)), ordered=ordered)
     held = [lease(shard, 1) for _ in range(count)]

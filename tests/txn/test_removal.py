@@ -37,7 +37,7 @@ FRAMES, RECORDS = 40, 3
 
 
 class Watched(SortedView):
-    """Remembers from where it was read since it was last asked."""
+    """Records the start keys of the scans since it was last asked."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -157,7 +157,7 @@ def test_dropping_a_queue_skips_its_trimmed_entries() -> None:
 
 
 def test_a_batch_with_one_decision_expires_without_a_scan() -> None:
-    """As nearly all is, and an hour later as many are forgotten as are stored."""
+    """Nearly all batches have one decision, and after an hour they expire as fast as they are stored."""
     shard = Shard()
     shard.view = view = Watched()
     shard.do(EnsureQueue("t", 1, 0, 1, 0, 0))
