@@ -16,7 +16,7 @@ from tallymq.proto import admin_pb2, hello_pb2, messaging_pb2, raft_pb2, relay_p
 
 PATH = Path(__file__).resolve().parents[2] / "proto" / "fingerprint.json"
 PUBLIC = (messaging_pb2.DESCRIPTOR, admin_pb2.DESCRIPTOR)
-# On disk, and between nodes of which one is already of the next version.
+# Schemas used on disk and between nodes of different versions.
 BETWEEN_VERSIONS = (
     replicated_pb2.DESCRIPTOR,
     raft_pb2.DESCRIPTOR,
@@ -30,7 +30,7 @@ TYPES = {
 }
 
 Fingerprint = dict[str, str]
-"""From the place of a thing ("tallymq.v1.Record 5") to what it is there ("bytes body")."""
+"""Maps a schema element's position ("tallymq.v1.Record 5") to its definition ("bytes body")."""
 
 
 def of_field(field: FieldDescriptor) -> str:
@@ -78,7 +78,7 @@ def of_file(file: FileDescriptor) -> Fingerprint:
 
 
 def current() -> Fingerprint:
-    """The fingerprint of the schema as it is."""
+    """Return the fingerprint of the current schema."""
     found: Fingerprint = {}
     for file in (*PUBLIC, *BETWEEN_VERSIONS):
         found |= of_file(file)
@@ -86,13 +86,13 @@ def current() -> Fingerprint:
 
 
 def recorded() -> Fingerprint:
-    """The fingerprint as it was when it was last recorded."""
+    """Return the recorded fingerprint."""
     loaded: Fingerprint = json.loads(PATH.read_text(encoding="utf-8"))
     return loaded
 
 
 def broken(before: Fingerprint, now: Fingerprint) -> list[str]:
-    """What was promised and is so no longer, in sentences."""
+    """Return a sentence for each incompatible change."""
     return [
         f"{place} was {what!r} and is {now[place]!r}" if place in now else f"{place} was {what!r} and is gone"
         for place, what in before.items()

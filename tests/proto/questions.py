@@ -34,7 +34,7 @@ PATH = Path(__file__).with_suffix(".json")
 
 
 def kind_of(info: Type, found: Fingerprint) -> str:
-    """Name a kind, and enter the fields of those that have any."""
+    """Return a type's name, and add its fields, if any, to `found`."""
     match info:
         case StructType():
             assert info.array_like, f"{info.cls} is told by names"
@@ -61,7 +61,7 @@ def kind_of(info: Type, found: Fingerprint) -> str:
 
 
 def of(questions: Iterable[tuple[str, Callable[..., Any]]]) -> Fingerprint:
-    """Describe questions."""
+    """Return the fingerprint of these queries."""
     found: Fingerprint = {}
     for wire_name, question in questions:
         hints = get_type_hints(question)
@@ -78,13 +78,13 @@ def current() -> Fingerprint:
 
 
 def recorded() -> Fingerprint:
-    """The questions as they were when they were last recorded."""
+    """Return the recorded fingerprint."""
     loaded: Fingerprint = json.loads(PATH.read_text(encoding="utf-8"))
     return loaded
 
 
 def broken(before: Fingerprint, now: Fingerprint) -> list[str]:
-    """What an earlier version would misread, in sentences."""
+    """Return a sentence for each change that an earlier version would misread."""
     found = fingerprint.broken(before, now)
     whole = {place.rpartition(" ")[0] for place in before} | {
         place.replace("question", "arguments") for place in before if place.startswith("question")

@@ -24,5 +24,5 @@ def public_schema() -> dict[str, FileDescriptorProto]:
 
 
 def comments_of(file: FileDescriptorProto) -> dict[tuple[int, ...], str]:
-    """The comment above each thing of a file, by where protoc keeps it."""
+    """Return the leading comment of each element of a file, by protoc's source path."""
     return {tuple(at.path): at.leading_comments.strip() for at in file.source_code_info.location}

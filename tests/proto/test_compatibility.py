@@ -68,7 +68,7 @@ def enum_places(enum: EnumDescriptorProto, place: Place, name: str) -> Iterator[
 
 
 def places(file: FileDescriptorProto) -> Iterator[tuple[Place, str]]:
-    """Where protoc keeps the comment of each thing that wants one."""
+    """Yield protoc's source path for each element that needs a comment."""
     for number, message in enumerate(file.message_type):
         yield from message_places(message, (4, number), message.name)
     for number, enum in enumerate(file.enum_type):

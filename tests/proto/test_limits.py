@@ -30,7 +30,7 @@ SIGNED = {F.TYPE_INT64, F.TYPE_INT32}
 EXEMPT = {F.TYPE_MESSAGE, F.TYPE_ENUM, F.TYPE_BOOL}
 FRAME_BYTES_MAX = batches.RECORD_BYTES_MAX
 
-# What a number may be a number of: nothing else is a unit.
+# The only valid units for counts.
 COUNTS = {
     "attempts", "checks", "consumers", "entries", "groups", "messages", "offsets", "operations", "queues", "records",
     "sessions", "shards", "topics", "transactions",
@@ -42,7 +42,7 @@ PLACES = {
 UNITS = COUNTS | PLACES | {"ms", "Unix ms", "bytes", "offset"}
 TEXTS = {"name", "text", "host:port"}
 BINARY = {"anything", "bits", "id", "place"}
-# Lists that are as long as something else is, with no limit of their own; only in replies.
+# Reply lists whose length follows from something else, and which have no limit of their own.
 AS_MANY = {"one for each node", "one for each queue of the topics it reads"}
 AHEAD_MS = {"days": 24 * 60 * 60 * 1_000, "minutes": 60 * 1_000}
 NUMBER = r"-?(?:\d{1,3}(?:,\d{3})*|2\^\d+(?: - 1)?)"
@@ -53,7 +53,7 @@ RANGE = re.compile(
 
 @dataclass(frozen=True)
 class Limits:
-    """What a comment states. `high` is a duration in ms where it is ahead of now."""
+    """The limits stated in a comment. `high` is a duration in ms if the limit is relative to now."""
 
     unit: str
     low: int
@@ -96,13 +96,13 @@ class Field:
 
     @property
     def stated(self) -> str:
-        """What the brackets at the end of the comment hold."""
+        """The text in the brackets at the end of the comment."""
         found = re.fullmatch(r".*\S \[([^\[\]]+)\]", " ".join(self.comment.split()))
         assert found, f"{self.name} does not end with [unit, limits]: {self.comment!r}"
         return found[1]
 
     def elements(self) -> Limits | None:
-        """How many elements a list may have; None where it is as long as something else is."""
+        """The limits on a list's length, or None if the length follows from something else."""
         many = self.stated.partition("; ")[0]
         if many in AS_MANY:
             return None
@@ -111,7 +111,7 @@ class Field:
         return Limits("elements", number(found[1]), number(found[2]), or_zero=False)
 
     def each(self) -> Limits:
-        """What the field, or each element of it, may be."""
+        """The limits on the field's value, or on each of its elements."""
         stated = self.stated.partition("; ")[2] if self.is_list else self.stated
         if self.descriptor.type in (F.TYPE_STRING, F.TYPE_BYTES):
             return limits(stated, TEXTS if self.descriptor.type == F.TYPE_STRING else BINARY, in_bytes=True)
@@ -134,7 +134,7 @@ SIMPLE = [name for name, field in FIELDS.items() if field.descriptor.type not in
 
 
 def unit_by_name(name: str) -> str | None:
-    """The unit that the end of a field's name promises."""
+    """Return the unit that the suffix of a field's name implies."""
     if re.search(r"(_time|_times|_until|^time|deadline)_ms$", name):
         return "Unix ms"
     endings = {"ms": r"_ms(_min|_max)?$", "bytes": r"(_bytes(_max)?|_lengths)$", "offset": r"(^|_)offset$",
@@ -174,7 +174,7 @@ def reached(message: Descriptor) -> Iterator[str]:
 
 
 def requested() -> set[str]:
-    """Messages that a caller sends, or that are within what it sends."""
+    """Return the request messages and the messages nested in them."""
     services = [*messaging_pb2.DESCRIPTOR.services_by_name.values(), *admin_pb2.DESCRIPTOR.services_by_name.values()]
     return {name for service in services for method in service.methods for name in reached(method.input_type)}
 
@@ -213,7 +213,7 @@ BY_UNIT = {"name": validation.NAME_BYTES_MAX, "bits": validation.BITS_BYTES_MAX,
            "place": transactions._CURSOR.size}  # fmt: skip
 TOKEN_LIFETIME = (validation.TOKEN_LIFETIME_MS_MIN, validation.TOKEN_LIFETIME_MS_MAX)
 LEASE = (validation.LEASE_MS_MIN, validation.LEASE_MS_MAX)
-# The ends of a range that are not those of the type.
+# Ranges that are narrower than the field's type.
 RANGES = {
     "Coordinator.instance": (1, None),
     "Coordinator.deadline_ms": (1, frame.DEADLINE_AHEAD_MS_MAX),
@@ -273,7 +273,7 @@ BY_NUMBER = {"queue number": (0, validation.QUEUE_COUNT_MAX - 1), "shard number"
 
 
 def held(field: Field, unit: str) -> tuple[int, int]:
-    """The ends of the range that the service holds: what is not in the tables may be all that its type can say."""
+    """Return the range that the service enforces. A field that is not in the tables has its type's full range."""
     kind = field.descriptor.type
     low, high = RANGES.get(field.name, BY_NUMBER.get(unit, (-(1 << 63) if kind in SIGNED else 0, None)))
     return low, MAX[kind] if high is None else high

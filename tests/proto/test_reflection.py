@@ -25,7 +25,7 @@ def channel(tmp_path: Path) -> Iterator[grpc.Channel]:
 
 
 def call(channel: grpc.Channel, pool: DescriptorPool, service: str, method: str) -> Callable[[dict[str, Any]], Any]:
-    """A call by name: the request is given as a dict, both messages are made of what reflection told."""
+    """Call a method by name with a dict as the request, using only the message types from reflection."""
     found = pool.FindServiceByName(f"tallymq.v1.{service}").methods_by_name[method]
     request, reply = GetMessageClass(found.input_type), GetMessageClass(found.output_type)
     ask = channel.unary_unary(

@@ -8,7 +8,7 @@ from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
 PUBLIC = {**messaging_pb2.DESCRIPTOR.message_types_by_name, **admin_pb2.DESCRIPTOR.message_types_by_name}
 PRIVATE = frames_pb2.DESCRIPTOR.message_types_by_name
 
-# Whose other half has another name, because it shows only some of its fields.
+# Private messages that are named differently from their public twin, because they expose only some fields.
 OTHER_NAMES = {"RawRecordBatch": "RecordBatch", "RareRecordBatch": "RecordBatch", "RareRecord": "Record"}
 OTHER_NAMES |= {"BareRecordBatch": "RecordBatch", "BareRecord": "Record"}
 BYTES, STRING, ENUM, MESSAGE = (
@@ -23,7 +23,7 @@ BATCH = "tallymq.v1.RecordBatch"
 
 
 def same_on_the_wire(public: FieldDescriptor, private: FieldDescriptor) -> bool:
-    """Whether the same bytes are both fields, whatever they hold."""
+    """Return whether both fields have the same wire encoding, whatever they hold."""
     if private.type == BYTES:
         return public.type in LENGTH_DELIMITED
     if private.type == MESSAGE and public.type == MESSAGE:

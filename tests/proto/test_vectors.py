@@ -27,7 +27,7 @@ def mix(lane: int, word: int) -> int:
 
 
 def stripes(content: bytes) -> tuple[int, int]:
-    """The hash of all whole stripes of 32 bytes, and how many bytes they are."""
+    """Return the hash of all whole 32-byte stripes, and their total length."""
     lanes = [(PRIMES[0] + PRIMES[1]) & MASK, PRIMES[1], 0, -PRIMES[0] & MASK]
     taken = len(content) // 32 * 32
     for start in range(0, taken, 8):

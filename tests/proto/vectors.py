@@ -109,7 +109,7 @@ def batch(about: str, records: list[messaging.Record]) -> dict[str, Any]:
 
 
 def vectors() -> dict[str, Any]:
-    """All of it."""
+    """Return all test vectors."""
     return {
         "about": "Numbers of 64 bits and bytes are hexadecimal; records are in the JSON form of Protocol Buffers. "
         "See messaging.proto for what each means.",
