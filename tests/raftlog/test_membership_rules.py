@@ -112,7 +112,7 @@ def test_majorities_of_configurations_that_follow_each_other_overlap() -> None:
         after = changed(now, change, index)
         if isinstance(after, Refusal):
             continue
-        # Any two majorities share a voter: together they are more than all the voters there are.
+        # Any two majorities share a voter, because their sizes add up to more than the number of voters.
         least = (len(now.voters) // 2 + 1) + (len(after.voters) // 2 + 1)
         assert least > len(now.voter_names | after.voter_names)
         assert 1 <= len(after.voters) <= VOTERS_MAX

@@ -94,7 +94,7 @@ def test_effects_are_readable_while_the_store_is_stalled_and_written_entry_by_en
 
 
 def test_a_store_that_is_stalled_for_long_is_offered_little_again_and_again() -> None:
-    """All that waited was put together anew for each entry: a slow disk of a few seconds took the whole loop."""
+    """Rebuilding the whole backlog for each entry would saturate the event loop after a stall of seconds."""
     store, _, _, replica = made()
     store.stalled = True
     for index in range(1, 201):
@@ -121,7 +121,7 @@ def test_what_may_wait_for_a_stalled_store_is_bounded() -> None:
 def test_an_entry_of_a_newer_version_changes_nothing() -> None:
     store, _, _, replica = made()
     with pytest.raises(UnknownEntry):
-        # Field 4, a command; inside it field 99, a kind that nobody knows yet.
+        # Field 4 is a command. Its field 99 is an unknown kind of command.
         replica.apply(1, 1, b"\x0a\x00\x00\x00" + b"\x08\x01\x10\x01" + b"\x22\x04\x9a\x06\x01x")
     assert replica.applied_index == 0
     assert store.batches == []

@@ -74,7 +74,7 @@ def test_a_store_that_takes_nothing_is_an_error_and_not_a_standstill() -> None:
 
 
 def of_five() -> tuple[PowerCutStore, Replica]:
-    """The metadata shard of a cluster with five nodes, as this version and the one before write it."""
+    """The metadata shard of a five-node cluster, as both this version and the previous one write it."""
     store = PowerCutStore()
     check_format(store)
     replica = Replica(0, store, MemoryLog())
@@ -103,14 +103,14 @@ def test_the_version_before_stops_at_an_entry_that_lets_a_sixth_node_come(
 
 
 def test_the_version_before_opens_a_store_until_a_sixth_node_may_come(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its leaders would take that node's copy of the metadata away."""
+    """That version's leaders would remove the sixth node's metadata replica."""
     store, replica = of_five()
     assert state_format.format_of(store) == 7
     (begun,) = replica.apply(6, 1, entry(SIXTH))
     assert isinstance(begun, OperationBegun)
     check_format(store)
     assert state_format.format_of(store) == 8
-    # All that the version before knows.
+    # The newest format that the previous version supports.
     monkeypatch.setattr(state_format, "STATE_FORMAT_MAX", 7)
     with pytest.raises(DirectoryFormatUnknown, match="states of format 8"):
         check_format(store)

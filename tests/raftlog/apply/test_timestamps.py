@@ -76,7 +76,7 @@ def test_time_that_got_ahead_comes_back_whoever_leads_and_no_lease_lasts_much_lo
     for second in range(10 * 3_600):
         before = stamps.next_ms()
         if second % 600 == 0:
-            # Another node, which knows no more than what was stamped.
+            # Another node, which knows only the stamped time.
             stamps = clocks.stamps()
             stamps.lead(before, clocks.of_all())
         clocks.pass_by(COMPARE_MS)

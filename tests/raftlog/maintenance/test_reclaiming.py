@@ -10,7 +10,7 @@ CUTS = {"freed": 0, "carried": 0, "skipped": 0}
 
 @pytest.fixture(autouse=True)
 def _short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that a pass is many pages, and the first place moves."""
+    """Use short pages, so that a pass takes many of them and the first location moves."""
     monkeypatch.setattr(entry_locations, "SPAN", 5)
 
 

@@ -55,7 +55,7 @@ def test_an_oldest_segment_full_of_small_live_entries_does_not_retain_later_dead
 def test_copies_count_toward_the_budget_only_until_their_source_segments_are_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Snapshots that overlap always hold some files, but never the same for long."""
+    """Overlapping snapshots always pin some segments, but never the same ones for long."""
     monkeypatch.setattr(reclaiming, "SEGMENTS_AT_ONCE", 4)
     monkeypatch.setattr(reclaiming, "COPIED_BYTES_MAX", BODY_BYTES)
     shard = OneShard(1, 70)
@@ -72,7 +72,7 @@ def test_copies_count_toward_the_budget_only_until_their_source_segments_are_del
 
 
 class Counted(dict[tuple[int, int], int]):
-    """Counts what is read of it."""
+    """A dict that counts its reads."""
 
     read = 0
 
@@ -117,11 +117,11 @@ def test_the_last_entries_of_the_segments_are_scanned_once_for_all_shards(
 
 
 def test_a_pass_releases_more_of_a_longer_log_and_the_next_continues_despite_pins() -> None:
-    """Each reads every place there is: a log would outgrow passes that always gave the same up."""
+    """Each pass reads every location, so a log would outgrow passes that always freed the same amount."""
     store, count = PowerCutStore(), 200
     log = open_log(MemoryDisk(), store, segment_bytes=32 * 1024)
     for _ in range(count):
-        # A file for each.
+        # One segment per entry.
         append(log, 0, bytes(20_000))
         finish_round(log)
     apply_all(log, store, 0, count)
@@ -150,7 +150,7 @@ def test_a_pass_releases_more_of_a_longer_log_and_the_next_continues_despite_pin
 def test_passes_share_one_copy_budget_while_released_segments_are_pinned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A snapshot may take hours, and pass after pass would fill the disk meanwhile."""
+    """A snapshot may take hours, and repeated passes would fill the disk meanwhile."""
     monkeypatch.setattr(reclaiming, "SEGMENTS_AT_ONCE", 4)
     shard = OneShard(1, 50)
     pin = shard.log.flushes.pin()
@@ -241,7 +241,7 @@ def test_a_pass_reports_a_limited_number_of_damaged_bodies_and_reads_one_per_sli
 def test_a_damaged_body_is_read_once_and_reported_in_each_pass_until_repaired(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A disk that goes bad may hold the loop for half a minute each time."""
+    """Each read of a failing disk may block the event loop for half a minute."""
     shard = OneShard(1, live_share_max=1)
     damage(shard, 1, 0)
     asked: list[int] = []

@@ -94,7 +94,7 @@ def test_a_body_moved_by_compaction_is_not_reported_as_damaged() -> None:
 def test_an_unreadable_block_is_reported_without_its_neighbours(
     number: int, window_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Past the cache Linux says in three ways that a sector is lost: each was to be tried again for ever."""
+    """With direct I/O, Linux reports a lost sector by three different errors. None may be retried forever."""
     shard = OneShard(*NEEDED)
     place = location_of(shard, 33)
     bad, failed = place.offset // BLOCK_BYTES * BLOCK_BYTES, []
@@ -140,7 +140,7 @@ def test_a_scrub_pass_completes_across_repeated_kills_and_misses_nothing(seed: i
         for _ in range(random.randint(1, 5)):
             if (work := scrub.next()) is None:
                 break
-            # What is taken and not judged when the process ends is lost with it, for this pass.
+            # Work that was taken but not yet verified when the process ends is skipped for this pass.
             work.run(shard.disk)
             damaged |= {item.index for item in scrub.done(work)}
         else:

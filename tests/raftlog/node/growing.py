@@ -23,7 +23,7 @@ SHARDS = range(4)
 
 
 class Growing(Cluster):
-    """Three founders, and others that may join them."""
+    """Three bootstrap members, and other nodes that may join them."""
 
     def __init__(self, folder: Path, **more: object) -> None:
         super().__init__(folder, **more)
@@ -36,19 +36,19 @@ class Growing(Cluster):
         self.joined: set[str] = set()
 
     async def join(self, *names: str) -> None:
-        """Start nodes that know where the founders are, and let the others know where they are."""
+        """Start nodes that know the bootstrap members' addresses, and give the other nodes theirs."""
         self.joined.update(names)
         await self.start(*names)
         self.tell()
 
     def tell(self, *, without: Collection[str] = ()) -> None:
-        """What the registry would say: all running nodes, and where they are."""
+        """Act as the registry: announce all running nodes and their addresses."""
         known = [self.places[name] for name in self.hosts if name not in without]
         for host in self.hosts.values():
             host.set_peers(known)
 
     async def start_one(self, name: str, folder: Path, *, joins: bool = False, **more: object) -> Host:
-        """Start a node; a founder's settings name the founders, for ever."""
+        """Start a node. A bootstrap member's settings always list the original bootstrap members."""
         place = self.places[name]
         wanted = {"listen_port": place.port, "joins": joins, **self.more, **more}
         settings = settings_for(folder, name, self.members, self.files[name], **wanted)
@@ -61,7 +61,7 @@ class Growing(Cluster):
             await self.start_one(name, self.folder, joins=name in self.joined)
 
     async def abort(self, name: str) -> None:
-        """End a node as roughly as a process can: nothing is handed over, flushed or said."""
+        """Stop a node as a crash would: no leadership transfer, flush or message."""
         host = self.hosts.pop(name)
         host._shut(host.refusal or OutcomeUnknown("killed"))  # type: ignore[arg-type]
         await host._links.stop()
@@ -76,11 +76,11 @@ class Growing(Cluster):
         host._end_threads()
 
     async def leader_configuration(self, shard: int) -> Configuration:
-        """Who the members of a shard are, by its leader, once there is one."""
+        """Wait for the shard to have a leader, and return the leader's configuration."""
         return (await self.led(shard)).configuration
 
     async def agree(self) -> None:
-        """Wait until all members that live applied the same, then compare their whole state."""
+        """Wait until all live members have the same applied index, then compare their whole state."""
         for shard in SHARDS:
             leader = await self.led(shard)
             members, last = [self.hosts[name].shards[shard] for name in self.living(leader)], leader.last_index
@@ -91,11 +91,11 @@ class Growing(Cluster):
             assert len({tuple(sorted(stored(handle).items())) for handle in members}) == 1
 
     def living(self, leader: ShardHandle) -> list[str]:
-        """The members of a shard that run."""
+        """Return the shard's running members."""
         return [place.node for place in leader.configuration.places if place.node in self.hosts]
 
     async def agree_on_members(self, names: Sequence[str]) -> None:
-        """Wait until these nodes all know that they are the voters of every shard, and nobody else."""
+        """Wait until all these nodes know that they are exactly the voters of every shard."""
         for name, shard in itertools.product(names, SHARDS):
             handle = self.hosts[name].shards[shard]
             await until(
@@ -103,10 +103,10 @@ class Growing(Cluster):
                 f"{name} to know the members of shard {shard}",
             )
 
-    # Changing
+    # Membership changes
 
     def wants(self, shard: int, desired: Collection[str]) -> tuple[ShardHandle, Change] | None:
-        """The leader and what to ask of it next; None: nothing now."""
+        """Return the leader and the next change to request, or None if there is none now."""
         handle = self.leader(shard)
         if handle is None or not handle.is_configuration_applied:
             return None
@@ -122,7 +122,7 @@ class Growing(Cluster):
         return None if change is None else (handle, change)
 
     async def step(self, shard: int, desired: Collection[str]) -> Change | None:
-        """Take the next step of a shard, if there is one now; what it was."""
+        """Make the shard's next change, if there is one now, and return it."""
         found = self.wants(shard, desired)
         if found is None:
             return None
@@ -135,7 +135,7 @@ class Growing(Cluster):
         return None
 
     def is_there(self, shard: int, desired: Collection[str]) -> bool:
-        """Whether a shard has the members wished, by its leader."""
+        """Return whether the shard's leader reports the desired members."""
         handle = self.leader(shard)
         if handle is None or not handle.is_configuration_applied:
             return False
@@ -145,7 +145,7 @@ class Growing(Cluster):
         return all(self.is_there(shard, desired) for shard in SHARDS)
 
     async def reach(self, desired: Collection[str]) -> None:
-        """Change the members of every shard until they are those wished."""
+        """Change every shard's membership until it is the desired one."""
 
         async def drive(shard: int) -> None:
             while not self.is_there(shard, desired):
@@ -157,7 +157,7 @@ class Growing(Cluster):
 
 
 class Load:
-    """Proposals that go on whatever happens; what was acknowledged has to be there at the end."""
+    """Proposes continuously through any fault. Every acknowledged message must be present at the end."""
 
     def __init__(self, cluster: Growing) -> None:
         self._cluster = cluster
@@ -172,12 +172,12 @@ class Load:
             self.acknowledged.append((shard, await self._cluster.publish(shard, number), number))
 
     async def more(self, count: int = 40) -> None:
-        """Wait for so many more."""
+        """Wait for `count` more acknowledgements."""
         wanted = len(self.acknowledged) + count
         await until(lambda: len(self.acknowledged) >= wanted, f"{count} more acknowledged")
 
     async def end(self) -> None:
-        """Stop; every acknowledged message is on each of the members that live."""
+        """Stop, and assert that every live member has every acknowledged message."""
         self._running = False
         await asyncio.gather(*self._tasks)
         await self._cluster.agree()
@@ -190,7 +190,7 @@ class Load:
 
 @asynccontextmanager
 async def growing(folder: Path, **more: object) -> AsyncIterator[Growing]:
-    """Three founders with a queue in every shard."""
+    """Run three bootstrap members with a queue on every shard."""
     cluster = Growing(folder, **more)
     try:
         await cluster.start(*NAMES)

@@ -16,7 +16,7 @@ from tests.support.ports import free_ports
 
 
 class Ear:
-    """Remembers what the links said."""
+    """Records the links' callbacks."""
 
     def __init__(self) -> None:
         self.frames: list[tuple[str, int, bytes]] = []
@@ -33,7 +33,7 @@ class Ear:
 
 
 class Node:
-    """Links with an ear."""
+    """A node's links, with a recording listener."""
 
     def __init__(self, settings: HostSettings, **identity: object) -> None:
         self.ear = Ear()
@@ -91,7 +91,7 @@ def client_context(files: TlsFiles | None, ca: Path) -> ssl.SSLContext:
 
 
 async def told(port: int, context: ssl.SSLContext | None, data: bytes) -> bytes:
-    """Everything the other end says until it closes."""
+    """Send `data`, and return everything that the peer sends until it closes."""
     try:
         async with asyncio.timeout(60):
             reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)

@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 class Gone(Exception):
-    """The node did not answer: what was asked may have happened."""
+    """The node did not answer, so the request's outcome is unknown."""
 
 
 class Refused(Exception):
@@ -32,7 +32,7 @@ class Refused(Exception):
 
 
 class Process:
-    """One node and the conversation with it."""
+    """A node process and its control connection."""
 
     def __init__(self, wanted: dict[str, Any]) -> None:
         self.node: str = wanted["node"]
@@ -51,7 +51,7 @@ class Process:
     async def start(self) -> None:
         """Start the program and wait until it answers."""
         environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONSAFEPATH": "1"}
-        # -P keeps the room folders of the checkout from hiding anything; PYTHONPATH is for the tests alone.
+        # -P keeps the checkout's packages from shadowing others. PYTHONPATH is only for importing the tests.
         self._process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "tests.raftlog.node.program", json.dumps(self._wanted), env=environment, cwd="/"
         )
@@ -85,7 +85,7 @@ class Process:
                 waiting.set_exception(Gone(self.node))
 
     async def ask(self, operation: str, shard: int, **more: Any) -> Any:
-        """Ask the node; Refused or Gone if that did not work out."""
+        """Send a request to the node. Raise Refused or Gone if it fails."""
         if self._writer is None:
             raise Gone(self.node)
         number = next(self._ids)
@@ -117,7 +117,7 @@ class Process:
 
 @asynccontextmanager
 async def processes(folder: Path, names: Sequence[str], **more: object) -> AsyncIterator[dict[str, Process]]:
-    """Processes that are running, one for each name; what is left of them at the end is killed."""
+    """Run one process per name, and kill any that are left at the end."""
     authority = Authority(folder / "certificates")
     ports = free_ports(2 * len(names))
     members = [(name, "127.0.0.1", port) for name, port in zip(names, ports, strict=False)] if len(names) > 1 else []

@@ -28,7 +28,7 @@ def settings_from(wanted: dict[str, Any]) -> Any:
 
 
 class Control:
-    """Answers one test."""
+    """Serves one test's control requests."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -41,7 +41,7 @@ class Control:
         }
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer each line in a task of its own, in whatever order they end."""
+        """Handle each request line in its own task, and reply in order of completion."""
         tasks: set[asyncio.Task[None]] = set()
         with contextlib.suppress(ConnectionError):
             while line := await reader.readline():
@@ -85,7 +85,7 @@ class Control:
         return offset
 
     async def _forget(self, shard: ShardHandle, _request: dict[str, Any]) -> int:
-        """Let Raft forget all that this node has applied of the shard."""
+        """Compact the shard's Raft log up to this node's applied index."""
         host = self._host
         await host._upkeep.flush()
         log = host._opened.log
@@ -103,7 +103,7 @@ class Control:
 
 
 async def main(wanted: dict[str, Any]) -> None:
-    """Run until SIGTERM, or until the host gives up."""
+    """Run until SIGTERM, or until the host fails."""
     control_port = wanted.pop("control_port")
     ear = Ear()
     ended = asyncio.Event()

@@ -25,12 +25,12 @@ from tests.support.ports import free_ports
 from tests.support.waiting import until
 
 IDLE_MS = 2_000
-"""After which a node dials also those that are to dial it."""
+"""After this idle time, a node also dials the peers that should dial it."""
 
 
 @asynccontextmanager
 async def founded(folder: Path, *names: str) -> AsyncIterator[Spread]:
-    """A cluster of these founders, with a queue in each shard."""
+    """Run a cluster of these bootstrap members, with a queue on each shard."""
     cluster = Spread(folder, peer_idle_ms_max=IDLE_MS)
     cluster.members = [cluster.places[name] for name in names]
     try:
@@ -51,7 +51,7 @@ def found_nothing(cluster: Spread, names: Collection[str]) -> bool:
 async def test_a_founder_with_an_empty_disk_ends_although_it_names_new_founders_and_these_found_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The three are a majority of the five that they name."""
+    """The three are a majority of the five that they list."""
     async with founded(tmp_path, "n1", "n2", "n3") as cluster:
         await cluster.abort("n3")
         shutil.rmtree(tmp_path / "n3")
@@ -75,7 +75,7 @@ async def test_a_founder_with_an_empty_disk_ends_although_it_names_new_founders_
 
 
 async def test_a_founder_that_leaves_is_talked_to_until_all_shards_have_let_it_go(tmp_path: Path) -> None:
-    """All others joined, and name no founders. The metadata shard lets it go first; it still counts in the others."""
+    """All other nodes joined later and list no bootstrap members. It leaves the metadata shard before the others."""
     everywhere = dict.fromkeys(SHARDS, ("n1", "n4", "n5"))
     async with founded(tmp_path, "n1") as cluster:
         await cluster.join("n4", "n5")
@@ -93,7 +93,7 @@ async def test_a_founder_that_leaves_is_talked_to_until_all_shards_have_let_it_g
 async def test_where_two_founders_have_one_more_name_no_shard_is_founded_twice(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """By their names n4, n5 and n0 found shard 4, by those of the others n5, n1 and n2."""
+    """By their list, n4, n5 and n0 bootstrap shard 4. By the other nodes' list, n5, n1 and n2 do."""
     two, others = ("n0", "n5"), {"n1", "n2", "n3", "n4"}
     cluster = Spread(tmp_path, shard_count=5, peer_idle_ms_max=IDLE_MS)
     try:
@@ -134,7 +134,7 @@ async def test_new_machines_that_are_more_than_the_cluster_they_name_hear_of_it_
 async def test_founders_of_two_minds_found_nothing_until_they_agree(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Two are a majority of three, and three one of five."""
+    """Two nodes are a majority of three, and three are a majority of five."""
     cluster = Spread(tmp_path, peer_idle_ms_max=IDLE_MS)
     try:
         await cluster.start("n3")
@@ -157,7 +157,7 @@ async def test_founders_of_two_minds_found_nothing_until_they_agree(
 async def test_a_cluster_that_ran_with_a_founder_of_another_mind_goes_on_with_it_and_says_to_replace_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The version before did not compare them."""
+    """The previous version did not compare the lists."""
     cluster = Spread(tmp_path, peer_idle_ms_max=IDLE_MS)
     three = ("n1", "n2", "n3")
 
@@ -204,7 +204,7 @@ async def test_a_cluster_that_ran_with_a_founder_of_another_mind_goes_on_with_it
 async def test_a_node_with_data_talks_to_a_founder_of_another_mind_only_where_it_knows_its_directory(
     tmp_path: Path, last_index: int, directory: bytes, joins: bool, is_foreign: bool
 ) -> None:
-    """Else each of the two may be in a cluster of its own, and would withdraw what the other has."""
+    """Otherwise the two may belong to different clusters, and would truncate each other's entries."""
     members = [Member(name, "127.0.0.1", 7071) for name in ("n1", "n2", "n3")]
     links = SimpleNamespace(greeting=lambda peer: None, set_peers=lambda peers: None)
     settings = settings_for(tmp_path, "n1", members, copies=COPIES, joins=joins)
@@ -229,7 +229,7 @@ async def test_a_node_with_data_talks_to_a_founder_of_another_mind_only_where_it
 def test_a_founder_waits_for_one_that_is_missing_until_either_has_dialled_the_other(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The one that is missing may be about to say that there is a cluster. Most first starts are over by then."""
+    """The missing node may be about to report an existing cluster. Most first starts finish within the wait."""
     members = [Member(name, "127.0.0.1", 7071) for name in ALL]
     settings, connected, now_s = settings_for(tmp_path, "n1", members, copies=COPIES), {"n2", "n3"}, 100.0
     founding = BootstrapGuard(settings, lambda node: node in connected, lambda: now_s)
@@ -265,7 +265,7 @@ def test_a_founder_founds_nothing_while_one_of_its_members_names_others_or_says_
 async def test_new_machines_that_name_the_nodes_of_a_cluster_found_no_second_one_and_say_why(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """By name they are three of the five that vote on the metadata. The nine others do not know them."""
+    """By name they are three of the five metadata voters. The nine other nodes do not know them."""
     names = [f"node-{number}" for number in range(1, 13)]
     members = [Member(name, "127.0.0.1", port) for name, port in zip(names, free_ports(12), strict=True)]
     missing = ", ".join(sorted(names[:9]))

@@ -26,7 +26,7 @@ from tests.support.waiting import until
 
 
 async def bound(cluster: Growing, *names: str) -> None:
-    """Wait until everybody knows these nodes by the directories that they have."""
+    """Wait until every node has bound these nodes to their current directories."""
     for name in names:
         directory = cluster.hosts[name]._opened.start.directory
         for other, host in cluster.hosts.items():
@@ -43,7 +43,7 @@ async def test_a_founder_with_an_empty_disk_is_heard_by_nobody_and_says_what_to_
         await bound(cluster, *NAMES)
         before = {shard: await cluster.publish(shard, shard) for shard in SHARDS}
         for name in ("n3", "n1"):
-            # n3 is dialled, n1 dials; and those who remember nothing of anyone know both by their logs.
+            # n3 is dialled and n1 dials. Peers that have restarted recognize both from their logs.
             await cluster.abort(name)
             shutil.rmtree(tmp_path / name)
             for other in (each for each in NAMES if each != name):
@@ -71,9 +71,9 @@ async def test_a_founder_with_an_empty_disk_is_heard_by_nobody_and_says_what_to_
 async def test_a_founder_that_lost_its_first_disk_is_known_by_the_shard_it_led(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The metadata knows no disk of it at first, and then the new one."""
+    """The metadata has no directory ID for the node at first, and then the new one."""
     original = host_module.Host.directory_of
-    met = b""  # The disk of n3 that whoever leads the metadata has met.
+    met = b""  # The directory of n3 as the metadata leader has seen it.
 
     def directory_of(host: host_module.Host, shard: int, node: str) -> bytes:
         return met if (shard, node) == (METADATA_SHARD, "n3") else original(host, shard, node)
@@ -104,7 +104,7 @@ async def test_a_founder_that_lost_its_first_disk_is_known_by_the_shard_it_led(
         shutil.rmtree(tmp_path / "n3")
         assert known(METADATA_SHARD) == {b""}
         met = await turned_away()
-        # As a leader of the metadata would that is behind in that shard, and has let the new disk in.
+        # Act as a metadata leader that lags in that shard and has admitted the new disk.
         await cluster.stop("n1")
         await cluster.start("n1")
         await until(lambda: known(METADATA_SHARD) == {met}, "the metadata to take the new disk for the founder's")
@@ -148,7 +148,7 @@ async def test_a_cluster_that_exists_binds_its_founders_and_locks_nobody_out(
 async def test_a_voter_that_was_away_while_all_others_were_replaced_finds_them(tmp_path: Path) -> None:
     async with growing(tmp_path, peer_idle_ms_max=2_000) as cluster:
         await cluster.stop("n2")
-        # One that dials it and one that it would have to dial, if it knew of them.
+        # One node dials it. It would have to dial the other, if it knew of it.
         await cluster.join("n0", "n4")
         desired = ("n0", "n2", "n4")
         await cluster.reach(desired)
@@ -174,7 +174,7 @@ async def test_a_voter_that_was_away_while_all_others_were_replaced_finds_them(t
 
 
 async def test_one_that_was_added_in_the_place_of_an_entry_that_is_not_applied_is_let_in(tmp_path: Path) -> None:
-    """The entry here may be a former leader's own, that nobody else has: only those it does not know say so."""
+    """The local entry may be a former leader's uncommitted one, which only nodes unknown here can reveal."""
     looks: list[object] = []
     links = SimpleNamespace(greeting=lambda peer: None, set_peers=looks.append)
     members = HostMembers(settings_for(tmp_path), cast("PeerLinks", links), changed=lambda shard: None)
@@ -191,7 +191,7 @@ async def test_one_that_was_added_in_the_place_of_an_entry_that_is_not_applied_i
     await until(lambda: len(looks) > 1, "another look at who is connected, for what is applied meanwhile decides")
     assert members.is_newcomer(Greeting("n8", member="n8+5"))
     assert not members.is_newcomer(Greeting("n9", member="n9+4"))
-    # It hears a leader, and may wait for its snapshot for long: who was added meanwhile may lead other shards.
+    # It hears a leader but may wait long for its snapshot. Nodes added meanwhile may lead other shards.
     shard.leader, shard.leader_commit = "n2", 20
     heard = [index for index in (6, 7, 20, 21) if members.is_newcomer(Greeting("n7", member=f"n7+{index}"))]
     assert heard == [7, 20]
@@ -202,7 +202,7 @@ FORMER, PRESENT = b"f" * 16, b"p" * 16
 
 
 def knowing(tmp_path: Path, *known: tuple[str, bytes]) -> HostMembers:
-    """The members of a node whose shards, from the metadata on, know n2 by such an id and such a directory."""
+    """Return the members of a node whose shards, in order, know n2 by the given member IDs and directories."""
 
     def shard(member: str, directory: bytes) -> SimpleNamespace:
         places = (Place("n1", "n1", "host", 1), Place(member, "n2", "host", 2, directory=directory))
@@ -214,7 +214,7 @@ def knowing(tmp_path: Path, *known: tuple[str, bytes]) -> HostMembers:
 
 
 async def test_a_copy_that_is_out_of_date_turns_nobody_away_whom_the_metadata_knows(tmp_path: Path) -> None:
-    """Seed 11001271: the node that came with a new disk led that shard, and nobody else could bring it up to date."""
+    """Seed 11001271: the node with the new disk led that shard, so only it could update the stale replica."""
     members = knowing(tmp_path, ("n2+5", PRESENT), ("n2", FORMER))
     assert not members.has_wrong_directory(Greeting("n2", PRESENT, member="n2+5"))
     assert members.has_wrong_directory(Greeting("n2", FORMER, member="n2"))
@@ -229,7 +229,7 @@ async def test_where_the_metadata_knows_no_disk_of_one_that_was_added_any_shard_
 async def test_a_founder_that_any_shard_knows_by_another_disk_is_turned_away(
     tmp_path: Path, in_the_metadata: bytes
 ) -> None:
-    """It led a shard, and lost its disk before the leader of the metadata had met it: that one took the new for it."""
+    """It led a shard and lost its disk before meeting the metadata leader, which then bound the new disk."""
     members = knowing(tmp_path, ("n2", in_the_metadata), ("n2", FORMER))
     assert members.has_wrong_directory(Greeting("n2", PRESENT, member="n2"))
 
@@ -240,9 +240,9 @@ async def test_a_founder_that_any_shard_knows_by_another_disk_is_turned_away(
 async def test_a_node_that_joins_is_not_taken_for_removed_before_it_was_added_everywhere(
     tmp_path: Path, copies: int, member: str, is_removed: bool
 ) -> None:
-    """The entry that added it to one shard was withdrawn, unless it is applied here.
+    """The entry that added it to one shard was truncated, unless it is applied here.
 
-    Where shards are on some of the nodes it may have had all.
+    With partial replication, that may have been its only shard.
     """
     links = SimpleNamespace(greeting=lambda peer: None, set_peers=lambda peers: None)
     members = HostMembers(settings_for(tmp_path, copies=copies), cast("PeerLinks", links), changed=lambda shard: None)
@@ -267,7 +267,7 @@ async def test_a_node_that_joins_is_not_taken_for_removed_before_it_was_added_ev
 async def test_a_shard_knows_a_member_by_the_disk_that_the_metadata_shard_knows(
     tmp_path: Path, known: bytes | None, bound: bytes
 ) -> None:
-    """Another machine may have its name by now, and the former one's connection not have ended yet."""
+    """Another machine may have its name by now, while the previous machine is still connected."""
     links = SimpleNamespace(greeting=lambda peer: Greeting("n2", b"old"), set_peers=lambda peers: None)
     members = HostMembers(settings_for(tmp_path), cast("PeerLinks", links), changed=lambda shard: None)
     place = () if known is None else (Place("n2+9", "n2", "host", 1, directory=known),)
@@ -282,7 +282,7 @@ async def test_a_shard_knows_a_member_by_the_disk_that_the_metadata_shard_knows(
 
 
 async def test_a_node_that_joined_is_nobody_with_another_directory(tmp_path: Path) -> None:
-    """Its log names a member that made promises on a disk that this one is not known to be."""
+    """Its log names a member whose votes and acknowledgements may have been made on another disk."""
     async with growing(tmp_path) as cluster:
         await cluster.join("n4")
         await cluster.reach((*NAMES, "n4"))
@@ -318,7 +318,7 @@ def test_what_more_than_five_founders_make_is_of_a_format_that_the_version_befor
 async def test_where_earlier_versions_let_seven_found_a_cluster_all_seven_still_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node that counted other founders than those not upgraded yet would find a majority that shares none of them."""
+    """A node that counted different bootstrap members than the old version could find a disjoint majority."""
     names = [f"n{number}" for number in range(1, 8)]
     settings = settings_for(tmp_path, "n1", [Member(name, "127.0.0.1", free_port()) for name in names])
     monkeypatch.setattr(opening, "nodes_max", lambda copies: 7)

@@ -22,7 +22,7 @@ async def test_what_a_node_changes_by_itself_is_handed_to_the_next_round() -> No
     changes.ask(AddLearner("b", "host", 7071), outcomes.append)
     assert woken == [before + 1], "one change at a time"
     leader.sync()
-    # The one that waited is asked in the next turn of the loop.
+    # The waiting change is requested in the next loop iteration.
     await asyncio.sleep(0)
     assert woken == [before + 1, before + 2]
     leader.sync()
@@ -36,7 +36,7 @@ async def test_what_waited_for_a_transfer_is_changed_once_that_has_failed() -> N
     def bind() -> None:
         changes.maybe_bind(lambda node: bytes(DIRECTORY_BYTES))
 
-    # In the next turn of the loop, as the host does.
+    # Run in the next loop iteration, as the host does.
     leader.on_configuration = lambda: asyncio.get_running_loop().call_soon(bind)
     world.nodes["c"].alive = False
     leader.consensus.transfer("c", told.append)

@@ -32,7 +32,7 @@ def refusals(cluster: Growing, *names: str) -> int:
 
 
 def listen_for(cluster: Growing, *names: str) -> list[bytes]:
-    """The runs of all whose connections these nodes take from now on, and so hear."""
+    """Record the run IDs of all connections that these nodes accept from now on."""
     heard: list[bytes] = []
     for name in names:
         links = cluster.hosts[name]._links
@@ -46,16 +46,16 @@ def listen_for(cluster: Growing, *names: str) -> list[bytes]:
 
 
 async def told_off(cluster: Growing, folder: Path, name: str, *by: str, is_attributed: bool = False) -> None:
-    """Start a node of that name on a copy: these refuse it, and hear nothing that it says.
+    """Start a node on a copied directory, and assert that the nodes `by` reject and ignore it.
 
-    `is_attributed`: that it has another directory or an old copy, so that it ends.
+    `is_attributed` means that it is told that it has a wrong directory or an old copy, so that it stops.
     """
     original = cluster.hosts.pop(name, None)
     for shard in SHARDS:
         await cluster.led(shard)
     before = refusals(cluster, *by)
     heard = listen_for(cluster, *by)
-    # Its name is the smallest: it dials the others, from wherever it is.
+    # It has the smallest name, so it dials the others from whatever address it has.
     copy = await cluster.start_one(name, folder, listen_port=free_port())
     del cluster.hosts[name]
     ended = cluster.ears[name].reasons
@@ -83,7 +83,7 @@ async def test_a_second_process_on_a_copy_is_refused_while_the_node_runs(
         await cluster.start("n1")
         await until(lambda: cluster.hosts["n1"].connected_peers() == {"n2", "n3"})
         if is_of_this_start:
-            # As a snapshot of its volume has it: to the peers it looks like the node's next start.
+            # As in a volume snapshot. To the peers, the copy looks like the node's next start.
             shutil.copy(tmp_path / "n1" / STARTS_FILE, tmp_path / "copy" / "n1")
         await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_attributed=not is_of_this_start)
         assert cluster.hosts["n1"].connected_peers() == {"n2", "n3"}
@@ -93,7 +93,7 @@ async def test_a_second_process_on_a_copy_is_refused_while_the_node_runs(
 
 @pytest.mark.parametrize("starts_alone", [0, 1, 5])
 async def test_an_old_copy_is_refused_also_when_the_node_is_away(tmp_path: Path, starts_alone: int) -> None:
-    """Each start counts, also one that meets nobody: from the second on the copy has the higher number."""
+    """Every start counts, even one that meets no peer, so from its second start the copy has the higher number."""
     async with growing(tmp_path) as cluster:
         await cluster.stop("n1")
         shutil.copytree(tmp_path / "n1", tmp_path / "copy" / "n1")
@@ -104,7 +104,7 @@ async def test_an_old_copy_is_refused_also_when_the_node_is_away(tmp_path: Path,
         for _ in range(starts_alone):
             count_start(tmp_path / "copy" / "n1")
         await told_off(cluster, tmp_path / "copy", "n1", "n2", "n3", is_attributed=True)
-        # Whatever the others remember by then.
+        # This holds whatever the peers remember by then.
         with pytest.raises(DirectoryRefused, match=r"two copies that n1 has run with: node n[23] has seen the other"):
             await cluster.start_one("n1", tmp_path / "copy")
         await cluster.start("n1")
@@ -146,7 +146,7 @@ async def test_a_copy_of_before_the_node_was_added_again_is_refused(tmp_path: Pa
         await cluster.reach(NAMES)
         await cluster.agree_on_members(NAMES)
         before = {shard: await cluster.publish(shard, shard) for shard in SHARDS}
-        # Those who remember nothing of anyone know it by their logs.
+        # Peers that have restarted recognize it from their logs.
         await cluster.stop("n1")
         for name in ("n2", "n3"):
             await cluster.stop(name)
@@ -159,10 +159,10 @@ async def test_a_copy_of_before_the_node_was_added_again_is_refused(tmp_path: Pa
 
 
 async def with_the_old_directory_of_n1(cluster: Growing, folder: Path) -> Host:
-    """n1 is taken out, and is still there with its directory of before, which has heard nothing of it."""
+    """Remove n1, and keep it running on its old directory, which does not know of the removal."""
     await cluster.stop("n1")
     await cluster.reach(("n2", "n3"))
-    # It never asks for votes: so nobody tells it that it is out.
+    # It never requests votes, so it gets no removal notice.
     old = await cluster.start_one("n1", folder, election_ms_min=500_000, election_ms_max=600_000)
     cluster.tell()
     await until(lambda: all("n1" in cluster.hosts[name].connected_peers() for name in ("n2", "n3")))
@@ -195,14 +195,14 @@ async def test_what_is_meant_for_the_new_member_is_never_said_to_the_old_one(tmp
     async with growing(tmp_path) as cluster:
         old = await with_the_old_directory_of_n1(cluster, tmp_path)
         for name in ("n2", "n3"):
-            # As in the moment before the links learn of it.
+            # Simulate the moment before the links learn of it.
             cluster.hosts[name]._membership.has_wrong_directory = lambda greeting: False  # type: ignore[method-assign]
         lasts = [shard.last_index for shard in old.shards.values()]
         await add_again(cluster)
         for shard in SHARDS:
             assert await cluster.publish(shard, shard) >= 0
         assert len(old.connected_peers()) == 2
-        # Whatever was said on the way here has come: what is said now comes after it.
+        # Connections are ordered, so once these messages arrive, all earlier ones have.
         for name, term in (("n2", 1 << 20), ("n3", 1 << 21)):
             cluster.hosts[name].send(0, "n1", TimeoutNow(term))
             await until(lambda wanted=term: old.shards[0].term >= wanted, "the last message to come")
@@ -214,7 +214,7 @@ async def test_a_node_that_is_added_again_with_its_own_directory_goes_on(tmp_pat
     async with growing(tmp_path) as cluster:
         load = Load(cluster)
         await load.more()
-        # As when a removal is thought better of, half way.
+        # Simulate a removal that is cancelled halfway.
         await cluster.reach(("n2", "n3"))
         cluster.tell()
         await cluster.reach(NAMES)
@@ -275,7 +275,7 @@ def test_a_later_start_counts_only_where_it_comes_after_the_one_that_was_met() -
     copies = DuplicateDetector()
     copies.accepted(greeting(b"d", 5, b"5", b"4", b"3"))
     copies.check(greeting(b"d", 7, b"7", b"6", b"5", b"4"), None)
-    # It does not tell so far back.
+    # Its list of earlier runs does not go back that far.
     copies.check(greeting(b"d", 7, b"7", b"6"), None)
     for copy in (greeting(b"d", 7, b"z", b"y", b"x", b"4"), greeting(b"d", 5, b"x", b"4"), greeting(b"d", 4, b"x")):
         with pytest.raises(OtherCopy):
@@ -283,7 +283,7 @@ def test_a_later_start_counts_only_where_it_comes_after_the_one_that_was_met() -
 
 
 def test_a_node_that_still_runs_is_not_ended_by_one_who_met_a_copy_that_was_made_under_it() -> None:
-    """The others would let the copy in once it is gone."""
+    """The peers would admit the copy once the node had stopped."""
     copies = DuplicateDetector()
     copies.accepted(greeting(b"d", 6, b"copy", b"node"))
     with pytest.raises(HelloRefused) as refusal:

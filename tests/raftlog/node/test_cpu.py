@@ -11,7 +11,7 @@ from tallymq.raftlog.node.cpu import CONTENDED_S, SAMPLE_S, CpuMonitor
 
 
 def compute(seconds: float) -> None:
-    """Keep this thread busy, by its own clock: beside other work that takes longer."""
+    """Keep this thread busy for `seconds` of its own CPU time, which takes longer on a busy machine."""
     until = time.thread_time() + seconds
     while time.thread_time() < until:
         pass
@@ -21,7 +21,7 @@ def test_a_thread_that_computes_is_busy_and_one_that_waits_is_not() -> None:
     looked = CpuMonitor()
     try:
         compute(2 * SAMPLE_S)
-        # Where it had to share the processor, it wanted to run all the same.
+        # Time spent waiting for the CPU counts as busy too.
         assert looked.share(time.monotonic()) > 0.9
         began_s = time.monotonic()
         threading.Event().wait(2 * SAMPLE_S)
@@ -58,7 +58,7 @@ def test_the_file_is_given_back() -> None:
 
 
 def test_a_thread_that_had_to_wait_for_a_processor_is_crowded_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel's counts are given: what else runs on this machine is not known."""
+    """The kernel's counters are faked, because the test cannot control what else runs on the machine."""
     counts = iter([(0.0, 0.0), (0.9, 0.01), (1.0, 0.11), (1.0, 0.11), (1.0, 0.11)])
     looked, now_s, found = CpuMonitor(), time.monotonic(), []
     monkeypatch.setattr(looked, "_times", lambda: next(counts))

@@ -20,13 +20,13 @@ SIZES = (100, 900, 9_000, 30_000)
 
 
 class Template:
-    """What a node leaves that was killed with half of its log flushed, and what must be read from it."""
+    """The directory of a node killed with half of its log flushed, and the data that must be readable from it."""
 
     def __init__(self, settings: HostSettings, bodies: dict[Reference, bytes], offsets: dict[int, bytes]) -> None:
         self.settings, self.bodies, self.offsets = settings, bodies, offsets
 
     def with_flipped(self, folder: Path, offset: int) -> HostSettings:
-        """A copy of its directory with one bit of one byte of the log changed."""
+        """Copy the directory, and flip one bit in one byte of the log."""
         shutil.copytree(self.settings.data_directory, folder / "data")
         path = min((folder / "data" / "log").glob("log-*.segment"))
         with path.open("r+b") as file:
@@ -54,9 +54,9 @@ async def filled(folder: Path) -> Template:
         pieces = lookup.browse(shard.view, TOPIC, 0, 0, 10_000)
         bodies = {piece.reference: shard.read(piece.reference) for piece in pieces}
         offsets = stored(shard)
-        # Before that the last round may be one that was never synced, and is cut off like one.
+        # Until it is sealed, the last group commit looks unsynced, and damage to it is truncated as a torn tail.
         await until(lambda: host._opened.log._sealed and host._opened.log._writer.all_synced, "a seal")
-        # As a process that is killed here leaves it: the store as it was flushed, the log as it was written.
+        # Copy what a kill here would leave: the store as flushed, and the log as written.
         shutil.copytree(settings.data_directory, killed, ignore=shutil.ignore_patterns("LOCK", "*.lock"))
     return Template(replace(settings, data_directory=killed), bodies, offsets)
 

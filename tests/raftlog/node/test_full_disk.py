@@ -62,7 +62,7 @@ def test_the_less_room_there_is_the_less_is_taken(
 
 
 def test_what_is_left_where_only_what_frees_room_is_taken_lets_the_store_merge_its_files() -> None:
-    """A store that cannot merge takes nothing after a while, and then nothing can be given back."""
+    """A store that cannot compact eventually stalls writes, and then no space can be freed."""
     settings = HostSettings(node="n1", cluster="tests", data_directory=Path())
     assert settings.free_bytes_min // SCARCE_SHARE > MERGE_BYTES_MAX
 
@@ -85,7 +85,7 @@ def test_a_node_that_has_room_again_is_handed_nothing_until_that_lasted() -> Non
 def test_a_disk_that_hangs_has_no_room_and_the_others_hear_so_before_anything_is_handed_over(
     election_ms_max: int,
 ) -> None:
-    """Where all disks hang at once, a leader has then heard that nobody else is better off."""
+    """If all disks hang at once, a leader has learned by then that no peer is better off."""
     heartbeat_ms = ConsensusSettings().heartbeat_ms
     settling = SpaceStatus(election_ms_max, heartbeat_ms)
     heard_ms = election_ms_max + 2 * heartbeat_ms
@@ -110,7 +110,7 @@ def test_what_frees_room_is_taken_longest_and_new_messages_go_first() -> None:
 
 
 def test_nodes_come_and_go_where_all_disks_are_full() -> None:
-    """Nothing else may make room there for days."""
+    """There may be no other way to get free space for days."""
     digest = bytes(32)
     asked = [
         commands_nodes.PutNode("n4", "n4:7070", "n4", 7071, ""),
@@ -180,7 +180,7 @@ def test_a_reserve_that_was_given_up_is_known_to_be_after_a_restart() -> None:
 
 
 def started_full(free_bytes: int, *, ballast_bytes: int) -> tuple[MemoryDisk, PowerCutStore]:
-    """A node with data of its own, killed; then somebody else took all but so much of the disk."""
+    """Return a killed node with data, on a disk that another program then filled except for `free_bytes`."""
     disk, store = MemoryDisk(), PowerCutStore()
     Ballast(disk, ballast_bytes, 0).look(is_needed=False)
     log = open_log(disk, store, segment_bytes=MIB)
@@ -298,7 +298,7 @@ async def test_while_the_disk_is_full_one_timer_tries_again_however_often_the_no
 async def test_a_follower_whose_log_is_full_takes_nothing_more_and_goes_on_with_little_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it takes all the same lies in one round, which needs room for all of it at once."""
+    """Everything that it still accepts goes into one group commit, which needs space for all of it at once."""
     async with a_cluster(tmp_path) as cluster:
         handle = await cluster.led(0)
         await ensure_queue(handle)

@@ -25,7 +25,7 @@ async def trim(shard: ShardHandle, first_offset: int) -> int:
 
 
 async def fill(shard: ShardHandle, count: int) -> None:
-    """Publish so many messages; keep the last few."""
+    """Publish `count` messages, and retain only the last few."""
     for number in range(count):
         await publish(shard, number, BODY_BYTES)
         if number >= KEPT:
@@ -42,7 +42,7 @@ def check(shard: ShardHandle, count: int) -> None:
 def files_bytes(host: Host) -> int:
     sizes = []
     for path in host._opened.directory.log_folder.iterdir():
-        # A file may go while we look.
+        # A segment may be deleted during the scan.
         with contextlib.suppress(FileNotFoundError):
             sizes.append(path.stat().st_size)
     return sum(sizes)
@@ -56,7 +56,7 @@ async def test_the_log_takes_no_more_room_than_what_is_kept_needs(tmp_path: Path
         await ensure_queue(shard)
         half = await transfer(shard, 5_000, commit=0)
         await fill(shard, count)
-        # 18 MB were written; kept are 1.5 MB, and a half batch that was prepared before all of it.
+        # Of the 18 MB written, 1.5 MB are live, plus a half batch that was prepared before them all.
         await until(lambda: files_bytes(host) <= 6 * MIB)
         await until(lambda: host.reclaiming.log_bytes == files_bytes(host))
         assert host.reclaiming.freed_bytes >= 12 * MIB
@@ -85,7 +85,7 @@ async def test_what_was_stored_with_dead_letters_goes_with_them(tmp_path: Path) 
         given_up = tuple(LeasedRange(TOPIC, 1, piece.lease, piece.first_offset, 1) for piece in leased.runs)
         await shard.propose(NegativeAcknowledge("bank", given_up, 0, "poison", dead_letter=True))
         assert await trim(shard, count) == count
-        # Nobody can be given these 9 MB any more, and all of them are needed still.
+        # These 9 MB can no longer be delivered, but are all still needed.
         assert files_bytes(host) >= count * BODY_BYTES
         assert len(lookup.needed_bodies(shard.view, 0, 100)) == count
         drop = DropDeadLetters("bank", TOPIC, 1, 1, shard.clock_ms, 1_000)
@@ -94,7 +94,7 @@ async def test_what_was_stored_with_dead_letters_goes_with_them(tmp_path: Path) 
 
 
 async def test_a_quiet_node_gives_back_what_was_given_up_last(tmp_path: Path) -> None:
-    """Files go with a flush, and nobody but the pass itself would ask for one now."""
+    """Segments are deleted after a flush, and on an idle node only the pass itself requests one."""
     settings = settings_for(tmp_path, segment_bytes=MIB, flush_interval_ms=86_400_000, flush_log_bytes=4 * MIB)
     async with running(settings) as host:
         shard = host.shards[0]
@@ -105,7 +105,7 @@ async def test_a_quiet_node_gives_back_what_was_given_up_last(tmp_path: Path) ->
 
 
 async def test_files_go_soon_after_who_held_them_lets_go_also_where_nothing_else_happens(tmp_path: Path) -> None:
-    """A snapshot that took hours ends; the flush that was to free them is long over."""
+    """A snapshot ends after hours, long after the flush that would have freed the segments."""
     settings = settings_for(tmp_path, segment_bytes=MIB, flush_interval_ms=86_400_000, flush_log_bytes=4 * MIB)
     async with running(settings) as host:
         shard, flushes = host.shards[0], host._opened.log.flushes
@@ -122,7 +122,7 @@ async def test_files_go_soon_after_who_held_them_lets_go_also_where_nothing_else
 
 
 async def test_a_shard_that_waits_for_a_majority_keeps_no_room_but_its_own(tmp_path: Path) -> None:
-    """It may wait for days, while others of the node's shards take gigabytes."""
+    """It may wait for days while the node's other shards write gigabytes."""
     settings = settings_for(
         tmp_path, segment_bytes=MIB, flush_interval_ms=50, flush_log_bytes=MIB // 2, carry_bytes_per_second=1 << 40
     )

@@ -17,7 +17,7 @@ SHARDS = range(4)
 async def test_all_that_a_node_leads_goes_to_others_when_its_disk_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also the shards of which nothing is in the sync that hangs, and the callers whose messages wait behind it."""
+    """This includes shards with nothing in the hung sync, and callers whose messages wait behind it."""
     async with a_cluster(tmp_path, heartbeat_ms=100, election_ms_min=800, election_ms_max=1_600) as cluster:
         for shard in SHARDS:
             handle = await with_peers(cluster, shard)
@@ -31,7 +31,7 @@ async def test_all_that_a_node_leads_goes_to_others_when_its_disk_hangs(
         log, released = hung._opened.log, threading.Event()
         sync = log.sync
         monkeypatch.setattr(log, "sync", lambda: (released.wait(), sync()))
-        # Who looks how much room there is hangs as well.
+        # The free-space check hangs too.
         ballast = hung._opened.ballast
         monkeypatch.setattr(ballast, "look", lambda *, is_needed: released.wait() and hung.free_bytes)
         try:

@@ -48,7 +48,7 @@ async def test_three_become_five_and_three_again_under_proposals(tmp_path: Path)
 
 
 async def test_a_node_that_is_taken_out_before_it_was_added_to_all_shards_hears_that_it_is_out(tmp_path: Path) -> None:
-    """As where its addition is cancelled: the other shards never heard of it."""
+    """This happens when its addition is cancelled: the other shards never knew it."""
     async with growing(tmp_path) as cluster:
         await cluster.join("n4")
         newcomer, some = cluster.hosts["n4"], (0, 1)
@@ -71,7 +71,7 @@ async def test_a_learner_behind_what_the_log_has_left_is_sent_a_snapshot(tmp_pat
         await cluster.reach((*NAMES, "n4"))
         assert cluster.hosts["n4"].snapshots.installed == 4
         await load.end()
-        # What it has, it has on its own disk: members, bodies and all.
+        # Its membership and bodies must come from its own disk.
         await cluster.stop("n4")
         await cluster.start("n4")
         await cluster.agree_on_members((*NAMES, "n4"))
@@ -82,7 +82,7 @@ async def test_a_learner_behind_what_the_log_has_left_is_sent_a_snapshot(tmp_pat
 async def test_a_node_without_room_gets_the_metadata_at_once_and_the_rest_when_there_is_some(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Filled to the last byte its log would take nothing more, of whatever shard."""
+    """On a completely full disk, its log would accept nothing for any shard."""
     async with growing(tmp_path) as cluster:
         await filled(cluster, 30)
         for each in cluster.hosts.values():
@@ -104,7 +104,7 @@ async def test_a_node_without_room_gets_the_metadata_at_once_and_the_rest_when_t
 
 
 async def test_a_copy_that_is_being_filled_knows_who_leads(tmp_path: Path) -> None:
-    """That may take hours, and a shard that nobody seems to lead is done without after a minute."""
+    """Catching up may take hours, and a shard that seems leaderless is skipped after a minute."""
     async with growing(tmp_path, snapshot_bytes_per_second=1024) as cluster:
         await publish(await cluster.led(1), 1, 300_000)
         await cluster.agree()
@@ -125,7 +125,7 @@ async def test_a_leader_that_is_removed_hands_over_and_is_told(tmp_path: Path) -
         for shard in SHARDS:
             handle = await cluster.led(shard)
             gone = cluster.name_of(handle)
-            # Asked directly, without a transfer before: it names who follows, once the change is on a majority.
+            # Without a prior transfer, the leader names its successor once the change is committed.
             assert await handle.change_members(Remove(gone)) is None
             await until(lambda h=handle: not h.is_leader, f"{gone} to lead shard {shard} no more")
             assert cluster.hosts[gone].membership(shard) == "none"
@@ -145,7 +145,7 @@ async def test_a_dead_node_is_replaced_by_one_of_another_name(tmp_path: Path) ->
         cluster.tell()
         await load.end()
         await cluster.agree_on_members(("n1", "n3", "n4"))
-        # Back from the dead it finds nobody who would talk to it, and disturbs nobody.
+        # When the removed node returns, no peer talks to it and it disrupts no election.
         terms = [(await cluster.led(shard)).term for shard in SHARDS]
         await until(lambda: all("n2" not in host._membership._linked for host in cluster.hosts.values()))
         refused = sum(host._links.refused_count for host in cluster.hosts.values())
@@ -174,7 +174,7 @@ async def test_a_node_that_lost_its_disk_comes_back_under_its_name_as_another_me
             assert (await cluster.leader_configuration(shard)).member_on("n3").startswith("n3+")
         await load.more()
         await load.end()
-        # Everyone started again, from the log: the settings of the others still name n3 as a founder.
+        # All nodes restart from their logs, while their settings still list n3 as a bootstrap member.
         await cluster.abort("n1")
         await cluster.stop("n3")
         await cluster.start("n3", "n1")
@@ -189,7 +189,7 @@ async def test_all_nodes_started_again_go_by_their_logs_and_not_by_old_settings(
         before = {shard: await cluster.publish(shard, shard) for shard in SHARDS}
         for name in ALL:
             await cluster.stop(name)
-        # Their settings still name n1, n2 and n3. Nobody is told anything: there is no registry at hand.
+        # Their settings still list n1, n2 and n3, and there is no registry to correct them.
         await cluster.start("n3", "n4", "n5")
         for shard in SHARDS:
             assert await cluster.publish(shard, 100 + shard) == before[shard] + 1
@@ -207,14 +207,14 @@ async def test_all_nodes_started_again_go_by_their_logs_and_not_by_old_settings(
 async def test_a_stranger_with_a_certificate_of_the_cluster_is_told_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, claimed: str
 ) -> None:
-    """A machine that was removed still has its key, and may say of itself what it likes."""
+    """A removed machine still has its key, and can claim anything about itself."""
     hello = Identity.hello
     monkeypatch.setattr(
         Identity, "hello", lambda own, to, member: hello(own, to, claimed if own.node == "n0" else member)
     )
     async with growing(tmp_path) as cluster:
         load = Load(cluster)
-        # Its name makes it dial; nobody has heard of it.
+        # Its name makes it the dialer, and no node knows it.
         await cluster.start_one("n0", tmp_path, joins=True)
         stranger = cluster.hosts.pop("n0")
         await until(lambda: all(host._links.refused_count >= 2 for host in cluster.hosts.values()))
@@ -231,7 +231,7 @@ async def test_a_node_that_moves_is_found_at_its_new_address(tmp_path: Path) -> 
         cluster.places["n3"] = replace(cluster.places["n3"], port=free_port())
         await cluster.start("n3")
         host = cluster.hosts["n3"]
-        # The others are to dial it, and know the old address alone.
+        # The peers should dial it, but know only its old address.
         assert host.connected_peers() == frozenset()
         cluster.tell()
         await until(lambda: host.connected_peers() == {"n1", "n2"}, "n3 to be found")

@@ -13,12 +13,12 @@ FOUR = (*NAMES, "n4")
 
 
 def forget_outcome(answer: asyncio.Future[Refusal | None]) -> None:
-    """Whatever became of it: nobody waits."""
+    """Discard an outcome that is not awaited."""
     answer.add_done_callback(lambda done: done.cancelled() or done.exception())
 
 
 async def step(cluster: Growing, desired: Collection[str], *, is_awaited: bool) -> int:
-    """Ask for the next step of each shard, and perhaps wait for it; how many there were."""
+    """Request each shard's next change, and optionally wait for it. Return the number of changes."""
     for shard in SHARDS:
         await cluster.led(shard)
     found = [found for shard in SHARDS if (found := cluster.wants(shard, desired))]
@@ -28,13 +28,13 @@ async def step(cluster: Growing, desired: Collection[str], *, is_awaited: bool) 
     else:
         for answer in asked:
             forget_outcome(answer)
-        # So that it is in the log, and on its way.
+        # Let the change be appended and sent.
         await asyncio.sleep(0)
     return len(asked)
 
 
 async def change_under_kills(cluster: Growing, desired: Collection[str], victim: str) -> int:
-    """Lead the shards to those wished; after each step, or in the middle of it, a node is killed. How many were."""
+    """Reach the desired members, killing a node during or after each step. Return the number of kills."""
     kills = 0
     async with asyncio.timeout(60):
         while not cluster.is_reached(desired):
@@ -67,7 +67,7 @@ async def test_what_was_begun_for_a_node_that_dies_is_undone(tmp_path: Path) -> 
     async with growing(tmp_path) as cluster:
         load = Load(cluster)
         await cluster.join("n4")
-        # As far as it comes: a voter here, a learner there, not even that elsewhere.
+        # Stop partway: the node may be a voter in one shard, a learner in another and absent from the rest.
         while not (await cluster.leader_configuration(0)).member_on("n4"):
             await cluster.step(0, FOUR)
             await asyncio.sleep(0)

@@ -16,7 +16,7 @@ NAMES = ("n1", "n2", "n3")
 
 
 class Load:
-    """Publishers that never give up, and what they were told. Each rests for `pause_s` after a message."""
+    """Publishers that retry forever, and their acknowledgements. Each pauses `pause_s` after a message."""
 
     def __init__(self, nodes: Mapping[str, Process], shards: int = 4) -> None:
         self._nodes = nodes
@@ -46,14 +46,14 @@ class Load:
                 try:
                     offset: int = await node.ask("publish", shard, number=number)
                 except (Gone, Refused):
-                    # The frame has an identity, so asking again is safe even if it had been stored.
+                    # The frame has an identity, so a retry is safe even if it was stored.
                     await asyncio.sleep(0.01)
                     continue
                 return offset
         raise AssertionError("unreachable")
 
     async def reaches(self, count: int) -> None:
-        """Wait for so many acknowledgements more."""
+        """Wait for `count` more acknowledgements."""
         goal = len(self.acknowledged) + count
         await until(lambda: len(self.acknowledged) >= goal, "acknowledgements", 120)
 
@@ -76,7 +76,7 @@ async def make_queues(nodes: Mapping[str, Process]) -> None:
 
 
 async def settled(nodes: Mapping[str, Process], shard: int) -> dict[str, Any]:
-    """Wait until every node applied the same; return the contents, which are equal."""
+    """Wait until all nodes have the same applied index, and return their identical contents."""
     last = (await (await leader_of(nodes, shard)).ask("status", shard))["last"]
     async with asyncio.timeout(120):
         while True:
@@ -126,7 +126,7 @@ async def test_kill_of_the_leader_under_load_loses_nothing_and_the_others_resume
         for shard in range(3):
             leader = await leader_of(nodes, shard)
             await leader.kill()
-            # Without the one that was killed.
+            # Progress continues without the killed node.
             await load.reaches(100)
             await leader.start()
             await load.reaches(20)

@@ -15,7 +15,7 @@ from tests.raftlog.node.traffic import Ear, ensure_queue, publish, publish_all, 
 from tests.support.damage import flip
 from tests.support.waiting import until
 
-# No flush, so that a start reads the whole log; and elections that a busy machine does not bring about.
+# No flushes, so that startup reads the whole log, and election timeouts that a busy machine does not trigger.
 LASTING = {"flush_interval_ms": 86_400_000, "seal_idle_ms": 20, "election_ms_min": 2_000, "election_ms_max": 4_000}
 
 
@@ -26,11 +26,11 @@ async def filled(cluster: Cluster) -> None:
 
 
 async def killed(cluster: Cluster, name: str) -> Path:
-    """Stop a node; what it leaves is what a kill would have: nothing flushed since the start, the log synced."""
+    """Stop a node, leaving what a kill would: a synced log, and nothing flushed since startup."""
     host = cluster.hosts[name]
     log = host._opened.log
     await until(lambda: log._sealed and log._writer.all_synced, "everything stated to be synced")
-    # From here on it promises nothing that its folder, as it is now, would not hold.
+    # From here on it acknowledges nothing that its folder does not already hold.
     host._shut(ShardStopped("killed"))
     await host._links.stop()
     folder = cluster.folder / name
@@ -51,7 +51,7 @@ async def test_a_damaged_shard_is_rebuilt_by_itself_and_counts_again(tmp_path: P
         before = {shard: (await cluster.led(shard)).configuration for shard in range(4)}
         await cluster.start("n2")
         damaged = cluster.hosts["n2"]
-        # It may have been added anew by now.
+        # It may have rejoined by now.
         assert [shard for shard in range(4) if damaged._opened.log.shard_state(shard).storage_id] == [1]
         for shard in (0, 2, 3, 1):
             assert await cluster.publish(shard, 9_000 + shard) > 0
@@ -66,7 +66,7 @@ async def test_a_damaged_shard_is_rebuilt_by_itself_and_counts_again(tmp_path: P
         assert damaged.shards[1].health == "ok"
         for shard in (0, 2, 3):
             assert (await cluster.led(shard)).configuration == before[shard], "nothing happened to the others"
-        # Its vote and its word count: without one of the others it is needed for a majority.
+        # Its vote and acknowledgements count: with another node down, it is needed for a quorum.
         await cluster.stop("n1")
         for shard in range(4):
             assert await cluster.publish(shard, 9_100 + shard) > 0
@@ -82,7 +82,7 @@ async def test_what_waits_to_be_rebuilt_sends_callers_on_and_elects_nobody(tmp_p
     async with a_cluster(tmp_path, **LASTING) as cluster:
         await filled(cluster)
         flip(await killed(cluster, "n2"), 1, Kind.ENTRY)
-        # Two of three, of which one forgot: no majority of what was said.
+        # Two of three nodes remain, and one lost state, so they are not a quorum.
         await cluster.stop("n1")
         await cluster.start("n2")
         damaged = cluster.hosts["n2"].shards[1]

@@ -42,7 +42,7 @@ DAMAGES = (no_store, damaged_store, damaged_identity, damaged_count, lost_beginn
 
 
 def refused(settings: HostSettings, damage: Callable[[Path], None]) -> str:
-    """What a node says at its second start, something having happened to its data directory."""
+    """Damage a node's data directory, and return the error of its next start."""
     close(open_node(settings))
     damage(settings.data_directory)
     with pytest.raises(RaftLogError) as caught:

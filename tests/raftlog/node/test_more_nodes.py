@@ -18,7 +18,7 @@ SEVEN = tuple(f"n{number}" for number in range(7))
 
 
 class Many(Spread):
-    """Seven founders."""
+    """Seven bootstrap members."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -27,7 +27,7 @@ class Many(Spread):
         self.members = [self.places[name] for name in SEVEN]
 
     def memberships(self) -> list[str]:
-        """What each node is in the metadata shard, by its own copy."""
+        """Return each node's role in the metadata shard, according to its own replica."""
         return [self.hosts[name].membership(METADATA_SHARD) for name in SEVEN]
 
 
@@ -45,7 +45,7 @@ async def test_seven_founders_hold_the_metadata_and_five_of_them_vote(tmp_path: 
             await cluster.publish(shard, shard)
         await cluster.agree()
 
-        # A learner that was away goes on as one; and two of those that vote may be lost.
+        # A learner is still a learner after a restart, and the shard survives the loss of two voters.
         await cluster.stop("n6")
         await cluster.publish(METADATA_SHARD, 10)
         await cluster.start("n6")
@@ -55,7 +55,7 @@ async def test_seven_founders_hold_the_metadata_and_five_of_them_vote(tmp_path: 
         await cluster.start("n0", "n1")
         await cluster.agree()
 
-        # A vote goes from one to the other; both keep their copies, and know it.
+        # A vote moves from one node to another. Both keep their replicas and know their new roles.
         if cluster.name_of(await cluster.led(METADATA_SHARD)) == "n2":
             assert await (await cluster.led(METADATA_SHARD)).transfer("n3") is None
         leader = await cluster.led(METADATA_SHARD)

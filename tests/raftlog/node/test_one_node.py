@@ -72,7 +72,7 @@ async def test_a_restart_keeps_everything_and_applies_nothing_twice(
     async with running(settings) as host:
         assert digest(host.shards[1]) == state
         assert stored(host.shards[1]) == messages
-        # Only the entry that begins the new leadership is new.
+        # The only new entry is the new leader's first.
         assert {number: shard.applied_index for number, shard in host.shards.items()} == {
             number: index + 1 for number, index in before.items()
         }
@@ -120,12 +120,12 @@ async def test_an_answer_comes_only_after_the_sync(tmp_path: Path, monkeypatch: 
         index = host.shards[0].applied_index
         caller = host.shards[0].propose(Barrier())
         await started.wait()
-        # Many turns of the loop later nothing may have been promised.
+        # Nothing may be acknowledged, even after many loop iterations.
         for _ in range(200):
             await asyncio.sleep(0)
         assert not caller.done()
         assert host.shards[0].applied_index == index
-        # What comes meanwhile waits for the next round, and the loop is free.
+        # New proposals wait for the next group commit, and the event loop is not blocked.
         later = host.shards[1].propose(Barrier())
         allowed.set()
         assert await caller == Done()
@@ -172,7 +172,7 @@ async def test_a_mistake_in_the_rules_stops_its_shard_only(tmp_path: Path, monke
                 host.shards[1].propose(Barrier())
             assert not host.shards[1].is_leader
             assert await publish_all(host.shards[2], range(3)) == [0, 1, 2]
-    # Nothing was lost: with the mistake put right, the entry is applied.
+    # Nothing was lost: once the fault is fixed, the entry is applied.
     async with running(settings) as host:
         assert host.shards[1].health == "ok"
         assert await host.shards[1].propose(Barrier()) == Done()
@@ -193,7 +193,7 @@ async def test_what_would_make_an_entry_too_large_for_a_frame_goes_in_several(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(settings_for(tmp_path)) as host:
-        # Smaller than a real frame, so that few commands show it.
+        # Smaller than a real frame, so that a few commands reach the limit.
         monkeypatch.setattr(host_shard, "PAYLOAD_BYTES_MAX", 1_000)
         before = host.shards[0].applied_index
         groups = [PutGroup("g" * 200 + str(number), 1, 1, 1, 1) for number in range(8)]
@@ -235,7 +235,7 @@ async def test_what_waits_is_bounded_and_room_comes_back(tmp_path: Path) -> None
 
 
 async def test_what_finds_no_room_is_not_weighed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that is overloaded must not look into its state for each caller that it turns away."""
+    """An overloaded node must not read its state for each caller that it rejects."""
     async with running(settings_for(tmp_path, entry_bytes_max=4096, queue_bytes_max=4096)) as host:
         await ensure_queue(host.shards[0])
         accepted = publish(host.shards[0], 1, 5_000)
@@ -339,7 +339,7 @@ async def test_the_store_is_flushed_once_enough_was_logged(tmp_path: Path) -> No
             await publish(host.shards[0], number, 300_000)
         await until(lambda: host.flushes >= 1)
         assert host._opened.log.flushes.bytes_since < 12 * 300_000
-    # Without so much log there is no flush before the interval's end, but the one of a clean stop.
+    # Below the size threshold, only a clean stop flushes before the interval ends.
     async with running(settings_for(tmp_path)) as host:
         await publish(host.shards[0], 100, 300_000)
         assert host.flushes == 0
@@ -350,7 +350,7 @@ async def test_the_store_is_flushed_once_enough_entries_were_logged_however_smal
     settings = settings_for(tmp_path, flush_log_entries=40, flush_interval_ms=86_400_000)
     async with running(settings) as host:
         for flushes in (1, 2):
-            # One after the other, so that each is an entry of its own.
+            # Sequentially, so that each gets its own entry.
             for _ in range(45):
                 await host.shards[0].propose(Barrier())
             await until(lambda wanted=flushes: host.flushes >= wanted)

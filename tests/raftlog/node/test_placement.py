@@ -33,17 +33,17 @@ PLACES = {name: Member(name, f"host-{name}", 7071) for name in "abcdefg"}
 
 
 def members(text: str) -> tuple[Place, ...]:
-    """Places from ids: "a b c+9"."""
+    """Parse member IDs such as "a b c+9"."""
     return tuple(Place(member, node_of(member), f"host-{node_of(member)}", 7071) for member in sorted(text.split()))
 
 
 def places_of(nodes: Iterable[str]) -> dict[str, Member]:
-    """Where these are reached; all others leave the cluster."""
+    """Return the addresses of these nodes. All other nodes are leaving the cluster."""
     return {name: PLACES[name] for name in nodes}
 
 
 def said(change: Change | None) -> str:
-    """A change in a word or two."""
+    """Return a short description of a change."""
     if change is None:
         return "-"
     return (
@@ -51,8 +51,8 @@ def said(change: Change | None) -> str:
     )
 
 
-# voters | learners | wished | lagging learners | unreachable | the next change; "a" leads. A wished node in capitals
-# is awaited though it cannot be reached.
+# voters | learners | desired | lagging learners | unreachable | the next change. "a" leads. A desired node in capitals
+# is awaited although it is unreachable.
 TABLE = """
 a b c     |         | abc   |   |    | -
 a b c     |         | abcd  |   |    | add d
@@ -129,7 +129,7 @@ def test_the_next_change_is(line: str) -> None:
 
 
 def test_whose_disk_is_full_gives_its_copy_up_first() -> None:
-    """That may be what the one waits for that is still to come."""
+    """The incoming replica may be waiting for that space."""
 
     def first(voters: str, learners: str = "", full: str = "") -> str:
         rebuilt = tuple(msgspec.structs.replace(place, returning=True) for place in members(learners))
@@ -194,7 +194,7 @@ def test_every_wish_is_reached_by_allowed_steps_and_never_through_a_lost_majorit
                 leader = min(voters & alive)
         else:
             pytest.fail(f"{before} to {desired} without {lost} never ends")
-        # Room has to be made where there is none; otherwise nobody goes before somebody came.
+        # A replica leaves early only to free space. Otherwise its replacement arrives first.
         if waits:
             assert least >= min(len(before), len(desired), 4)
         elif 2 * len(desired & before & alive) > len(desired & before):
@@ -229,7 +229,7 @@ def test_copies_go_one_for_one_however_many_are_still_to_come() -> None:
 
 
 def test_a_copy_is_kept_while_one_that_lost_its_disk_has_still_to_join() -> None:
-    """It was to be given up for that one: until it is there again two would be left, of which none may be lost."""
+    """That node is to replace the replica. Until it is back, only two would be left, and neither could fail."""
 
     def change(voters: str, awaited: str, heard: str = "abc") -> str:
         desired, staying = DesiredMembers(frozenset("ab")), places_of("abc")
@@ -242,7 +242,7 @@ def test_a_copy_is_kept_while_one_that_lost_its_disk_has_still_to_join() -> None
 
 
 def test_who_lost_its_disk_goes_also_while_another_one_is_still_to_come() -> None:
-    """It joins again only once no shard names what it was, and others may keep the room that is wanted until then."""
+    """It rejoins only once no shard lists its old member ID, and others may hold the needed space until then."""
     (coming,) = members("e+9")
 
     def change(learner: Place, heard: str) -> str:
@@ -338,8 +338,8 @@ def test_what_is_given_up_is_spread_over_those_who_can_lead_it() -> None:
     assert successors({}, {"b": 1}) == {}
 
 
-# voters | learners ("!": it was promised its vote back) | wished voters | lagging | unreachable | the next change, or
-# "done" where all is as it should be. All seven nodes are to have a copy.
+# voters | learners ("!": was promised its vote back) | desired voters | lagging | unreachable | the next change, or
+# "done" if none is needed. All seven nodes should have a replica.
 HOLDING = """
 a b c d e |       | abcde |   |   | add f
 a b c d e | f     | abcde |   |   | add g

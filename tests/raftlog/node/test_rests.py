@@ -20,7 +20,7 @@ from tests.support.waiting import until
 
 
 def driven(shard: OneShard, folder: Path, *members: str, free_bytes_min: int = 0) -> Reclaimer:
-    """What drives the passes over a shard's log, on a node that does nothing else; as a rule it is alone."""
+    """Return the reclaimer of a shard's log on an otherwise idle node, by default the only member."""
     configuration = Configuration(tuple(Place(name, name, "", 0) for name in members or ("n1",)))
     member: Any = SimpleNamespace(configuration=configuration, configuration_at=lambda index: b"", rebase=lambda: None)
     upkeep: Any = SimpleNamespace(request=lambda: 1)
@@ -37,7 +37,7 @@ def driven(shard: OneShard, folder: Path, *members: str, free_bytes_min: int = 0
 
 @asynccontextmanager
 async def flushed(reclaiming: Reclaimer) -> AsyncIterator[None]:
-    """The store was flushed: a rest has begun, and passes come after it."""
+    """Report a store flush, which starts a pause that is followed by passes."""
     reclaiming._upkeep.on_flushed()
     running = asyncio.create_task(reclaiming.run())
     await asyncio.sleep(0)
@@ -49,7 +49,7 @@ async def flushed(reclaiming: Reclaimer) -> AsyncIterator[None]:
 
 @pytest.mark.parametrize("is_full", [True, False])
 async def test_a_long_rest_ends_where_room_becomes_short(is_full: bool, tmp_path: Path) -> None:
-    """Also while messages are still taken, which would fill the disk meanwhile."""
+    """This holds even while messages are accepted, since they would fill the disk meanwhile."""
     shard = OneShard()
     reclaiming = driven(shard, tmp_path)
     reclaiming._took_s = 3_600
@@ -62,7 +62,7 @@ async def test_a_long_rest_ends_where_room_becomes_short(is_full: bool, tmp_path
 async def test_a_rest_goes_by_the_last_pass_and_not_by_all_that_found_something(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Under steady load each finds something, all day long."""
+    """Under steady load, every pass finds something to free."""
     reclaiming, loop = driven(OneShard(), tmp_path), asyncio.get_running_loop()
     one_pass, took_s = reclaiming._pass, []
 
@@ -80,7 +80,7 @@ async def test_a_rest_goes_by_the_last_pass_and_not_by_all_that_found_something(
 async def test_shards_are_woken_ever_more_seldom_while_a_pass_waits_for_a_store_that_takes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may take nothing for hours, and with thousands of shards the loop would do little else."""
+    """The store may stall for hours, and waking thousands of shards would saturate the event loop."""
     reclaiming, refusals, waits_s = driven(OneShard(), tmp_path), iter([False] * 20), []
 
     async def noting(seconds: float) -> None:
@@ -122,7 +122,7 @@ def test_a_pass_that_the_store_held_up_for_days_is_followed_by_a_rest_of_an_hour
 async def test_a_node_that_began_alone_keeps_the_end_of_its_log_once_others_follow(
     members: tuple[str, ...], tmp_path: Path
 ) -> None:
-    """Else whoever is away for a minute needs the whole state. Its settings go on naming nobody else."""
+    """Otherwise a peer that is down for a minute needs a snapshot. The node's settings still list no peers."""
     shard = OneShard()
     await driven(shard, tmp_path, *members)._reclaim()
     assert (shard.log.flushes.released == 0) == (len(members) > 1)
@@ -148,7 +148,7 @@ def test_more_is_copied_long_before_messages_are_refused(
 async def test_the_log_grows_for_followers_that_are_behind_until_room_is_short_or_copies_wait_for_it(
     free_percent: int, copies_wait: bool, is_kept: bool, tmp_path: Path
 ) -> None:
-    """Who got a snapshot lacks what was logged meanwhile, and would need another one: on most disks, for ever."""
+    """After a snapshot a follower lacks the entries logged meanwhile, and on most disks would never catch up."""
     shard = OneShard()
     reclaiming = driven(shard, tmp_path)
     reclaiming.serve(lambda _, is_short: 0 if is_short else 5, lambda _, index: None)

@@ -17,12 +17,12 @@ from tests.support.waiting import until
 
 
 def spoil(host: Host, offset: int) -> None:
-    """Flip a bit of a message of shard 1 in the node's log, where a body is that nobody is about to read."""
+    """Flip a bit in the body of a message of shard 1 that no client is about to read."""
     flip(host, lookup.browse(host.shards[1].view, TOPIC, 1, offset, 1)[0].reference)
 
 
 def flip(host: Host, reference: Reference) -> None:
-    """Flip a bit of what shard 1 refers to."""
+    """Flip a bit in a referenced body of shard 1."""
     value = host._opened.store.get(location_key(1, reference.index))
     assert value is not None
     place = decode_location(value)
@@ -48,7 +48,7 @@ async def test_a_damaged_body_is_found_though_nobody_reads_it(tmp_path: Path) ->
         assert host.scrubbing.finished_ms > 0
         spoil(host, 2)
         await until(lambda: host.scrubbing.damaged_bodies > 0, "the damage")
-        # There is no other node to ask: it is said, and goes on.
+        # With no peer to repair from, the node reports the damage and continues.
         await until(lambda: host.snapshots.shards[1].repair.unrepaired_count > 0, "that nobody has it")
         assert shard.health == "ok"
 
@@ -56,7 +56,7 @@ async def test_a_damaged_body_is_found_though_nobody_reads_it(tmp_path: Path) ->
 async def test_what_nobody_can_repair_is_said_once_however_often_it_is_asked_for(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Each pass that gives room back asks for it again."""
+    """Every reclamation pass requests the repair again."""
     async with running(settings_for(tmp_path)) as host:
         await ensure_queue(host.shards[1])
         for index in (1, 2) * 3:
@@ -90,7 +90,7 @@ async def test_what_each_of_three_nodes_finds_damaged_is_repaired_from_the_other
 
 
 async def test_what_keeps_a_file_for_its_damage_is_repaired_though_no_scrub_comes_by(tmp_path: Path) -> None:
-    """Till then that file and all behind it would stay, and a scrub of a large log takes days."""
+    """Until then that segment and all later ones are retained, and scrubbing a large log takes days."""
     room = {"segment_bytes": 1 << 20, "log_kept_bytes": 0, "flush_interval_ms": 50}
     async with a_cluster(tmp_path, scrub_bytes_per_second=0, **room) as cluster:
         leader = await cluster.led(1)

@@ -20,14 +20,14 @@ FOUNDED = {shard: desired_voters([NodePlace(name) for name in ALL], shard, COPIE
 
 
 class Spread(Growing):
-    """Five founders, three copies of each shard but the first."""
+    """Five bootstrap members, with three replicas of each shard but the first."""
 
     def __init__(self, folder: Path, **more: object) -> None:
         super().__init__(folder, copies=COPIES, **more)
         self.members = [self.places[name] for name in ALL]
 
     async def reach_each(self, desired: Mapping[int, Collection[str]]) -> None:
-        """Change the members of these shards until they are those wished."""
+        """Change these shards' memberships until they are the desired ones."""
         async with asyncio.timeout(60):
             for shard, names in desired.items():
                 while not self.is_there(shard, names):
@@ -69,7 +69,7 @@ async def test_each_shard_lives_on_three_of_five_nodes_and_goes_on_without_any_o
 
 
 async def test_who_had_a_copy_once_knows_its_companions_by_their_new_disks(tmp_path: Path) -> None:
-    """What a copy says that is kept up to date no more would turn away whoever was replaced since."""
+    """A stale replica's configuration would reject nodes that were replaced since."""
     async with spread(tmp_path) as cluster:
         assert FOUNDED[1] == {"n2", "n3", "n4"}
         await until(
@@ -106,7 +106,7 @@ async def test_who_had_a_copy_once_knows_its_companions_by_their_new_disks(tmp_p
 
 
 async def test_a_copy_that_was_taken_away_while_its_node_was_away_goes_and_comes_back(tmp_path: Path) -> None:
-    """The node's log names it and its former companions, and has entries of which it never heard what became."""
+    """The node's log lists it and its former peers, and has entries whose outcome it never learned."""
     async with spread(tmp_path) as cluster:
         await cluster.publish(1, 1)
         if cluster.name_of(await cluster.led(1)) == "n2":
@@ -140,7 +140,7 @@ async def test_a_copy_that_was_taken_away_while_its_node_was_away_goes_and_comes
 
 @pytest.mark.long
 async def test_a_node_gives_back_the_room_of_a_copy_that_was_taken_away(tmp_path: Path) -> None:
-    """Who adds nodes because disks are full would else gain nothing by it."""
+    """Otherwise adding nodes would not help a cluster whose disks are full."""
     mib, count = 1 << 20, 30
     async with spread(tmp_path, segment_bytes=mib, log_kept_bytes=mib, flush_interval_ms=100) as cluster:
         for number in range(count):
@@ -168,7 +168,7 @@ async def test_a_node_that_is_out_of_all_its_shards_knows_it_though_it_never_had
 
 
 async def test_founders_that_differ_in_the_number_of_copies_do_not_hear_each_other(tmp_path: Path) -> None:
-    """Each would find a majority of its own."""
+    """Each would find a separate majority."""
     cluster = Spread(tmp_path)
     try:
         await cluster.start("n1", "n2")

@@ -54,7 +54,7 @@ class Cluster:
         await self.hosts.pop(name).stop()
 
     def leader(self, shard: int) -> ShardHandle | None:
-        """The shard on whoever leads it, as far as the living know."""
+        """Return the shard on its leader, as far as the live nodes know it."""
         leading = [host.shards[shard] for host in self.hosts.values() if host.shards[shard].is_leader]
         return max(leading, key=lambda handle: handle.term, default=None)
 
@@ -66,7 +66,7 @@ class Cluster:
         return handle
 
     async def publish(self, shard: int, number: int) -> int:
-        """Publish until it is acknowledged, whoever leads; return the offset."""
+        """Retry a publish on the current leader until it is acknowledged, and return the offset."""
         async with asyncio.timeout(60):
             while True:
                 try:
@@ -78,9 +78,9 @@ class Cluster:
                 return result.batches[0].first_offset
 
     async def fill(self, shard: int, numbers: Sequence[int], transaction: int) -> None:
-        """Publish these at once and decide a frame of transactions.
+        """Publish these at once, and decide a frame of transactions.
 
-        As a client does it: under the same identities once more, where the lead moves on the way.
+        Like a client, retry with the same identities if leadership moves meanwhile.
         """
         async with asyncio.timeout(60):
             while True:
@@ -95,7 +95,7 @@ class Cluster:
                 return
 
     async def agree(self) -> None:
-        """Wait until all living nodes applied the same, then compare their whole state."""
+        """Wait until all live nodes have the same applied index, then compare their whole state."""
         for shard in range(4):
             handles = [host.shards[shard] for host in self.hosts.values()]
             last = (await self.led(shard)).last_index
@@ -221,7 +221,7 @@ async def test_who_came_before_a_leader_was_ready_is_told_when_it_never_is(tmp_p
     async with a_cluster(tmp_path) as cluster:
         handle = await cluster.led(0)
         member = cluster.hosts[cluster.name_of(handle)]._members[0]
-        # A leader that others deposed before its first entry was on a majority: it never told anyone that it led.
+        # A leader that was deposed before its first entry was committed, and so never announced its leadership.
         waiting = Proposals[asyncio.Future[Result]](1 << 20, 1 << 20)
         replica, log, stamps = handle._replica, handle._log, handle._stamps
         early = ShardHandle(cluster.hosts[cluster.name_of(handle)], member, replica, log, stamps, waiting)

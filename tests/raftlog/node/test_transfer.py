@@ -13,13 +13,13 @@ from tests.raftlog.node.test_three_nodes import NAMES, Cluster, a_cluster
 from tests.raftlog.node.traffic import body_of, ensure_queue, publish, stored
 from tests.support.waiting import until
 
-# A transfer is given up after an election time-out, and nobody else may campaign meanwhile: these are about who leads
-# because it was told to, however busy the machine.
+# A transfer is aborted after an election timeout, and no other node may campaign meanwhile. Long timeouts ensure that
+# leadership moves only on request, even on a busy machine.
 PATIENT: Mapping[str, int] = {"election_ms_min": 4_000, "election_ms_max": 8_000}
 
 
 async def with_peers(cluster: Cluster, shard: int) -> ShardHandle:
-    """The leader of the shard, once it can hand over to either of the others."""
+    """Return the shard's leader once it can transfer leadership to either peer."""
     handle = await cluster.led(shard)
     host = cluster.hosts[cluster.name_of(handle)]
     await until(lambda: len(host.connected_peers()) == len(NAMES) - 1)
@@ -27,7 +27,7 @@ async def with_peers(cluster: Cluster, shard: int) -> ShardHandle:
         lambda: handle.is_configuration_applied and all(place.directory for place in handle.configuration.places),
         "all to be known by their directories",
     )
-    # Who was connected last may not have answered yet, though the others are a majority.
+    # The peer that connected last may not have answered yet, although the others form a quorum.
     await until(lambda: all(map(handle.has_caught_up, host.connected_peers())), "both others to have caught up")
     return handle
 

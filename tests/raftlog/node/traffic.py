@@ -20,12 +20,12 @@ from tests.support.waiting import until
 TOPIC = "ledger"
 QUEUES = 4
 END = b"\xff" * 64
-# Quick elections, yet slow enough for a machine that is ten times busier than planned.
+# Fast elections that still tolerate a machine ten times busier than expected.
 TIMES: Mapping[str, int] = {"heartbeat_ms": 50, "election_ms_min": 400, "election_ms_max": 900}
 
 
 class Ear:
-    """Remembers what a host told."""
+    """Records a host's callbacks."""
 
     def __init__(self) -> None:
         self.notices: list[tuple[int, Effect]] = []
@@ -61,7 +61,7 @@ class Ear:
 def settings_for(
     folder: Path, node: str = "n1", members: Sequence[Member] = (), tls: TlsFiles | None = None, **more: object
 ) -> HostSettings:
-    """Settings of a node whose data lies in `folder`/`node`."""
+    """Return the settings of a node whose data is in `folder`/`node`."""
     port = next((member.port for member in members if member.node == node), 0)
     wanted = {**TIMES, "free_bytes_min": 0, "segment_bytes": 8 << 20, "listen_port": port, **more}
     return HostSettings(
@@ -71,7 +71,7 @@ def settings_for(
 
 @asynccontextmanager
 async def running(settings: HostSettings, ear: Ear | None = None) -> AsyncIterator[Host]:
-    """A host that leads every shard if it is alone."""
+    """Run a host. A single node leads every shard."""
     host = await Host.start(settings, ear or Ear(), "test")
     try:
         if settings.alone:
@@ -82,7 +82,7 @@ async def running(settings: HostSettings, ear: Ear | None = None) -> AsyncIterat
 
 
 def body_of(number: int, size: int = 0) -> bytes:
-    """The bytes of message `number`, the same everywhere."""
+    """Return the deterministic body of message `number`."""
     seed = hashlib.sha256(number.to_bytes(8, "big")).digest()
     size = size or 40 + number % 3000
     return (seed * (size // len(seed) + 1))[:size]
@@ -97,7 +97,7 @@ def identity_of(number: int) -> Identity:
 
 
 async def ensure_queue(shard: ShardHandle) -> None:
-    """Let the shard own its queue of the test's topic."""
+    """Create the shard's queue of the test topic."""
     command = EnsureQueue(TOPIC, 1, shard.number, QUEUES, 0, 0)
     assert await shard.propose(command) == Done()
 
@@ -133,7 +133,7 @@ async def transfer(shard: ShardHandle, number: int, count: int = 8, commit: int 
 
 
 def stored(shard: ShardHandle) -> dict[int, bytes]:
-    """Every visible message of the shard's queue: offset to the bytes of its batch, read from the log."""
+    """Return the visible messages of the shard's queue: each offset's batch, read from the log."""
     found: dict[int, bytes] = {}
     offset = 0
     while True:

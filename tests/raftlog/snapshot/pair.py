@@ -38,7 +38,7 @@ SETTINGS = SnapshotSettings(
 
 
 class CrashError(Exception):
-    """The process ends here."""
+    """Simulates the process's death."""
 
 
 def revived(store: PowerCutStore) -> CountingStore:
@@ -46,7 +46,7 @@ def revived(store: PowerCutStore) -> CountingStore:
 
 
 class Place:
-    """What consensus would be for a snapshot, and what it was told."""
+    """A stub of Raft for snapshots, which records the calls that it gets."""
 
     def __init__(self, journal: Journal | None = None, *, is_leader: bool) -> None:
         self.journal = journal
@@ -94,7 +94,7 @@ class Place:
 
 
 class Flushes:
-    """Flushes when asked whether it has."""
+    """A stub that flushes the store whenever it is asked whether a flush is complete."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -176,17 +176,17 @@ class Node:
         self.store.flush()
         self.log.flushes.completed()
 
-    # What can be seen
+    # Inspection
 
     def state(self) -> str:
-        """A digest of the state in use."""
+        """Return a digest of the live state."""
         found = hashlib.sha256()
         for key, value in self.replica.view.range(b"", b"\xff" * 64, 1 << 20):
             found.update(len(key).to_bytes(4, "big") + key + len(value).to_bytes(4, "big") + value)
         return found.hexdigest()
 
     def bodies(self) -> dict[int, bytes]:
-        """Every visible message, and every half: place to the bytes of its batch."""
+        """Return the batch bytes of every visible message and every half, by position."""
         found: dict[int, bytes] = {}
         view = self.replica.view
         for piece in lookup.browse(view, TOPIC, SHARD, 0, 10_000):
@@ -199,7 +199,7 @@ class Node:
         return data
 
     def surplus(self) -> list[bytes]:
-        """Keys that belong neither to the state in use nor to what it refers to."""
+        """Return the keys that belong neither to the live state nor to anything that it refers to."""
         generation = self.replica.generation
         keys = [stage_key(SHARD)] if self.store.get(stage_key(SHARD)) is not None else []
         for start, end in (state_range(SHARD, generation + 1, 1 << 20), location_range(SHARD, self.applied + 1)):
@@ -214,7 +214,7 @@ class Node:
 
 
 class Pair2:
-    """The leader "a", the follower "b", and what is on its way between them, as bytes."""
+    """The leader "a", the follower "b", and the encoded messages in flight between them."""
 
     def __init__(self, settings: SnapshotSettings = SETTINGS, seed: int = 1) -> None:
         self.settings = settings
@@ -224,10 +224,10 @@ class Pair2:
         self.queue: deque[tuple[str, str, bytes]] = deque()
         self.sent: list[tuple[str, SnapshotMessage]] = []
         self.connected = True
-        # Members that say nothing, and members without a link.
+        # Members that do not answer, and members without a link.
         self.silent: set[str] = set()
         self.away: set[str] = set()
-        # What a link holds of bodies that were asked for; it drops what is too much.
+        # The link's buffer limit for requested bodies. It drops the excess.
         self.answers_bytes_max = 1 << 30
         self.before_send: Callable[[str], None] = lambda source: None
         self.after_send: Callable[[str], None] = lambda source: None
@@ -262,7 +262,7 @@ class Pair2:
         return True
 
     def step(self) -> None:
-        """Deliver what is on its way, sync, tick; then let some time pass."""
+        """Deliver the messages in flight, sync and tick, then advance the clock."""
         for _ in range(len(self.queue)):
             source, target, frame = self.queue.popleft()
             node = self.nodes.get(target)
@@ -277,7 +277,7 @@ class Pair2:
         self.now_ms += 5
 
     def run(self, until: Callable[[], bool], steps: int = 3_000) -> None:
-        """Go on until it is so."""
+        """Step until the condition holds."""
         for _ in range(steps):
             if until():
                 return
@@ -285,24 +285,24 @@ class Pair2:
         raise AssertionError("it never came to that")
 
     def cut(self) -> None:
-        """The link breaks; what was on its way is gone."""
+        """Break the link and drop the messages in flight."""
         self.connected = False
         self.queue.clear()
 
     def heal(self) -> None:
-        """The link comes up."""
+        """Restore the link."""
         self.connected = True
         for node, peer in ((self.a, "b"), (self.b, "a")):
             node.snapshots.connected(peer)
 
     def crash(self, name: str, *, power: bool) -> Node:
-        """End a process, with or without the machine's power; open what is found afterwards."""
+        """Crash a node, with or without a power cut, and reopen it."""
         node = self.nodes.pop(name)
         disk, store = node.disk, node.store
         disk.before = disk.after = store.before = store.after = lambda operation: None
         self.queue = deque(item for item in self.queue if name not in item[:2])
         disk = disk.power_cut(self.chance) if power else disk.killed()
-        # What the store had not flushed dies with the process: there is no log of its own.
+        # The store has no write-ahead log, so unflushed writes die with the process.
         return self.open(name, disk, revived(store.power_cut(self.chance)))
 
 
@@ -338,7 +338,7 @@ def started(count: int = 40, settings: SnapshotSettings = SETTINGS) -> Pair2:
 
 
 def check_equal(pair: Pair2) -> None:
-    """The follower has the leader's state, and every body of it."""
+    """Assert that the follower has the leader's state and all its bodies."""
     assert pair.b.state() == pair.a.state()
     assert pair.b.bodies() == pair.a.bodies()
     assert pair.b.applied == pair.a.applied

@@ -17,7 +17,7 @@ def half_there() -> Pair2:
 
 
 def wait(pair: Pair2, steps: int = 1_000) -> None:
-    """Let time pass; whom a snapshot did not reach is sent one again, as consensus sees to it."""
+    """Let time pass, and restart failed snapshots as Raft would."""
     for _ in range(steps):
         pair.step()
         if pair.a.place.done:
@@ -57,7 +57,7 @@ def test_the_offer_includes_a_size_estimate(entries: int) -> None:
 
 
 def test_a_started_transfer_continues_while_new_messages_are_rejected() -> None:
-    """Several that waited would together hold the room that each of them needs."""
+    """Several paused transfers would together hold the space that each of them needs."""
     pair = half_there()
     pair.b.taken, pair.b.free_bytes = Accepts.KNOWN, 0
     pair.run(lambda: is_done(pair))
@@ -99,7 +99,7 @@ def test_a_brief_dip_below_the_limit_keeps_the_transfer() -> None:
 
 @pytest.mark.parametrize("has_state", [True, False])
 def test_a_voter_or_replica_with_state_gets_its_snapshot_on_a_full_disk(has_state: bool) -> None:
-    """It may be the only way to hear what can be deleted."""
+    """The snapshot may be its only way to learn what can be deleted."""
     pair = Pair2()
     if has_state:
         fill(pair.b, 5)

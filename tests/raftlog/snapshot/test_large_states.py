@@ -28,13 +28,13 @@ from tests.raftlog.snapshot.pair import (
 
 
 def pass_time(node: Node, count: int) -> None:
-    """Append entries that nobody needs any more."""
+    """Append dead entries."""
     for _ in range(count):
         node.do(EnsureQueue(TOPIC, 1, SHARD, 4, 0, 0))
 
 
 def test_a_snapshot_gets_past_a_long_run_of_dead_entries(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is sent for as long as that takes, and the follower owes no answer."""
+    """Nothing is sent during the scan, so the follower owes no reply."""
     monkeypatch.setattr(source, "SPAN", 1)
     pair = Pair2(replace(SETTINGS, patience_ms=100, progress_ms_max=100))
     fill(pair.a, 3)
@@ -50,7 +50,7 @@ def test_a_snapshot_gets_past_a_long_run_of_dead_entries(monkeypatch: pytest.Mon
 
 
 def test_one_slice_scans_a_bounded_part_of_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However few of the entries there are needed: a message has room for many bodies."""
+    """The bound holds however few entries are live, although a message could hold many more bodies."""
     looks: list[int] = []
     needed_bodies = source.needed_bodies
 
@@ -80,7 +80,7 @@ def test_one_slice_scans_a_bounded_part_of_the_log(monkeypatch: pytest.MonkeyPat
 
 
 def test_a_long_body_transfer_does_not_block_compaction() -> None:
-    """Days, at a low rate. The follower is given the state of a later time, and no body twice."""
+    """A slow transfer takes days. The follower gets a later state, and no body twice."""
     pair = Pair2(replace(SETTINGS, bytes_per_s=20_000, message_bytes=1_000, window_bytes=8_000, view_ms_max=500))
     fill(pair.a, 80)
     index = pair.a.applied
@@ -98,7 +98,7 @@ def test_a_long_body_transfer_does_not_block_compaction() -> None:
 
 
 def test_the_view_time_limit_doubles_until_a_view_lasts_to_the_end() -> None:
-    """More is written than can be sent: else it would begin anew for ever."""
+    """Writes outpace the transfer, which would otherwise restart forever."""
     pair = Pair2(replace(SETTINGS, bytes_per_s=20_000, message_bytes=1_000, window_bytes=8_000, view_ms_max=400))
     fill(pair.a, 40)
     pair.a.snapshots.behind("b")
@@ -113,7 +113,7 @@ def test_the_view_time_limit_doubles_until_a_view_lasts_to_the_end() -> None:
 
 
 def test_a_new_leader_applies_earlier_terms_before_offering_a_snapshot() -> None:
-    """A follower that has bodies for a later state would drop them: days of sending, perhaps."""
+    """A follower that has bodies for a later state would drop them, possibly losing days of transfer."""
     pair = started()
     pair.a.place.is_ready = False
     for _ in range(10):
@@ -126,7 +126,7 @@ def test_a_new_leader_applies_earlier_terms_before_offering_a_snapshot() -> None
 
 
 def test_a_reconnect_does_not_offer_a_snapshot_of_unknown_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A follower that is short of room would begin with what does not fit."""
+    """A follower that is short of space would start a snapshot that does not fit."""
     monkeypatch.setattr(source, "RUNS_READ", 1)
     pair = started()
     pair.a.snapshots.tick()
@@ -149,7 +149,7 @@ def test_the_verification_timeout_grows_with_the_number_of_pairs(monkeypatch: py
 
 
 def test_a_leader_retains_its_log_for_a_responsive_lagging_follower() -> None:
-    """After its snapshot it lacks what was logged meanwhile, and would need another one, and so on for ever."""
+    """After a snapshot the follower lacks the entries logged meanwhile, and would need snapshots forever."""
     node = Pair2().a
     floor = node.snapshots.sender.floor
     assert floor() == 0
@@ -177,7 +177,7 @@ class Flushing:
 
 
 def read_from_disk(pair: Pair2, folder: Path) -> RocksStore:
-    """Have the leader read the pairs that it sends from RocksDB: in memory nothing is passed over."""
+    """Make the leader read its state from RocksDB, because the in-memory store has no tombstones."""
     store, sender = RocksStore(folder / "state", create=True), pair.a.snapshots.sender
     store.write(pair.a.store.pairs())
     sender._parts = replace(sender._parts, store=store, flushes=Flushing(store))
@@ -185,19 +185,19 @@ def read_from_disk(pair: Pair2, folder: Path) -> RocksStore:
 
 
 def write_and_delete(store: RocksStore, first: bytes, count: int) -> None:
-    """Leave so many deleted keys from `first` on."""
+    """Leave `count` tombstones, starting at `first`."""
     gone = [first + number.to_bytes(8, "big") for number in range(count)]
     store.write([(key, b"x") for key in gone])
     store.write([(key, None) for key in gone])
 
 
 def offers(pair: Pair2) -> int:
-    """How often a state was offered: each time all its pairs are sent."""
+    """Return how often a state was offered. Each offer sends all its key-value pairs."""
     return sum(isinstance(said, Offer) for _, said in pair.sent)
 
 
 def test_tombstones_are_swept_before_the_next_view(tmp_path: Path) -> None:
-    """A view that would hold the loop there is given up, and the next one has little to pass over."""
+    """A view that would block the event loop is abandoned, and the next one has few tombstones to skip."""
     pair = Pair2()
     fill(pair.a, 40)
     store = read_from_disk(pair, tmp_path)
@@ -207,7 +207,7 @@ def test_tombstones_are_swept_before_the_next_view(tmp_path: Path) -> None:
 
     def snapshot(end: bytes, tombstones_max: int = 0) -> StoreReader:
         passed.append(tombstones_max)
-        # However much this one may pass over: they must be swept.
+        # Ignore this view's own limit, so that the tombstones must be swept.
         return take(end, TOMBSTONES_MAX)
 
     pair.a.snapshots.behind("b")
@@ -223,7 +223,7 @@ def test_tombstones_are_swept_before_the_next_view(tmp_path: Path) -> None:
 
 
 def test_a_view_does_not_scan_the_tombstones_of_the_next_shard(tmp_path: Path) -> None:
-    """Nothing would be swept there: all would be sent again, over and over, and then the loop held after all."""
+    """Those are never swept, so the state would be resent repeatedly and finally block the event loop anyway."""
     pair = started()
     store = read_from_disk(pair, tmp_path)
     write_and_delete(store, state_key(SHARD + 1, 0, b""), 2 * TOMBSTONES_MAX)
@@ -234,7 +234,7 @@ def test_a_view_does_not_scan_the_tombstones_of_the_next_shard(tmp_path: Path) -
 
 
 def test_a_view_does_not_scan_later_writes(tmp_path: Path) -> None:
-    """RocksDB counts what a view does not see like what was deleted, as long as both lie in one table in memory."""
+    """RocksDB counts writes that a view cannot see as skipped keys, as long as they are in the same memtable."""
     pair = started()
     store = read_from_disk(pair, tmp_path)
     pair.run(lambda: pair.a.snapshots.sender.floor() > 0)
@@ -265,7 +265,7 @@ def test_a_sweep_waits_for_a_stalled_store(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_each_sweep_step_skips_a_bounded_number_of_tombstones(tmp_path: Path) -> None:
-    """RocksDB counts anew behind each key that is there: a hundred of them held the loop for 90 ms."""
+    """RocksDB resets its count after each live key, so a hundred live keys can block the event loop for 90 ms."""
     store, apart, looked = RocksStore(tmp_path / "state", create=True), TOMBSTONES_MAX // 4, []
     numbers = range(40 * apart)
     store.write([(b"k%06d" % number, b"x") for number in numbers])

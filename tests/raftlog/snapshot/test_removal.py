@@ -11,7 +11,7 @@ from tests.raftlog.snapshot.test_snapshot_crashes import Fuse, disarm
 
 
 def with_a_copy() -> Pair2:
-    """The follower has a state, and an entry of which it never heard that a majority has it."""
+    """Return a pair whose follower has a state, and an entry that it does not know to be committed."""
     pair = Pair2()
     fill(pair.a, 30)
     fill(pair.b, 12)
@@ -23,7 +23,7 @@ def with_a_copy() -> Pair2:
 
 
 def is_gone(node: Node) -> bool:
-    """Whether nothing is left of a copy: neither entries nor state, nor what would hold files of the log."""
+    """Return whether a replica left nothing behind: no entries, no state and no pinned segments."""
     state = node.log.shard_state(SHARD)
     is_empty = (state.last_index, state.base_index, node.applied) == (0, 0, 0)
     return is_empty and not node.surplus() and not node.store.range(*location_range(SHARD, 1), 1)
@@ -50,7 +50,7 @@ def test_a_removed_replica_is_discarded_and_restored_by_a_snapshot() -> None:
 
 
 def test_an_abandoned_partial_snapshot_is_discarded_and_frees_its_segments() -> None:
-    """Who was taken out while it was away knows nothing of it, and is told nothing."""
+    """A node that was removed while it was down does not know it, and is not told."""
     pair = Pair2()
     fill(pair.a, 60)
     pair.a.snapshots.behind("b")
@@ -60,7 +60,7 @@ def test_an_abandoned_partial_snapshot_is_discarded_and_frees_its_segments() -> 
     node = pair.crash("b", power=False)
     reclaiming = Reclaiming(node.log, node.store, {SHARD: node.replica}, 0.2, lambda shard, index: None)
     for _ in range(3):
-        # Other shards of the node go on.
+        # The node's other shards continue.
         node.log.append_entry(SHARD + 1, node.log.shard_state(SHARD + 1).last_index + 1, 1, [bytes(60_000)])
         node.sync()
 
@@ -84,7 +84,7 @@ def test_an_abandoned_partial_snapshot_is_discarded_and_frees_its_segments() -> 
 
 
 def test_a_partial_snapshot_is_kept_while_a_leader_is_in_contact() -> None:
-    """Its turn may come late, where a leader has much to send to others."""
+    """A leader that has much to send to other followers may take long to resume."""
     pair = Pair2()
     fill(pair.a, 60)
     pair.a.snapshots.behind("b")
@@ -98,7 +98,7 @@ def test_a_partial_snapshot_is_kept_while_a_leader_is_in_contact() -> None:
 
 
 def test_the_old_state_is_deleted_at_the_switch_without_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The store would pass over all places that were ever deleted, and the node do nothing else meanwhile."""
+    """A scan would skip the tombstones of all locations ever deleted, and block the node meanwhile."""
     pair = with_a_copy()
     pair.b.place.is_left_over = True
     pair.b.snapshots.tick()
@@ -121,7 +121,7 @@ def test_the_old_state_is_deleted_at_the_switch_without_a_scan(monkeypatch: pyte
 
 
 def test_removal_discards_a_partial_snapshot_too() -> None:
-    """Else it would be there in the state that the copy begins with when it comes back."""
+    """Otherwise it would be part of the replica's initial state when the replica returns."""
     pair = with_a_copy()
     pair.a.snapshots.behind("b")
     pair.run(lambda: pair.b.snapshots.receiver.stage is not None and pair.b.snapshots.receiver.stage.pairs_after != b"")
@@ -132,13 +132,13 @@ def test_removal_discards_a_partial_snapshot_too() -> None:
 
 
 def test_a_snapshot_switch_finishes_before_removal(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Both begin the log anew, in another generation of the state: one of them at a time."""
+    """Both reset the log and start a new state generation, so they must not overlap."""
     pair = with_a_copy()
     pair.a.snapshots.behind("b")
     receiver = pair.b.snapshots.receiver
     pair.run(lambda: receiver.phase is Phase.FLUSHING)
     with monkeypatch.context() as patch:
-        # The disk takes its time.
+        # Simulate a slow disk.
         patch.setattr(pair.b, "sync", lambda: None)
         pair.run(lambda: receiver.phase is Phase.SWITCHING)
         pair.b.place.is_left_over = True
@@ -169,7 +169,7 @@ def test_removal_is_atomic_when_killed_at_any_step(power: bool, moment: str) -> 
             seen.add(is_out)
             assert is_out or whole(node) == old
             assert not is_out or (node.log.shard_state(SHARD).last_index, node.applied) == (0, 0)
-            # Where it is there still the node is told again.
+            # If the replica still exists, the node is notified again.
             node.place.is_left_over = not is_out
             pair.run(lambda p=pair: is_gone(p.b))
             pair.a.snapshots.behind("b")

@@ -36,7 +36,7 @@ def damage(node: Node, reference: Reference) -> None:
 
 
 def read(node: Node, reference: Reference) -> bytes | None:
-    """Read as a shard's handle does: what is damaged is asked for."""
+    """Read as a shard's handle does, requesting a repair of a damaged body."""
     try:
         return node.read(reference)
     except (AssertionError, BodyDamaged):
@@ -178,7 +178,7 @@ def test_an_unapplied_entry_is_not_repaired_from_peers() -> None:
 
 
 def test_an_entry_that_cannot_be_read_is_repaired_whole_and_who_waits_for_it_is_told() -> None:
-    """Also one whose bytes no batch of the state stands for, and whatever part of its record is damaged."""
+    """This includes an entry that the state does not refer to, and damage to any part of its record."""
     pair = equal_pair(by_snapshot=False)
     indexes = range(2, pair.b.applied)
     wanted = {index: pair.a.log.read_entry(SHARD, index) for index in indexes}
@@ -186,7 +186,7 @@ def test_an_entry_that_cannot_be_read_is_repaired_whole_and_who_waits_for_it_is_
     for index in indexes:
         place = decode_location(pair.b.log.location_pair(SHARD, index)[1])
         content = pair.b.disk.files[segment_name(place.segment, pair.b.log.segments.salt(place.segment))]
-        # Now in its head, now in what it carries.
+        # Alternate between the record's header and its payload.
         content.data[place.offset + index % 2 * HEADER_BYTES + index % HEADER_BYTES] ^= 1
         content.synchronize()
         with pytest.raises(BodyDamaged):
@@ -209,7 +209,7 @@ def test_raft_is_notified_when_no_peer_has_the_entry() -> None:
 
 
 def test_a_peer_does_not_serve_an_entry_that_it_has_not_applied() -> None:
-    """It may be another than the one that was agreed on."""
+    """It may differ from the committed entry."""
     pair = Pair2()
     fill(pair.a, 3)
     index = pair.a.applied + 1
@@ -220,7 +220,7 @@ def test_a_peer_does_not_serve_an_entry_that_it_has_not_applied() -> None:
 
 
 def pair_of_three(count: int, settings: SnapshotSettings) -> Pair2:
-    """The third has what the leader has."""
+    """Return a pair with a third member that has the leader's data."""
     pair = Pair2(settings)
     for node in (pair.a, pair.open("c", MemoryDisk(), CountingStore())):
         fill(node, count)
@@ -237,7 +237,7 @@ def forget_place(node: Node, reference: Reference) -> None:
 def test_a_snapshot_sender_repairs_unreadable_bodies_from_peers(
     spoil: Callable[[Node, Reference], None], silent: str
 ) -> None:
-    """That one may give its copy up as soon as the receiver counts, and nobody would have the body any more."""
+    """That member may drop its replica once the receiver becomes a voter, and the body would be lost."""
     pair = pair_of_three(45, replace(SETTINGS, message_bytes=300))
     pair.silent = {silent} - {""}
     wanted = references(pair.a)
@@ -248,7 +248,7 @@ def test_a_snapshot_sender_repairs_unreadable_bodies_from_peers(
     pair.a.snapshots.behind("b")
     pair.run(lambda: is_done(pair))
     assert pair.a.snapshots.sender.damaged_bodies == 0
-    # The follower was silent as long as it was sent nothing: that is no reason to begin again.
+    # The follower was silent only because it was sent nothing, which is no reason to restart.
     assert len([message for _, message in pair.sent if isinstance(message, Offer)]) == 1
     del pair.nodes["c"]
     for node in pair.nodes.values():
@@ -256,7 +256,7 @@ def test_a_snapshot_sender_repairs_unreadable_bodies_from_peers(
 
 
 def test_a_snapshot_waits_a_bounded_time_for_repairs_and_the_rest_is_requested_afterwards() -> None:
-    # The time is over in the midst of the wait for the second body.
+    # The timeout expires during the wait for the second body.
     pair = pair_of_three(WANTED_MAX + 60, replace(SETTINGS, retry_ms=4_000, patience_ms=30_000))
     pair.silent = {"ba"}
     wanted = references(pair.a)
@@ -264,7 +264,7 @@ def test_a_snapshot_waits_a_bounded_time_for_repairs_and_the_rest_is_requested_a
     whole = {reference: pair.a.read(reference) for reference in wanted}
     for reference in wanted:
         damage(pair.a, reference)
-    # So many at once that nobody has; those behind them are there.
+    # A full batch of requests is for bodies that no node has. The later ones are available.
     for reference in wanted[:WANTED_MAX]:
         damage(pair.nodes["c"], reference)
     pair.a.snapshots.behind("b")
@@ -274,7 +274,7 @@ def test_a_snapshot_waits_a_bounded_time_for_repairs_and_the_rest_is_requested_a
     assert pair.a.snapshots.sender.damaged_bodies == len(wanted)
     asked = {message.index for source, message in pair.sent if source == "a" and isinstance(message, BodyWanted)}
     assert len(asked) == 2, "nobody is asked for what is not waited for"
-    # Who says nothing for long has no link any more.
+    # A peer that stays silent loses its link.
     pair.silent, pair.away = set(), {"ba"}
     pair.run(lambda: pair.b.snapshots.next_deadline_ms == NEVER_MS)
     for reference in wanted[WANTED_MAX:]:
@@ -308,7 +308,7 @@ def test_a_snapshot_omits_at_once_a_body_that_only_a_disconnected_member_may_hav
 
 
 def left_out(count: int) -> tuple[Pair2, dict[Reference, bytes]]:
-    """A follower whose snapshot came without any body, and what they are."""
+    """Return a follower whose snapshot came without any body, and the missing bodies."""
     pair = started(count)
     pair.run(lambda: is_done(pair))
     whole = {reference: pair.a.read(reference) for reference in references(pair.a)}

@@ -105,7 +105,7 @@ def test_after_a_lost_link_only_what_is_missing_is_sent(after: int) -> None:
 
 
 def test_a_reconnect_repeats_the_offer_to_a_member_that_was_added_later() -> None:
-    """Links know nodes by name; who was added later has a number behind it."""
+    """Links identify nodes by name, but the ID of a member that was added later has a numeric suffix."""
     pair = started(60)
     pair.run(lambda: any(isinstance(message, Pieces) for _, message in pair.sent))
     sending = pair.a.snapshots.sender._sending
@@ -117,7 +117,7 @@ def test_a_reconnect_repeats_the_offer_to_a_member_that_was_added_later() -> Non
 
 
 def test_a_former_leader_does_not_repeat_its_offer_after_a_reconnect() -> None:
-    """It would speak for a term that another node leads, and its follower would hear of two leaders."""
+    """It would send in a term that another node leads, and the follower would see two leaders."""
     pair = started(60)
     pair.run(lambda: any(isinstance(message, Pieces) for _, message in pair.sent))
     pair.cut()
@@ -225,7 +225,7 @@ def test_a_later_generation_replaces_the_one_before() -> None:
 
 
 def test_a_reelected_leader_restarts_its_earlier_transfer() -> None:
-    """Nobody asks a second time in this leadership: a sending of the earlier one must not stand for it."""
+    """Raft requests a snapshot only once per term, so a transfer from an earlier term must not satisfy it."""
     pair = started(60)
     pair.run(lambda: any(isinstance(message, Pieces) for _, message in pair.sent))
     pair.a.place.term += 1
@@ -352,7 +352,7 @@ def test_messages_for_another_member_or_shard_are_dropped() -> None:
 
 
 def test_the_sender_starts_from_an_existing_base() -> None:
-    """A leader whose own log begins with a snapshot serves its bodies from its copies."""
+    """A leader whose log starts with a snapshot serves bodies from its body copies."""
     pair = started(20)
     pair.run(lambda: is_done(pair))
     pair.b.flush()
@@ -377,7 +377,7 @@ def test_a_follower_with_a_stopped_shard_rejects_the_snapshot_and_nothing_is_ret
     assert pair.a.place.done == [("b", 0)]
     assert pair.a.log.flushes.pins == 0
     assert ("b", Refused(1)) in pair.sent
-    # It says so, too, when it is offered one.
+    # It also says so when it is offered a snapshot.
     pair.a.snapshots.behind("b")
     pair.run(lambda: len(pair.a.place.done) == 2, steps=60)
     assert (pair.a.place.done[-1], pair.a.log.flushes.pins) == (("b", 0), 0)

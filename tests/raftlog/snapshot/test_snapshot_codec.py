@@ -49,7 +49,7 @@ def framed(message: SnapshotMessage) -> bytes:
 
 
 def with_header(change: Callable[[snapshot_pb2.SnapshotFrame], object], message: SnapshotMessage, raw: bytes) -> bytes:
-    """A sound frame whose header a hostile peer changed."""
+    """Return a frame with a valid checksum and a modified header."""
     frame = framed(message)
     length = int.from_bytes(frame[4:8], "little")
     header = snapshot_pb2.SnapshotFrame.FromString(frame[8 : 8 + length])
@@ -147,7 +147,7 @@ def test_random_bytes_are_refused_and_never_crash() -> None:
         frame = bytearray(chance.choice(frames))
         for _ in range(chance.randint(1, 4)):
             frame[chance.randrange(4, len(frame))] = chance.randrange(256)
-        # With a checksum that fits, so that the decoder's own checks are what is tried.
+        # Fix the checksum, so that the decoder's own validation is tested.
         frame[:4] = google_crc32c.value(bytes(frame[4:])).to_bytes(4, "little")
         try:
             envelope = decode_snapshot(bytes(frame))

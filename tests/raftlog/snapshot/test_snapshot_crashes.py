@@ -15,7 +15,7 @@ def everything_of(node: Node) -> tuple[str, int]:
 
 
 class Fuse:
-    """Ends a node at its n-th step: a write or sync of its disk or store, or a message it sends."""
+    """Crashes a node at its n-th step: a write or sync of its disk or store, or a sent message."""
 
     def __init__(self, pair: Pair2, victim: str, moment: str, steps: int) -> None:
         self._victim = victim
@@ -40,7 +40,7 @@ def disarm(pair: Pair2) -> None:
 
 
 def revive(pair: Pair2, victim: str, *, power: bool) -> Node:
-    """Open what a crash left; the leader is told whom to send to, as its consensus would tell it."""
+    """Reopen a crashed node, and tell the leader which follower needs a snapshot, as Raft would."""
     disarm(pair)
     node = pair.crash(victim, power=power)
     pair.a.place.done.clear()
@@ -117,7 +117,7 @@ def test_the_transfer_completes_despite_repeated_node_and_link_failures(seed: in
 
 
 def fill_follower(pair: Pair2) -> None:
-    """The follower has the first entries, and some that nobody else has."""
+    """Give the follower the first entries, and some that no other node has."""
     for index in range(1, 4):
         payload = pair.a.log.read_entry(SHARD, index)
         term = pair.a.log.term_at(SHARD, index)

@@ -9,14 +9,14 @@ from tests.raftlog.node.processes import Process, processes
 from tests.raftlog.node.test_kill import NAMES, Load, check_nothing_lost, leader_of, make_queues
 
 BYTES_PER_S = 150_000
-"""Of snapshots: slow enough for one to be met in the middle."""
+"""A snapshot rate low enough to interrupt a transfer in the middle."""
 PUBLISHERS = 8
 PAUSE_S = 0.25
-"""So at most 32 messages of up to 3 kB come a second. A snapshot does not catch up with more than it may send."""
+"""Limits the load to 32 messages of up to 3 kB per second. A snapshot cannot catch up with more than its rate."""
 
 
 async def collects(node: Process, shard: int, index: int) -> None:
-    """Wait until a snapshot comes in, or came in."""
+    """Wait until a snapshot is being received, or has been."""
     async with asyncio.timeout(120):
         while True:
             status = await node.ask("status", shard)
@@ -42,7 +42,7 @@ async def test_kill_in_the_middle_of_a_snapshot_under_load_loses_nothing(tmp_pat
         others = {name: nodes[name] for name in ("n1", "n2")}
         load = Load(nodes)
         running = asyncio.create_task(load.run(PUBLISHERS))
-        # While it is away, so that it never had what the others forget.
+        # Compact while it is down, so that it never gets the compacted entries.
         await nodes["n3"].kill()
         await load.reaches(1500)
         load.pause_s = PAUSE_S
@@ -62,7 +62,7 @@ async def test_kill_in_the_middle_of_a_snapshot_under_load_loses_nothing(tmp_pat
         load.end()
         await running
         await check_nothing_lost(nodes, load.acknowledged)
-        # And with one other node it is a majority.
+        # It now forms a quorum with one other node.
         await nodes["n1"].kill()
         rest = {name: nodes[name] for name in ("n2", "n3")}
         for shard in range(4):

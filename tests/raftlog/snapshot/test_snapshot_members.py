@@ -26,7 +26,7 @@ CONFIGURATION = Configuration((Place(LEADER, "a", "127.0.0.1", 1),), (Place(FOLL
 
 
 class Member(pairs.Place):
-    """As much of consensus as a follower's snapshots use."""
+    """The part of Raft that a follower's snapshots use."""
 
     member = FOLLOWER
     configuration = CONFIGURATION
@@ -64,7 +64,7 @@ class Owner:
 
 @pytest.fixture
 async def follower(tmp_path: Path) -> Any:
-    """The snapshots of node b, whose member id is of a later incarnation, and what they send."""
+    """The snapshots of node b, whose member ID is of a later incarnation, and the messages that they send."""
     node = pairs.Pair2().b
     handle = SimpleNamespace(number=pairs.SHARD, on_damaged=None)
     shard: Any = SimpleNamespace(handle=handle, consensus=Member(is_leader=False), replica=node.replica)
@@ -124,7 +124,7 @@ async def test_a_damaged_body_is_requested_from_the_current_members(follower: An
 
 
 async def test_a_reconnect_checks_each_shard_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One at all of them for each of them took half a minute where there are thousands."""
+    """With thousands of shards, checking all shards for each shard would take half a minute."""
     looks: list[int] = []
     waits = Snapshots.waits_for_sync.fget  # type: ignore[attr-defined]
     monkeypatch.setattr(Snapshots, "waits_for_sync", property(lambda shard: looks.append(shard._shard) or waits(shard)))
@@ -136,7 +136,7 @@ async def test_a_reconnect_checks_each_shard_once(tmp_path: Path, monkeypatch: p
 
 
 async def test_a_time_slice_ends_even_if_more_shards_have_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each slice is short; those of all shards together are not."""
+    """Each shard's slice is short, but the slices of all shards together are not."""
     host = await Host.start(settings_for(tmp_path, shard_count=5), Ear())
     clock = SimpleNamespace(now_s=0.0)
     ticked: list[int] = []

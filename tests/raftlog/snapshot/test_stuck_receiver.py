@@ -12,7 +12,7 @@ from tests.raftlog.snapshot.pair import SETTINGS, check_equal, fill, is_done, st
 
 @pytest.mark.parametrize("stuck", ["log", "store", "log, and what came is given up"])
 def test_data_is_sent_only_once_while_the_disk_or_store_is_stalled(stuck: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would be written once more with each offer: a mebibyte a second, in memory or on a disk with little left."""
+    """Otherwise each offer would write it again: 1 MiB per second, into memory or onto a nearly full disk."""
     pair = started(80)
     pair.run(lambda: any(isinstance(message, Ack) for _, message in pair.sent))
     node = pair.b
@@ -39,7 +39,7 @@ def test_data_is_sent_only_once_while_the_disk_or_store_is_stalled(stuck: str, m
 def test_a_follower_with_a_full_disk_rejects_the_snapshot_and_nothing_is_retained(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It may be full for days, and others want the sender's slot."""
+    """The disk may stay full for days, and other followers need the sender's slot."""
     pair = started(80)
     pair.run(lambda: any(isinstance(message, Ack) for _, message in pair.sent))
     node, sync, begun_ms = pair.b, pair.b.sync, pair.now_ms
@@ -68,7 +68,7 @@ def test_a_follower_with_a_full_disk_rejects_the_snapshot_and_nothing_is_retaine
 @pytest.mark.parametrize("is_killed", [False, True])
 @pytest.mark.parametrize("taken", range(3))
 def test_a_store_that_stalls_while_a_later_snapshot_begins_costs_no_bodies(taken: int, is_killed: bool) -> None:
-    """They may have taken days. So many writes are taken before it stalls."""
+    """The bodies may have taken days to send. The parameter is the number of writes before the stall."""
     pair = started(60)
     pair.a.flush()
     pair.run(lambda: (stage := pair.b.snapshots.receiver.stage) is not None and stage.pairs_after > b"")

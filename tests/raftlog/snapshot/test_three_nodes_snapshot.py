@@ -25,7 +25,7 @@ async def filled(cluster: Cluster, count: int) -> None:
 
 
 async def forget(host: Host) -> None:
-    """Let Raft forget what every shard of a node has applied."""
+    """Compact the Raft log of each of a node's shards up to its applied index."""
     await host._upkeep.flush()
     log = host._opened.log
     for number in host.shards:
@@ -63,7 +63,7 @@ async def test_an_empty_node_is_built_under_load_and_serves_every_body(tmp_path:
         handles = [host.shards[0] for host in cluster.hosts.values()]
         assert len({digest(handle) for handle in handles}) == 1
         assert len(stored(rebuilt.shards[1])) >= 60
-        # And it is all there once more, from its own disk.
+        # After a restart, everything is read from its own disk.
         await cluster.stop("n3")
         await cluster.start("n3")
         await cluster.agree()

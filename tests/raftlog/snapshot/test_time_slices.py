@@ -42,7 +42,7 @@ def test_the_backlog_from_a_slow_sync_is_processed_in_many_slices(monkeypatch: p
 
 
 def test_bodies_received_during_a_sync_are_stored_after_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With one message a sync a disk that takes 10 ms for it would get 13 MB a second."""
+    """At one message per sync, a disk with 10 ms syncs would be limited to 13 MB per second."""
     pair = started(80)
     receiver = pair.b.snapshots.receiver
     pair.run(lambda: bool(receiver._unsynced))
@@ -59,7 +59,7 @@ def test_bodies_received_during_a_sync_are_stored_after_the_next_one(monkeypatch
 
 
 def test_a_replaced_state_is_deleted_without_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Millions may have been deleted before its first key: to look for that took seconds."""
+    """Millions of tombstones may precede its first key, and skipping them takes seconds."""
     pair = started(20)
     looks: list[tuple[bytes, bytes]] = []
     store_range = pair.b.store.range

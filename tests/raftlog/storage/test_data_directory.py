@@ -81,7 +81,7 @@ def test_another_number_of_shards_is_refused_and_changes_nothing(tmp_path: Path)
 
 
 def test_the_replication_factor_is_fixed_and_format_1_means_full_replication(tmp_path: Path) -> None:
-    """An earlier version must not open one whose shards are not on all nodes: it would found others."""
+    """An earlier version must not open a partially replicated directory: it would bootstrap the other shards."""
     identity = {"node": "a", "cluster": "c", "shard_count": 4, "founders": ["a", "b", "d", "e"]}
     for folder, copies, written in (("some", 3, 2), ("all", 5, 1)):
         made = DataDirectory(tmp_path / folder, **identity, copies=copies)
@@ -177,7 +177,7 @@ def test_a_folder_with_other_things_in_it_is_refused_and_left_as_it_was(tmp_path
 
 
 def test_the_root_of_a_dedicated_disk_is_accepted(tmp_path: Path) -> None:
-    """ext4 begins with such a folder, and whoever mounts a disk for a node mounts it there."""
+    """A new ext4 file system has such a folder, and a dedicated disk is mounted at the data directory."""
     (tmp_path / "lost+found").mkdir()
     directory = DataDirectory(tmp_path, node="a", cluster="c", shard_count=4, founders=["a"])
     assert directory.is_new

@@ -23,7 +23,7 @@ SEAT = keys.cursor_id_of(1, 0, 1)
 
 
 class Marking(MemoryStore):
-    """Keeps a mark for each deleted key, as RocksDB does, and counts those that ranges pass over."""
+    """Keeps a tombstone for each deleted key, as RocksDB does, and counts those that scans skip."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -53,7 +53,7 @@ def put(store: MemoryStore, known: empty_ranges.EmptyRanges, *written: bytes, sh
 
 
 def made(chooser: random.Random) -> bytes:
-    """Any key of a few sections, and some that nobody looks for."""
+    """Return a random key from a few sections, or one that is never scanned."""
     due_ms, seat = chooser.randrange(1, 50), keys.cursor_id_of(chooser.randrange(2), 0, 1)
     return chooser.choice(
         [
@@ -70,7 +70,7 @@ def made(chooser: random.Random) -> bytes:
 
 
 def looked(chooser: random.Random) -> tuple[bytes, bytes]:
-    """A range as the rules ask for them, and some that reach from keys of one kind into others."""
+    """Return a range such as the state machine scans, or one that spans several kinds of key."""
     key, other = made(chooser), made(chooser)
     start = chooser.choice([key[:1], key[:5], key[:21], key, key + b"\0", keys.end_of(key[:5]), keys.end_of(key[:21])])
     ends = [keys.end_of(key[:1]), keys.end_of(key[:1]), keys.end_of(key[:21]), keys.due_before(key[:1], 25), other]
@@ -181,7 +181,7 @@ def test_the_cache_keeps_recently_used_ranges(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_a_store_scan_stops_at_the_last_requested_key(tmp_path: Path) -> None:
-    """Behind a message that is stuck may be millions of deleted keys. RocksDB can be told to give up over them."""
+    """Millions of tombstones may follow a stuck message. RocksDB can be told to fail instead of skipping them."""
     store = rocks.RocksStore(tmp_path / "state", create=True)
     store.write([(b"k%04d" % number, b"x") for number in range(1_000)])
     store.write([(b"k%04d" % number, None) for number in range(1, 999)])
@@ -244,7 +244,7 @@ def test_writes_to_many_sections_do_not_cause_their_tombstones_to_be_rescanned()
 def test_a_seek_past_thousands_of_empty_ranges_makes_bounded_store_reads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each message behind one that is stuck may leave a gap."""
+    """Each message after a stuck one may leave an empty range."""
     monkeypatch.setattr(replica, "FIRST_SEEKS_MAX", 10)
     store, known = Marking(), empty_ranges.EmptyRanges()
     view = ShardView(Overlay(store), SHARD, GENERATION, known)

@@ -21,7 +21,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 def write_until_killed(folder: Path, lines: int) -> list[int]:
-    """Start the program, kill it with SIGKILL after so many lines; returns the last synced index of each shard."""
+    """Start the program and SIGKILL it after `lines` lines. Return the last synced index of each shard."""
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONSAFEPATH": "1"}
     command = [sys.executable, str(Path(log_writer_program.__file__)), str(folder)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment, text=True) as process:
@@ -46,7 +46,7 @@ def test_a_killed_process_finds_everything_it_synced(tmp_path: Path) -> None:
                 assert log.read_entry(shard, index) == body(shard, index)
             for index in range(applied + 1, last + 1):
                 store.write([log.location_pair(shard, index)])
-        # Closed without a word to the log: the next process replays it again.
+        # The log is not told of the close, so the next process replays it again.
         store.close()
 
 
@@ -134,7 +134,7 @@ def test_a_segment_that_went_missing_is_a_damaged_body_and_not_a_crash(tmp_path:
 
 
 def zeros_of(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """Return where zeros are written from now on, which nobody asked for."""
+    """Record where the disk writes zeros on its own from now on."""
     offsets: list[int] = []
     write = os.pwrite
 
@@ -162,7 +162,7 @@ def test_small_writes_go_where_zeros_were_written_before(tmp_path: Path, monkeyp
 def test_large_writes_are_not_zero_filled_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     zeros, file, offset = zeros_of(monkeypatch), RealDisk(tmp_path).create("f"), 0
     file.allocate(8 << 20)
-    # As of transactions: frames of halves, and their decisions.
+    # The write sizes of transactions: frames of halves, and their decisions.
     for size in [64 << 10, BLOCK_BYTES, BLOCK_BYTES] * 2 * SMALL_WRITES_MIN:
         file.write(offset, [b"x" * size])
         offset += size
@@ -195,7 +195,7 @@ def test_zeros_that_are_written_ahead_change_nothing_that_can_be_read(tmp_path: 
 
 
 def test_a_write_succeeds_when_zero_filling_runs_out_of_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """So it may be where the file system writes each block to a new place."""
+    """This can happen on a copy-on-write file system."""
     tries: list[int] = []
 
     def refuse(_descriptor: int, _data: bytes, offset: int) -> int:

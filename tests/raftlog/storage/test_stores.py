@@ -81,7 +81,7 @@ def test_a_reader_sees_the_store_as_it_was(store: Store) -> None:
 
 
 def test_a_file_with_many_tombstones_is_compacted_soon(tmp_path: Path) -> None:
-    """Else who looks for the first key of what is used up from the front passes over all that was there, for hours."""
+    """Otherwise, for hours, a seek to the head of a queue would skip the tombstones of all consumed keys."""
     store = RocksStore(tmp_path / "state", create=True)
     store.write([(b"k%06d" % number, b"x") for number in range(50_000)])
     store.flush()
@@ -98,14 +98,14 @@ def test_a_reader_keeps_its_upper_bound_alive(store: Store) -> None:
     inside, outside = state_key(1, 0, b"k"), state_key(2, 0, b"k")
     store.write([(inside, b"x"), (outside, b"x")])
     reader = store.snapshot(state_range_end(1, 0))
-    # They take the place of what was freed.
+    # These reuse the memory that was freed.
     ends = [state_range_end(0, number) for number in range(1_000)]
     assert reader.range(ends[0], b"\xff", 9) == [(inside, b"x")]
     reader.close()
 
 
 def test_the_first_level_compaction_stays_within_its_space_limit(tmp_path: Path) -> None:
-    """RocksDB takes all of them at once, whatever bound it is given: what it says of its options counts."""
+    """RocksDB compacts all of these files at once, whatever limit it is given, so check the options it reports."""
     RocksStore(tmp_path, create=True).close()
     (path,) = tmp_path.glob("OPTIONS-*")
     sizes = dict(re.findall(r"^ *(\w+)=(\d+)$", path.read_text(), re.MULTILINE))
@@ -184,7 +184,7 @@ def test_the_write_ahead_log_is_off(tmp_path: Path) -> None:
 
 
 def test_a_stalled_write_fails_at_once_and_is_taken_later(tmp_path: Path) -> None:
-    """Two unmerged files are all that is borne, so a third flush stalls writes until they are merged."""
+    """The limit is two uncompacted files, so a third flush stalls writes until they are compacted."""
     settings = RocksSettings(write_buffer_bytes=64 * 1024, write_buffer_count=2, unmerged_files_stall=1)
     store = RocksStore(tmp_path / "state", create=True, settings=settings)
     stalled = 0
@@ -223,10 +223,10 @@ def test_a_damaged_block_is_an_error_and_not_an_end(tmp_path: Path) -> None:
 
 
 def test_reading_a_key_of_a_large_file_does_not_read_the_whole_index(tmp_path: Path) -> None:
-    """Long keys stand for many: what tells where they are is larger than a part of the cache."""
+    """Long keys stand in for many keys: their index is larger than one shard of the cache."""
     store = RocksStore(tmp_path / "store", create=True)
     keys = [bytes(1_000) + number.to_bytes(4, "big") for number in range(3_000)]
-    for _ in range(2):  # Of one file alone RocksDB would keep what it knows.
+    for _ in range(2):  # With a single file, RocksDB would keep its index cached.
         store.write([(key, bytes(4_000)) for key in keys])
         store.flush()
     store._open().compact_range(None, None)
@@ -238,7 +238,7 @@ def test_reading_a_key_of_a_large_file_does_not_read_the_whole_index(tmp_path: P
 
 
 def test_a_reader_enforces_its_tombstone_limit(tmp_path: Path) -> None:
-    """An iterator without an end would pass over all there are. One that was flushed counts for one, else for two."""
+    """An unbounded iterator would skip them all. A flushed tombstone counts once, and an unflushed one twice."""
     store = RocksStore(tmp_path / "state", create=True)
     store.write([(b"k%06d" % number, b"x") for number in range(20_000)])
     store.write([(b"k%06d" % number, None) for number in range(1, 19_999)])
@@ -253,5 +253,5 @@ def test_a_reader_enforces_its_tombstone_limit(tmp_path: Path) -> None:
 
 
 def read_bytes() -> int:
-    """How much this process has read of files, from the page cache, too."""
+    """Return the bytes that this process has read from files, including from the page cache."""
     return int(Path("/proc/self/io").read_text(encoding="ascii").split()[1])

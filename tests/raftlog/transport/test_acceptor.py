@@ -23,12 +23,12 @@ def crowd() -> Iterator[ExitStack]:
 
 
 def come(stack: ExitStack, port: int) -> list[socket.socket]:
-    """A crowd that is there before the acceptor has a turn."""
+    """Open many connections before the acceptor gets to run."""
     return [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(CROWD)]
 
 
 class Greeter(asyncio.Protocol):
-    """Says one byte, and counts itself."""
+    """Sends one byte, and counts its connections."""
 
     def __init__(self, greeted: list[str]) -> None:
         self._greeted = greeted
@@ -51,7 +51,7 @@ async def test_handshakes_stay_bounded_when_more_than_that_come_at_once(authorit
     await made.start("127.0.0.1", port)
     come(crowd, port)
     await until(lambda: len(under_way) >= CROWD - HANDSHAKES_MAX)
-    # One more while it ends.
+    # One extra handshake exists while it is being closed.
     assert max(under_way) <= HANDSHAKES_MAX + 1
     made.close()
     await made.wait_closed()

@@ -14,7 +14,7 @@ from tests.support.certificates import Authority
 from tests.support.waiting import wait_for
 
 ALERT = 0x15
-"""How a record of TLS begins that says no more than that the handshake failed."""
+"""The first byte of a TLS alert record, which says only that the handshake failed."""
 
 
 def frame_that_makes(folder: Path) -> bytes:

@@ -308,7 +308,7 @@ def test_a_batch_outside_its_entry_is_refused() -> None:
 
 
 def test_an_entry_is_stamped_with_the_least_version_of_the_rules_that_can_apply_it() -> None:
-    """So a node of the version before goes on until it is really needed to know more."""
+    """A node of the previous version then keeps working until an entry really needs the newer one."""
     trim = c.TrimQueue("t", 1, 2, 3, 4)
     of_nodes = [command for command in COMMANDS if type(command) in NODES]
     with_node = [*(command for command in of_nodes if not needs_more_nodes(command)), trim]

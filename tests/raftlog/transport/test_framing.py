@@ -46,7 +46,7 @@ def test_frames_come_out_as_they_went_in_however_the_stream_is_cut(seed: int) ->
     ]
     stream = b"".join(HEADER.pack(len(payload), kind, shard) + payload for kind, shard, payload in sent)
     reader = FrameReader(1 << 20)
-    # Twice, because the payloads of the first pass must outlive the buffers' second use.
+    # Feed twice, because the first pass's payloads must survive the reuse of the buffers.
     first = feed(reader, stream, chance)
     second = feed(reader, stream, chance)
     assert [(frame.kind, frame.shard, bytes(frame.payload)) for frame in first] == sent

@@ -28,7 +28,7 @@ async def test_unfinished_handshakes_are_bounded_in_number_and_in_time(authority
         assert node.links.handshakes_failed == 8
         for reader, _ in opened[:8]:
             assert await reader.read() == b""
-        # The port is still open to whoever comes with a certificate.
+        # The port still accepts a peer with a certificate.
         context = client_context(authority.issue("n1"), authority.path)
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
         writer.write(a_hello())
@@ -77,7 +77,7 @@ async def test_a_certificate_that_is_refused_after_the_handshake_is_named_too(
     authority: Authority, stranger: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     both = members("n1", "n2")
-    # It trusts the others, but they do not trust it: in TLS 1.3 it learns so only after its own handshake is done.
+    # It trusts its peers, but they do not trust it. In TLS 1.3 it learns that only after its own handshake ends.
     one = Node(settings_of("n1", both, replace(stranger.issue("n1"), ca=authority.path)))
     two = Node(settings_of("n2", both, authority.issue("n2")))
     async with running(one, two):
@@ -89,7 +89,7 @@ async def test_a_certificate_that_is_refused_after_the_handshake_is_named_too(
 async def test_a_node_whose_authority_signs_clients_too_says_so_and_hears_no_newcomer_without_a_nodes_certificate(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Any client could say that it is a node that was added while this one was away, and lead from then on."""
+    """Otherwise any client could claim to be a node added while this one was down, and become leader."""
     links = SimpleNamespace(greeting=lambda peer: None, set_peers=lambda peers: None)
     for signs_clients in (False, True):
         files = replace(authority.issue("n1"), signs_clients=signs_clients)

@@ -78,7 +78,7 @@ async def test_without_tls_only_when_told_so() -> None:
 
 @asynccontextmanager
 async def a_victim(authority: Authority) -> AsyncIterator[Node]:
-    """Node n2 with a living connection from n0, waiting for n1; afterwards everything must still work."""
+    """Run n2, connected to n0 and waiting for n1. Afterwards, assert that it still works."""
     trio = members("n0", "n1", "n2")
     friend = Node(settings_of("n0", trio, authority.issue("n0")))
     victim = Node(settings_of("n2", trio, authority.issue("n2")))
@@ -126,7 +126,7 @@ async def test_a_right_hello_is_answered_so_that_the_refusals_mean_something(aut
         length, kind, _ = HEADER.unpack(await reader.readexactly(HEADER.size))
         assert kind == KIND_HELLO
         assert Hello.FromString(await reader.readexactly(length)).node == "n2"
-        # Once accepted, a second hello, an unknown kind or an oversize frame still ends it.
+        # A second hello, an unknown kind or an oversized frame closes even an accepted connection.
         writer.write(HEADER.pack(FRAME_BYTES_MAX + 1, KIND_MESSAGE, 0))
         assert await reader.read() == b""
         writer.close()
@@ -147,17 +147,17 @@ async def test_without_a_good_certificate_no_byte_of_ours_is_said(
     async with a_victim(authority) as victim:
         context = None if who == "plain_text" else client_context(files, authority.path)
         answer = await told(victim.settings.listen_port, context, a_hello())
-        # In plain text OpenSSL may answer with an alert of its own, 7 bytes; a hello of ours would be longer.
+        # OpenSSL may answer plaintext with a 7-byte alert. A hello would be longer.
         assert len(answer) <= 7
         assert b"tests" not in answer
-        # The handshake itself fails: our own code is never reached.
+        # The TLS handshake fails, so the links' own checks are never reached.
         assert victim.links.refused_count == 0
 
 
 async def test_a_node_that_answers_under_another_name_is_not_used(authority: Authority) -> None:
     both = members("n1", "n2")
     one = Node(settings_of("n1", both, authority.issue("n1")))
-    # It holds a good certificate of the cluster, but of another member, and says what is expected of it.
+    # It has a valid certificate of the cluster, but for another member, and sends the expected hello.
     there = replace(both[1], node="n3")
     false = Node(settings_of("n3", (both[0], there), authority.issue("n3")), node="n2")
     async with running(one, false):
@@ -169,7 +169,7 @@ async def test_a_node_that_answers_under_another_name_is_not_used(authority: Aut
 async def test_only_the_node_that_was_dialled_can_turn_this_one_away(
     authority: Authority, name: str, is_heard: bool
 ) -> None:
-    """A founder ends for such a word; a client's certificate may be of the same authority."""
+    """Such a hello stops a bootstrap member, and a client's certificate may come from the same CA."""
     both, told_by = members("n1", "n2"), []
 
     class Listening(EmptyRoster):
@@ -194,7 +194,7 @@ async def test_only_the_node_that_was_dialled_can_turn_this_one_away(
 async def test_a_peer_that_hangs_up_again_and_again_is_dialled_ever_more_rarely(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As one of a version that says what this one does not know: each time all shards were told, and the log."""
+    """A newer peer may send an unknown message. Each reconnect would notify every shard and write a log line."""
     pauses_s: list[float] = []
 
     async def hang_up(_self: Dialer, _peer: str, _place: Member) -> float:
@@ -239,7 +239,7 @@ async def test_silence_is_noticed_and_a_new_connection_takes_the_place_of_the_ol
             await reader.readexactly(HEADER.size)
             ends.append((reader, writer))
         await until(lambda: node.ear.connections[:3] == ["+n1", "-n1", "+n1"], str(node.ear.connections))
-        # Nothing more is said by n1: the second one ends too, though nobody closed it.
+        # n1 sends nothing more, so the second connection ends too, although neither side closed it.
         await until(lambda: not node.links.connected)
         assert node.ear.connections == ["+n1", "-n1", "+n1", "-n1"]
         for _, writer in ends:
@@ -264,7 +264,7 @@ async def test_who_never_says_hello_is_closed_and_their_number_is_bounded(author
         ]
         await until(lambda: node.links.refused_count >= 8)
         assert node.links.refused_count == 8
-        # Those who came first have to go, so that a member still finds the door open.
+        # The oldest connections are closed, so that a member can still connect.
         for reader, _ in opened[:8]:
             assert await reader.read() == b""
         reader, writer = await asyncio.open_connection("127.0.0.1", node.settings.listen_port)
@@ -319,7 +319,7 @@ async def test_another_process_under_the_name_of_a_connected_node_does_not_say_w
 
 
 async def test_what_comes_in_one_piece_with_the_hello_may_be_longer_than_a_hello() -> None:
-    """The other end speaks at once, and this one's loop may be busy meanwhile."""
+    """The peer sends at once, while this node's event loop may be busy."""
     both = members("n1", "n2")
     one, payload = Node(settings_of("n1", both, None)), bytes(HELLO_BYTES_MAX + 1)
 
@@ -343,7 +343,7 @@ async def test_a_connection_that_breaks_while_it_is_written_to_keeps_nothing_fro
         first, second = n2.links._connections.items()
         transport = first[1]._transport
         assert transport is not None
-        # Whatever is written from here on raises.
+        # Every later write raises.
         transport.write_eof()
         for peer, _ in (first, second):
             assert n2.links.send(peer, 0, [b"x"], urgent=False)

@@ -23,7 +23,7 @@ from tests.support.memory_store import MemoryStore
 
 
 def sealed_log(store: MemoryStore, *, flushed: bool) -> tuple[MemoryDisk, Model]:
-    """A log over several segments, all of it stated to be synced; with `flushed` the scan begins in the middle."""
+    """Return a sealed log of several segments. With `flushed`, recovery starts in the middle."""
     disk, random = MemoryDisk(), Random(5)
     log = open_log(disk, store, segment_bytes=12 * 1024)
     for number in range(6):
@@ -43,7 +43,7 @@ def sealed_log(store: MemoryStore, *, flushed: bool) -> tuple[MemoryDisk, Model]
 
 
 def interesting(content: bytes) -> list[int]:
-    """Every byte that says something, and one in 64 of the zeros between rounds."""
+    """Return the offset of every meaningful byte, and of one in 64 of the padding bytes between group commits."""
     offsets, run = [], 0
     for offset, byte in enumerate(content):
         run = 0 if byte else run + 1
@@ -79,7 +79,7 @@ def test_no_flipped_byte_of_a_synced_log_is_ever_served(flushed: bool) -> None:
 
 
 def unopened(disk: MemoryDisk, bad: str) -> Callable[[str], MemoryFile]:
-    """What opens the files of a disk that has lost where the bytes of one are."""
+    """Return an `open` function that fails for the file `bad`, as on a disk with damaged metadata."""
     opened = disk.open
 
     def open_file(name: str) -> MemoryFile:
@@ -91,7 +91,7 @@ def unopened(disk: MemoryDisk, bad: str) -> Callable[[str], MemoryFile]:
 
 
 class BadBlocks(MemoryDisk):
-    """A copy of a disk of which one block cannot be read, as a kernel says it: the call that touches it fails."""
+    """A copy of a disk with one unreadable block. As in the kernel, any call that touches the block fails."""
 
     def __init__(self, disk: MemoryDisk, name: str, block: int) -> None:
         super().__init__({each: Content(bytes(content.data)) for each, content in disk.files.items()})
@@ -275,7 +275,7 @@ def test_stale_group_commits_in_a_reused_file_are_never_read() -> None:
 
 
 def test_a_body_that_imitates_group_commits_is_never_parsed_as_them() -> None:
-    """The attacker knows everything but the salt: the body claims that far more was synced, at every block."""
+    """The attacker knows everything but the salt. At every block, the body claims that far more was synced."""
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), seed=1)
     append(log, 0, b"first")
@@ -286,11 +286,11 @@ def test_a_body_that_imitates_group_commits_is_never_parsed_as_them() -> None:
         stated = (100).to_bytes(8, "little") + (9).to_bytes(8, "little") + (0).to_bytes(8, "little")
         header, _ = encode_header(guessed, 0, offset, Kind.GROUP_COMMIT, (stated,), len(stated), index=number + 3)
         blocks.append((header + stated).ljust(BLOCK_BYTES, b"\0"))
-    # Behind the round's own record, which counts one shard's records here and in the round before.
+    # Skip the group commit's own record, which counts one shard's records in it and in the previous one.
     before = bytes(BLOCK_BYTES - 64 - 16 - 40)
     append(log, 0, before + b"".join(blocks))
     finish_round(log)
-    # The round that carries the body is lost, so that the reader looks for marks among its bytes.
+    # The group commit with the body is lost, so the reader searches its bytes for the next one.
     content = disk.files[disk.names()[0]].data
     content[2 * BLOCK_BYTES] ^= 1
     assert bytes(content[3 * BLOCK_BYTES : 3 * BLOCK_BYTES + 4]) == blocks[0][:4]
@@ -298,7 +298,7 @@ def test_a_body_that_imitates_group_commits_is_never_parsed_as_them() -> None:
 
 
 def test_group_commits_past_a_recorded_end_are_neither_read_nor_damage() -> None:
-    """A torn round is cut although a later one is whole; the later one must never come back."""
+    """A torn group commit is truncated although a later one is whole. The later one must never reappear."""
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), seed=1)
     append(log, 0, b"kept")
@@ -330,7 +330,7 @@ def test_the_surviving_tail_is_rewritten_and_synced() -> None:
 
 
 def replaced_entry(*, salt_bits: int = 0, moved: int = 0, previous_bits: int = 0) -> MemoryDisk:
-    """A log of one entry, whose record was written anew with something else about it, its checksum right."""
+    """Return a log of one entry whose record was rewritten with one field changed and a valid checksum."""
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), seed=1)
     append(log, 0, b"entry")

@@ -21,7 +21,7 @@ LOG_BYTES = 1 << 20
 
 
 class OneMib:
-    """A log in one file, where its records lie, and for each round a mark at its start."""
+    """A log in one segment, with the positions of its records and the start of each group commit."""
 
     def __init__(self) -> None:
         disk, random = MemoryDisk(), Random(11)
@@ -45,16 +45,16 @@ class OneMib:
             crc = found.record.crc
 
     def until(self, end: int) -> tuple[Content, Segments]:
-        """The beginning of the file, and what reads it."""
+        """Return the file up to `end`, and its reader."""
         content = Content(self.data[:end])
         return content, Segments(MemoryDisk({self.name: content}), 4)
 
 
 def flip_in_records(log: OneMib, step: int) -> int:
-    """Flip every `step`-th byte that is of a record: the reader ends before it. Returns how many there were."""
+    """Flip every `step`-th record byte, and assert that the reader stops before it. Return the count."""
     flipped = 0
     for start, end, round_number in log.places:
-        # What is behind the record can be seen, too: it must not be read as if nothing were.
+        # Include what follows the record, which the reader must not treat as if nothing were missing.
         content, segments = log.until(round_up(end) + BLOCK_BYTES)
         mark = log.marks[round_number]
         assert start in offsets_read(segments, mark), "while it is sound it is read"
@@ -66,7 +66,7 @@ def flip_in_records(log: OneMib, step: int) -> int:
 
 
 def flip_between_rounds(log: OneMib, step: int) -> int:
-    """Flip every `step`-th byte that fills a block up: all is read as it was. Returns how many there were."""
+    """Flip every `step`-th padding byte, and assert that everything reads unchanged. Return the count."""
     flipped = 0
     following = [start for start, _, _ in log.places[1:]] + [LOG_BYTES]
     for (_, end, round_number), until in zip(log.places, following, strict=True):
@@ -106,7 +106,7 @@ def test_every_flipped_byte_is_found_by_the_reader() -> None:
 
 
 def restarted(step: int) -> tuple[int, int, int]:
-    """Flip every `step`-th byte, and start from what is there: refused, a body found damaged, or of no meaning."""
+    """Flip every `step`-th byte and restart. Count the refused starts, damaged bodies and harmless flips."""
     disk, random = MemoryDisk(), Random(12)
     store = MemoryStore()
     log = open_log(disk, store, segment_bytes=2 * LOG_BYTES)

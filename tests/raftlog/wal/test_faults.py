@@ -78,7 +78,7 @@ def test_the_preallocated_tail_is_enough_space_to_start_on_a_full_disk() -> None
     full = disk.killed()
     full.capacity = 1 << 20
     again = open_log(full, MemoryStore(), seed=2, segment_bytes=1 << 20)
-    # Its file is a small one, and the log knows that.
+    # The segment is small, and the log knows its size.
     append(again, 0, bytes(60_000))
     finish_round(again)
     append(again, 0, bytes(60_000))

@@ -40,7 +40,7 @@ def scrub(shard: OneShard) -> None:
 def looked_at(
     shard: OneShard, monkeypatch: pytest.MonkeyPatch, run: Callable[[OneShard], None] = reclaim
 ) -> list[tuple[int, int]]:
-    """The ranges of indexes that the next pass asks the store for, of places and of needed bodies."""
+    """Return the index ranges of locations and of needed bodies that the next pass reads from the store."""
     asked: list[tuple[int, int]] = []
     ranged = shard.store.range
 
@@ -61,7 +61,7 @@ def looked_at(
 def test_a_page_asks_the_store_for_few_indexes_wherever_they_lie(
     run: Callable[[OneShard], None], is_released: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also while the record that gives the copy up is not durable, for a full disk has no room for it."""
+    """This also holds while the discard record is not durable because the disk is full."""
     shard = OneShard(1, 95)
     shard.reclaim()
     if is_released:
@@ -100,7 +100,7 @@ def test_a_pass_starts_at_the_recorded_first_location_even_after_a_restart(
 
 @pytest.mark.parametrize("refused", ["what a pass deletes", "what was applied"])
 def test_a_pass_resumes_after_a_brief_store_stall(refused: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may have read for hours."""
+    """The pass may have been reading for hours."""
     shard = OneShard()
     shard.log.drop_prefix(0, 90, 3, b"")
     finish_round(shard.log)
@@ -123,7 +123,7 @@ def test_an_unreadable_first_location_costs_one_full_pass() -> None:
 
 
 def test_a_needed_body_without_a_location_holds_back_the_first_location(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once another node had it, it has a place again, which no pass may overlook."""
+    """Once it is repaired from a peer it has a location again, which no pass may skip."""
     shard = OneShard(3, 60)
     place = shard.store.get(location_key(0, 3))
     assert place is not None
@@ -134,7 +134,7 @@ def test_a_needed_body_without_a_location_holds_back_the_first_location(monkeypa
 
 
 def test_the_first_location_has_its_own_key_and_defaults_to_the_start() -> None:
-    """An earlier version does not know it, and what it wrote has none."""
+    """An earlier version does not know the key, and stores that it wrote do not have it."""
     shard = OneShard()
     assert first_location(shard.store, 0, 0) == 1
     assert first_location_key(0x0102) == b"\x07\x01\x02"
@@ -145,7 +145,7 @@ def test_the_first_location_has_its_own_key_and_defaults_to_the_start() -> None:
 
 
 def test_the_first_location_of_a_discarded_replica_does_not_apply_to_the_next() -> None:
-    """That begins at the first entry again: whatever lies there would be taken for gone, and its files given back."""
+    """The next replica starts at the first entry. Its early entries would be taken for dead and be deleted."""
     shard = OneShard()
     note_first_location(shard.store, 0, 0, 1, 50)
     assert first_location(shard.store, 0, 0) == 50
@@ -157,7 +157,7 @@ def test_the_first_location_of_a_discarded_replica_does_not_apply_to_the_next() 
 
 @pytest.mark.parametrize(("count", "error_percent"), [(1, 0), (2_000, 25), (50_000, 25)])
 def test_the_needed_bytes_are_estimated_from_samples(count: int, error_percent: int) -> None:
-    """Of lengths that vary threefold; a third is not needed any more, some of it in long runs."""
+    """Lengths vary threefold, and a third of the entries are dead, some in long runs."""
     chance, pairs, needed_bytes = Random(5), {}, 0
     for index in range(1, count + 1):
         length = int(chance.lognormvariate(7, 1))
@@ -172,7 +172,7 @@ def test_the_needed_bytes_are_estimated_from_samples(count: int, error_percent: 
 
 @pytest.mark.parametrize("oldest_bytes", [100, 1 << 20])
 def test_one_old_message_does_not_distort_the_backlog_estimate(oldest_bytes: int) -> None:
-    """Nearly all is done with: a dead letter stays, and what came last."""
+    """Nearly everything is finished. Only one dead letter and the newest messages remain."""
     count, backlog, length = 50_000, 500, 10_000
     pairs = {}
     for index in range(1, count + 1):

@@ -23,7 +23,7 @@ COUNT = 100
 
 
 class OneShard:
-    """A log of a hundred entries in some ten files, all applied and flushed; `needed` are those somebody refers to."""
+    """A log of a hundred applied and flushed entries in about ten segments. `needed` holds the live ones."""
 
     def __init__(self, *needed: int, live_share_max: float = 0.5) -> None:
         self.disk, self.store = MemoryDisk(), PowerCutStore()
@@ -69,7 +69,7 @@ class OneShard:
         return names
 
     def reclaim(self, passes: int = 6) -> list[str]:
-        """Passes and flushes, as a rule until nothing more happens; the names of the files that went."""
+        """Run passes and flushes, by default until nothing changes. Return the names of the deleted segments."""
         gone: list[str] = []
         for _ in range(passes):
             while (more := self.reclaiming.step()) is not None:
@@ -108,7 +108,7 @@ def test_a_few_live_bodies_are_copied_forward_and_readable_after_a_restart() -> 
 
 
 def test_segments_are_deleted_while_the_discard_record_waits_for_space() -> None:
-    """On a full disk that record may be waiting for them."""
+    """On a full disk, that record may be waiting for their space."""
     needed = range(1, 80)
     shard = OneShard(*needed)
     shard.reclaim()
@@ -122,7 +122,7 @@ def test_segments_are_deleted_while_the_discard_record_waits_for_space() -> None
 
 @pytest.mark.parametrize(("spared", "pressure"), [(4, "is_pressed"), (2, "is_short")])
 def test_mostly_live_segments_stay_unless_space_is_short(spared: int, pressure: str) -> None:
-    """Long before new messages are refused half of them may be copied, and nearly all once somebody waits for room."""
+    """Half-live segments are copied well before messages are rejected, and fuller ones once space is awaited."""
     needed = [index for index in range(1, COUNT + 1) if index % spared]
     shard = OneShard(*needed, live_share_max=0.3)
     assert shard.reclaim() == []
@@ -179,7 +179,7 @@ def test_a_pin_keeps_every_file_there_was_until_it_is_released() -> None:
 
 
 def test_overlapping_pins_do_not_retain_segments_that_only_the_first_needed() -> None:
-    """A node may send one snapshot after the other for days, two at a time."""
+    """A node may send snapshots for days, two at a time."""
     shard = OneShard()
     flushes = shard.log.flushes
     pin = flushes.pin()

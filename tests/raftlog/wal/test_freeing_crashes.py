@@ -23,7 +23,7 @@ TERM = 3
 
 
 class CrashError(BaseException):
-    """The process ends here. Not an Exception: nobody may take it for a fault of the disk."""
+    """Simulates the process's death. It is not an Exception, so that it is not handled as a disk error."""
 
 
 def body(index: int) -> bytes:
@@ -31,14 +31,14 @@ def body(index: int) -> bytes:
 
 
 class Freeing:
-    """A node with a log in some files, most of which nobody needs, that gives back all the room there is to give."""
+    """A node with a mostly dead log of several segments, which reclaims all the space that it can."""
 
     def __init__(self, disk: MemoryDisk, store: CountingStore, seed: int = 1) -> None:
         self.disk, self.store = disk, store
         self.log: NodeLog = open_log(disk, store, seed=seed, segment_bytes=SEGMENT_BYTES)
 
     def give_back(self) -> int:
-        """Passes and flushes, as a host does them; how many files went."""
+        """Run passes and flushes as a host does. Return the number of deleted segments."""
         states = {0: StoredState(self.store, 0)}
         reclaiming = Reclaiming(self.log, self.store, states, 0.6, self._drop_prefix)
         gone = 0
@@ -66,7 +66,7 @@ class Freeing:
         return len(names)
 
     def check(self) -> None:
-        """What is needed is there, byte for byte, and what Raft was promised is known."""
+        """Assert that every live body is intact, and that Raft's durable state is preserved."""
         state = self.log.shard_state(0)
         assert (state.term, state.voted_for, state.last_index) == (TERM, "node-b", COUNT)
         for index in NEEDED:
@@ -78,7 +78,7 @@ class Freeing:
         assert numbers == list(range(numbers[0], numbers[-1] + 1))
 
     def interrupt(self, number: int, *, after: bool) -> None:
-        """Crash at an operation, before or after it is done; none of a number that is never reached."""
+        """Crash before or after operation `number`. A number that is never reached causes no crash."""
         done = 0
 
         def count(operation: str) -> None:
@@ -95,7 +95,7 @@ class Freeing:
 
 
 def filled() -> tuple[MemoryDisk, CountingStore]:
-    """What a node leaves that was never asked to give anything back."""
+    """Return the disk and store of a node that has never compacted its log."""
     disk, store = MemoryDisk(), CountingStore()
     log = open_log(disk, store, segment_bytes=SEGMENT_BYTES)
     log.append_hard_state(0, TERM, "node-b")
@@ -115,7 +115,7 @@ def filled() -> tuple[MemoryDisk, CountingStore]:
 
 
 def operations(*, after: bool) -> int:
-    """How many things giving back does that may each be the last."""
+    """Return the number of operations at which compaction can crash."""
     disk, store = filled()
     node, count = Freeing(disk, store), 0
 
@@ -148,7 +148,7 @@ def test_a_crash_at_every_step_of_compaction_loses_no_live_body(after: bool, pow
         found = node.disk.power_cut(chance) if power else node.disk.killed()
         again = Freeing(found, CountingStore(node.store.power_cut(chance).pairs()), seed=1_000 + number)
         again.check()
-        # It goes on where it was, and comes to the same end.
+        # Compaction resumes and reaches the same result.
         again.give_back()
         again.check()
         assert len(again.log.segments.numbers()) <= 5, f"after step {number} room was not given back"

@@ -26,7 +26,7 @@ def test_discarded_and_restored_replicas_keep_live_bodies_through_power_cuts(
 
 
 def test_recovery_ignores_the_records_of_a_discarded_replica() -> None:
-    """Another shard holds the scan's start there; the mark knows the new copy already, and nothing of the old one."""
+    """Another shard holds back the recovery start. The checkpoint knows only the new replica."""
     disk, store = MemoryDisk(), PowerCutStore()
     log = open_log(disk, store)
     append(log, 0, b"not applied yet")
@@ -52,7 +52,7 @@ def test_recovery_ignores_the_records_of_a_discarded_replica() -> None:
 
 @pytest.mark.parametrize(("memory", "version"), [(0, 2), (5, 3), (DISCARDED | 5, 4)])
 def test_an_earlier_build_refuses_the_directory_by_its_checkpoint_version(memory: int, version: int) -> None:
-    """It would go by what was before the copy was given up, of which the store has nothing any more."""
+    """It would replay the discarded replica's records, for which the store no longer has any state."""
     known = {0: ShardCheckpoint(7, 2, "b", Base()), 1: ShardCheckpoint(0, 3, "", Base(generation=2), memory)}
     mark = Checkpoint(Position(2, 4096), 9, 77, Position(2, 0), known)
     value = encode_checkpoint(mark)

@@ -96,7 +96,7 @@ def test_recovery_starts_at_the_checkpoint() -> None:
 
 
 def test_recovery_does_not_iterate_over_all_entries_applied_since_the_base(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The newest gigabyte is kept for followers: of small entries that is millions."""
+    """The newest gigabyte is retained for followers, which can be millions of small entries."""
     disk, store = MemoryDisk(), MemoryStore()
     log = open_log(disk, store)
     for _ in range(50):
@@ -111,7 +111,7 @@ def test_recovery_does_not_iterate_over_all_entries_applied_since_the_base(monke
 
 
 def test_a_crash_between_checkpoint_and_flush_is_harmless_at_every_store_write() -> None:
-    """The store may come back at any prefix of its writes; from each of them the log must meet it."""
+    """The store may come back at any prefix of its writes, and the log must recover from each of them."""
     disk, store = MemoryDisk(), PowerCutStore()
     log = open_log(disk, store, segment_bytes=16 * 1024)
     applied, batches = {0: 0, 1: 0}, 0
@@ -138,7 +138,7 @@ def test_a_crash_between_checkpoint_and_flush_is_harmless_at_every_store_write()
 
 
 def test_losing_a_truncation_restores_the_truncated_entries() -> None:
-    """A flush after an unsynced truncation must not let the next start skip the entries that truncation withdrew."""
+    """A flush after an unsynced truncation must not make the next start skip the truncated entries."""
     disk, store = MemoryDisk(), MemoryStore()
     log = open_log(disk, store)
     for body in (b"a", b"b", b"c"):

@@ -33,7 +33,7 @@ def opened(disk: Disk, store: Store, seed: int, *, may_lose: bool = True, segmen
 
 
 def busy_log(store: MemoryStore) -> MemoryDisk:
-    """Three shards over some files, of which the store has the first entries; all of it stated to be synced."""
+    """Return a sealed log of three shards in several segments, whose first entries are in the store."""
     disk, random = MemoryDisk(), Random(3)
     log = opened(disk, store, 1)
     for number in range(14):
@@ -72,7 +72,7 @@ def places(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:
 
 
 def expected_loss(disk: MemoryDisk, store: MemoryStore, place: int) -> set[int]:
-    """Whose log is not whole any more without record `place` of those a start reads; all of a round for its first."""
+    """Return the shards that lose data with record `place`. A group commit's first record affects all its shards."""
     found = places(disk, store)
     _, record = found[place]
     if record.kind != Kind.GROUP_COMMIT:
@@ -136,7 +136,7 @@ def test_two_consecutive_lost_group_commits_cannot_be_attributed_and_stop_the_no
 
 
 def test_a_loss_is_durable_and_earlier_records_never_return() -> None:
-    """Over restarts, flushes and a second damage; whatever the next scan meets of the time before."""
+    """This holds across restarts, flushes and further damage, whatever older records the next scan finds."""
     store = MemoryStore()
     disk = busy_log(store)
     name, record = next(item for item in places(disk, store) if item[1].kind == Kind.HARD_STATE)
@@ -147,7 +147,7 @@ def test_a_loss_is_durable_and_earlier_records_never_return() -> None:
     assert memory
     others = {other: observed(log, other) for other in SHARDS if other != shard}
     for seed in range(6, 12):
-        # The process ends in whatever way; nothing was promised before the loss was durable.
+        # The process may end in any way, because nothing was acknowledged before the loss was durable.
         disk = disk.killed() if seed % 2 else disk.power_cut(Random(seed))
         log = opened(disk, store, seed)
         state = log.shard_state(shard)

@@ -24,7 +24,7 @@ def rounds_of(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:
 
 
 def test_two_lost_group_commits_across_a_segment_boundary_cannot_be_attributed() -> None:
-    """The next one speaks for the second alone: of the first nobody would say whose records it held."""
+    """The next group commit describes only the second, so the shards of the first are unknown."""
     store = MemoryStore()
     disk = busy_log(store)
     rounds = rounds_of(disk, store)
@@ -39,7 +39,7 @@ def test_two_lost_group_commits_across_a_segment_boundary_cannot_be_attributed()
 
 
 def lost_once(store: MemoryStore, *, shards: tuple[int, ...] = (3,)) -> MemoryDisk:
-    """A log of which these shards lost something, and began anew; the loss is stated to be synced."""
+    """Return a log in which these shards lost records and were reset. The loss record is sealed."""
     disk = MemoryDisk()
     log = opened(disk, store, 1)
     for shard in SHARDS:
@@ -59,7 +59,7 @@ def lost_once(store: MemoryStore, *, shards: tuple[int, ...] = (3,)) -> MemoryDi
 
 
 def test_state_under_a_new_storage_id_depends_on_no_earlier_record() -> None:
-    """A second damage, to the term and vote that were found at the loss, must not take them back under that memory."""
+    """Later damage to the term and vote from before the loss must not revert them under the same storage ID."""
     store = MemoryStore()
     disk = lost_once(store)
     memory = opened(disk.killed(), MemoryStore(store.pairs()), 3).shard_state(3).storage_id
@@ -72,7 +72,7 @@ def test_state_under_a_new_storage_id_depends_on_no_earlier_record() -> None:
 
 
 def test_what_began_anew_is_in_the_term_of_what_it_had_applied() -> None:
-    """Seed 0 of the simulator: the record of that term was what was damaged, and the store had an entry of it."""
+    """Simulator seed 0: the record of that term was damaged, while the store had applied an entry of it."""
     store, disk = MemoryStore(), MemoryDisk()
     log = opened(disk, store, 1)
     for term, vote in ((4, "b"), (5, "c")):
@@ -92,12 +92,12 @@ def test_what_began_anew_is_in_the_term_of_what_it_had_applied() -> None:
 
 
 def test_damage_after_a_loss_record_in_the_same_group_commit_is_a_new_loss() -> None:
-    """With damage before the loss as well: the first gap of a round must not stand for the second."""
+    """There is also damage before the loss record, and the first gap must not hide the second."""
     store = MemoryStore()
     disk = lost_once(store, shards=SHARDS)
     log = opened(disk, store, 3)
     memories = {shard: log.shard_state(shard).storage_id for shard in SHARDS}
-    # They began anew in one round: the first one's loss is damaged, and the last one's term and vote.
+    # Both were reset in one group commit. Damage the first shard's loss record and the last one's term and vote.
     names = {int(name.split("-")[1], 16): name for name in disk.names()}
     reader = DamagedLogReader(Segments(disk, 4), BEGINNING, Position(9, 0))
     records = [(names[item.segment], item.record) for item in reader.records()]
@@ -113,7 +113,7 @@ def test_damage_after_a_loss_record_in_the_same_group_commit_is_a_new_loss() -> 
 
 
 def test_a_loss_is_sealed_before_any_peer_learns_of_it() -> None:
-    """Damage to it is then damage, and no tail that a start cuts off: with it would go what was asked for under it."""
+    """Damage to it then counts as damage. As a torn tail it would be truncated, with what was requested under it."""
     store = MemoryStore()
     disk = lost_once(store)
     content = disk.files[disk.names()[-1]].data
@@ -126,7 +126,7 @@ def test_a_loss_is_sealed_before_any_peer_learns_of_it() -> None:
 
 
 def test_segments_from_before_a_loss_stay_until_unpinned() -> None:
-    """Over starts and flushes: two members that forget at once may be the only ones that had what is sound in them."""
+    """They survive restarts and flushes: two members that lose state at once may hold the only intact copies."""
     store = MemoryStore()
     disk = lost_once(store)
     kept = disk.names()[0]
@@ -156,7 +156,7 @@ def test_segments_from_before_a_loss_stay_until_unpinned() -> None:
 
 
 def test_an_unreadable_block_in_the_last_group_commit_is_damage_and_not_a_torn_tail() -> None:
-    """No later record states that round to be synced; but a write that was cut short leaves no error on reading."""
+    """No later record confirms that it was synced, but a torn write does not cause a read error."""
     for block in range(4):
         disk, store = MemoryDisk(), MemoryStore()
         log = opened(disk, store, 1, segment_bytes=1 << 20)
@@ -174,13 +174,13 @@ def test_an_unreadable_block_in_the_last_group_commit_is_damage_and_not_a_torn_t
             opened(bad, MemoryStore(store.pairs()), 2, may_lose=False, segment_bytes=1 << 20)
         assert before == {name: bytes(content.data) for name, content in bad.files.items()}
         if block == 0:
-            # Nobody says what the last round held.
+            # No record says what the last group commit held.
             with pytest.raises(LogDamaged):
                 opened(bad, store, 2, segment_bytes=1 << 20)
             continue
         log = opened(bad, store, 2, segment_bytes=1 << 20)
         lost = [shard for shard in SHARDS if log.shard_state(shard).storage_id]
-        # The entry's own record lies in all of its blocks, and what is behind it in the last.
+        # The entry's record spans all these blocks, and the following record is in the last.
         assert lost == ([0, 7] if block == 3 else [0])
         assert log.read_entry(3, 2) == b"small"
         log.close()
@@ -190,7 +190,7 @@ def test_an_unreadable_block_in_the_last_group_commit_is_damage_and_not_a_torn_t
 
 
 def test_a_start_on_a_full_disk_keeps_the_block_that_reveals_a_lost_group_commit() -> None:
-    """Room behind the last round is given back before the log is read; what cannot be read may have been a round."""
+    """Preallocated space is released before the log is read, but an unreadable block may be a group commit."""
     disk, store = MemoryDisk(), MemoryStore()
     log = opened(disk, store, 1, segment_bytes=1 << 20)
     for payload in (b"first", b"last".ljust(14_000, b".")):

@@ -33,7 +33,7 @@ def test_entries_removed_by_a_snapshot_base_never_return_however_early_recovery_
 ) -> None:
     disk, store = MemoryDisk(), PowerCutStore()
     log = open_log(disk, store)
-    # Tails of a leadership that no majority followed. That of shard 1 stays, and with it the start of the scan.
+    # Uncommitted tails of a deposed leader. Shard 1 keeps its tail, which holds back the recovery start.
     for _ in range(20):
         append(log, 0, b"lost", term=1)
         append(log, 1, b"kept", term=1)

@@ -19,7 +19,7 @@ LED, FOLLOWED = 1, 2
 
 @pytest.fixture
 def dropped(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
-    """What the system is told to drop from now on. Whether and when it does is its own affair."""
+    """Record what the kernel is advised to evict from now on. Whether and when it does so is not tested."""
     found: list[bytes] = []
     advise = os.posix_fadvise
 

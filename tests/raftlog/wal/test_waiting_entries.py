@@ -16,7 +16,7 @@ WAITING = [b"first" * 100, b"", b"third"]
 
 
 class TwoShards:
-    """Shard 1 has a few entries that wait; shard 0 goes on."""
+    """Shard 1 has a few uncommitted entries, while shard 0 makes progress."""
 
     def __init__(self, waiting: list[bytes]) -> None:
         self.disk, self.store = MemoryDisk(), PowerCutStore()
@@ -35,7 +35,7 @@ class TwoShards:
         apply_all(self.log, self.store, 0, self.log.shard_state(0).last_index)
 
     def flush(self, bytes_max: int = 1 << 20) -> int:
-        """Flush as a node does; return in which file the next start begins."""
+        """Flush as a node does, and return the segment in which the next recovery starts."""
         self.log.repeat_waiting(SEGMENT_BYTES, bytes_max)
         self.store.write(self.log.checkpoint_pairs({}))
         self.store.flush()
@@ -45,7 +45,7 @@ class TwoShards:
         return self.log.flushes.start_segment
 
     def damage(self, payload: bytes) -> None:
-        """Change the first byte of the first entry like this one; the log is opened anew, with nothing in memory."""
+        """Corrupt the first byte of the first entry with this payload, and reopen the log with an empty cache."""
         self.log.close()
         self.log = open_log(self.disk, self.store, seed=2, segment_bytes=SEGMENT_BYTES)
         data = self.disk.files[self.disk.names()[0]].data
@@ -87,7 +87,7 @@ def test_rewritten_entries_count_only_once_synced(seed: int) -> None:
 @pytest.mark.parametrize("applied", range(1, len(WAITING) + 1))
 @pytest.mark.parametrize("whole", range(len(WAITING) + 1))
 def test_a_torn_group_commit_of_rewritten_entries_loses_nothing(applied: int, whole: int) -> None:
-    """They are applied while that round is on its way, and a flush of the store says so."""
+    """They are applied while that group commit is in flight, and a store flush records that."""
     node = TwoShards(WAITING)
     node.go_on()
     node.log.repeat_waiting(SEGMENT_BYTES, 1 << 20)
