@@ -19,7 +19,7 @@ PATIENCE_S = 300.0
 
 @pytest.fixture
 def demo(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    """The demo's own module, which imports its neighbours by their names."""
+    """The demo's module, which imports its sibling files by their bare names."""
     monkeypatch.syspath_prepend(str(BANK))
     for name in ("demo", "node"):
         monkeypatch.delitem(sys.modules, name, raising=False)
@@ -34,7 +34,7 @@ def change(database: Path, sql: str) -> None:
 
 
 def make_banks(demo: ModuleType, folder: Path) -> tuple[Path, Path]:
-    """Both banks after all transfers, as they should be."""
+    """Create both banks in their expected state after all transfers."""
     lilei, hanmeimei = folder / "lilei.db", folder / "hanmeimei.db"
     for database, tables in ((lilei, demo.LILEI_TABLES), (hanmeimei, demo.HANMEIMEI_TABLES)):
         with closing(sqlite3.connect(database)) as connection:
@@ -70,7 +70,7 @@ def test_the_demo_names_every_transfer_by_who_decided_it(demo: ModuleType) -> No
 
 @contextmanager
 def running_demo(folder: Path) -> Iterator[subprocess.Popen[str]]:
-    """The program as `make demo` runs it, with its files in this folder."""
+    """Run the demo as `make demo` does, with its files in this folder."""
     environment = {**os.environ, "PYTHONPATH": str(BANK), "TMPDIR": str(folder)}
     command = [sys.executable, "-P", str(BANK / "demo.py")]
     ran = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -96,7 +96,7 @@ def has_begun(lilei: Path) -> bool:
         with closing(sqlite3.connect(lilei, timeout=PATIENCE_S)) as connection:
             return bool(connection.execute("SELECT count(*) FROM transfer").fetchone()[0])
     except sqlite3.OperationalError:
-        # Its tables are not made yet.
+        # The tables do not exist yet.
         return False
 
 

@@ -139,17 +139,17 @@ def test_the_django_project_runs(cluster: Cluster, tmp_path: Path) -> None:
 
 @pytest.fixture
 def users(tmp_path: Path) -> Path:
-    """A folder as a user has it: the examples, and our package as if installed."""
+    """A user's folder: the examples, and the package as if installed."""
     farm = tmp_path / "site" / "tallymq"
     farm.mkdir(parents=True)
     home = Path(tallymq.__file__).parent
-    # mypy does not follow every kind of editable installation; it follows links.
+    # mypy follows symbolic links, but not every kind of editable installation.
     for each in home.iterdir():
         if each.name != "__pycache__":
             (farm / each.name).symlink_to(each)
     if not (farm / "proto").exists():
         (farm / "proto").symlink_to(home.parent / "proto")
-    # The project not as "django", nor the banks as "bank": they would stand in front of the packages.
+    # Rename the "django" and "bank" folders, which would shadow the packages of those names.
     for name, kept in (
         ("stacks", "stacks"),
         ("django", "site_project"),
@@ -159,7 +159,7 @@ def users(tmp_path: Path) -> Path:
         (tmp_path / kept).symlink_to(EXAMPLES / name)
     (tmp_path / "mypy.ini").write_text(
         "[mypy]\nstrict = true\nfollow_imports = silent\nplugins = mypy_django_plugin.main\n"
-        # As of any package that is installed, what its own files lack is no business of its users.
+        # As for any installed package, errors in its own files do not concern its users.
         "[mypy-tallymq.*]\nignore_errors = true\n"
         "[mypy.plugins.django-stubs]\ndjango_settings_module = project.settings\n",
         encoding="utf-8",
@@ -168,7 +168,7 @@ def users(tmp_path: Path) -> Path:
 
 
 PARTS = (("stacks", ""), ("testing", "testing"), ("site_project", "site_project"), ("two_banks", "two_banks"))
-"""What is looked at, and what is on the path besides: a name of a module may stand in several."""
+"""Each folder to check, with its extra import path. They are separate because module names repeat."""
 
 
 @pytest.mark.parametrize(("part", "path"), PARTS)

@@ -45,9 +45,9 @@ def test_in_their_own_folder_they_need_no_plugin_of_this_repository() -> None:
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
-# Sent beside the session's commit, not with it: a crash before the commit has sent it all the same.
+# Publishes outside the session's commit, so the message is sent even after a crash before the commit.
 BESIDE = [("self.tally.publish(session, ", "self.tally.publish(")]
-# A session of the handler's own instead of the inbox: a second delivery is a second effect.
+# Uses the handler's own session instead of the inbox, so a redelivery repeats the effect.
 NO_INBOX = [
     ("Tally(url, inbox=sessionmaker(engine))", "Tally(url); self.own = sessionmaker(engine)"),
     ("    @staticmethod\n", ""),
