@@ -36,14 +36,14 @@ SUMMARY = {"operations": 1000, "body_bytes": 1_000_000, "seconds": 2.0, "client_
 
 
 def used(cpu_s: float = 1.0, busy_s: float = 3.0) -> Used:
-    """What three nodes used in two seconds."""
+    """Return the resource usage of three nodes over two seconds."""
     first = Sample(10.0, 50.0, (Use(1.0, 0, {1: 0}, 0),) * 3)
     last = Sample(12.0, 50.0 + busy_s, (Use(1.0 + cpu_s / 2, 1_500_000, {1: 150, 2: 50}, 90_000_000),) * 3)
     return Used.between(first, last)
 
 
 def figures(rate: float = 500.0, **changed: Any) -> Figures:
-    """Figures of a run of so many operations a second, which nothing disturbed."""
+    """Return the figures of an undisturbed run at `rate` operations per second."""
     summary = {**SUMMARY, "operations": rate * 2, "latencies_us": [[4000, int(rate)], [6000, int(rate)]]}
     found = figures_of("work", summary, used(busy_s=2.0), closed=True, load_average=1.0)
     for name, value in changed.items():
@@ -56,7 +56,7 @@ def test_a_run_s_figures_are_for_each_operation_and_each_node() -> None:
     assert (found.operations_per_s, found.mb_per_s) == (500.0, 0.5)
     assert (found.cpu_us, found.cpu_us_client, found.cpu_us_servers) == (2000.0, 500.0, [500.0] * 3)
     assert (found.written, found.switches, found.rss_mb) == ([1.5] * 3, [0.2] * 3, [90.0] * 3)
-    # Of three busy core seconds in two, two were the nodes' and the client's.
+    # Of three busy core-seconds in two seconds, the nodes and the client used two.
     assert found.others_cores == 0.5
 
 
@@ -149,7 +149,7 @@ def test_a_run_in_which_a_leader_changed_is_done_again(tmp_path: Path) -> None:
             raise one
         return one
 
-    # Nobody is there to be asked who leads.
+    # There is no node to ask for the leaders.
     cluster = Cluster([])
     cluster.wait_balanced = dict  # type: ignore[method-assign]
     row = runs._tried(WORKS[0], lambda work: Row(work, [runs._until_it_works(cluster, run)]))
@@ -160,7 +160,7 @@ def test_a_run_in_which_a_leader_changed_is_done_again(tmp_path: Path) -> None:
 
 
 class Noted(Runs):
-    """Runs without nodes: notes on which of them, and on what topic, each load would have been."""
+    """A fake that starts no nodes, and records which nodes and topic each load would have used."""
 
     def __init__(self, folder: Path, repeats: int, extra_repeats: int = 0) -> None:
         options = argparse.Namespace(repeats=repeats, extra_repeats=extra_repeats, queues=4, no_trial=True)
@@ -311,7 +311,7 @@ def test_what_others_used_is_marked() -> None:
 
 
 class Stream:
-    """A channel and its one subscribe stream, without a service: says these replies, keeps what it is told."""
+    """A fake channel and subscribe stream that returns the given replies and records the requests."""
 
     def __init__(self, replies: list[frames_pb2.SubscribeReply]) -> None:
         self.replies = iter(replies)
@@ -327,10 +327,10 @@ class Stream:
         self.written.append(messaging_pb2.SubscribeRequest.FromString(request))
 
     def cancel(self) -> None:
-        """Nothing goes on."""
+        """There is nothing to cancel."""
 
     async def close(self) -> None:
-        """Nothing is open."""
+        """There is nothing to close."""
 
 
 def test_what_comes_while_an_acknowledgement_is_under_way_is_acknowledged_together(
