@@ -11,7 +11,7 @@ from tallymq.load.result import joined
 
 
 def of(**counts: int) -> Latencies:
-    """So many of each, by their microseconds."""
+    """Return latencies with the given count for each value in microseconds."""
     return Latencies((int(name.removeprefix("us")), count) for name, count in counts.items())
 
 
@@ -34,10 +34,10 @@ def test_where_there_is_nothing_there_is_no_time() -> None:
 
 
 def test_a_pause_counts_for_all_that_should_have_come_in_it() -> None:
-    # One caller, an operation a millisecond for a second, and then one second's pause: seen once.
+    # One caller completes an operation per millisecond for a second, then sees a single one-second pause.
     seen = of(us1000=1000, us1000000=1)
     assert seen.percentile_ms(99.0) == pytest.approx(1.0, rel=1e-3)
-    # 999 more would have come in it, the n-th of which n milliseconds less late: half of all are of the pause.
+    # The pause hid 999 more operations, the n-th of them n ms less late, so it accounts for half of all.
     safe = seen.corrected()
     assert safe.count == pytest.approx(2000, abs=5)
     assert safe.percentile_ms(99.0) == pytest.approx(980.0, rel=0.01)

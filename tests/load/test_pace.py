@@ -32,7 +32,7 @@ async def test_operations_are_due_by_the_clock_whatever_becomes_of_those_before(
         dues.append(due)
         if len(dues) == 20:
             all_there.set()
-        # None ends before the last has begun: a closed loop would wait for ever.
+        # No operation ends before the last has begun, so a closed loop would wait forever.
         await all_there.wait()
 
     await open_loop(1000.0, 20, one, lambda: len(dues) < 20)
@@ -91,6 +91,6 @@ async def test_the_end_does_not_wait_for_the_next_operation_to_be_due(rate: floa
     async def one(_due: float) -> None:
         began.set()
 
-    # The second is due in days, or never: the deadline is only what makes that a failure.
+    # The second operation is due in days, or never. The deadline only turns waiting for it into a failure.
     async with asyncio.timeout(DEADLINE_S):
         assert await open_loop(rate, 2, one, lambda: not began.is_set()) == []
