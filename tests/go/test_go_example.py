@@ -64,7 +64,7 @@ def test_its_stubs_are_those_of_the_proto_files(tmp_path: Path) -> None:
 
 
 def test_it_commits_rolls_back_answers_a_check_and_consumes(program: str, cluster: Cluster) -> None:
-    # From each node, twice: what it finds of an earlier run must not confuse it.
+    # Run against each node twice: leftovers of an earlier run must not confuse the example.
     for address in [node.client_address for node in cluster.nodes] * 2:
         ran = run(program, "-server", address, "-timeout", "2m", timeout_s=RUN_S)
         assert ran.returncode == 0, ran.stdout + ran.stderr
