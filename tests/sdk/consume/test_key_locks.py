@@ -217,5 +217,5 @@ def test_many_keys_together_wait_for_no_other_key() -> None:
             cursor.execute("SET innodb_lock_wait_timeout = 3")
         other.begin()
         assert take(other, 2, *range(30)) == []
-        # What was noted of each is still looked at.
+        # Each key's stored token is still checked.
         assert take(other, 1, *range(30)) == [key_locks.FencingToken(0, key, 1) for key in range(30)]
