@@ -28,7 +28,7 @@ async def settle(node: Running) -> None:
     node.host.connected |= {"node-2", "node-3"}
     shards = node.host.shards
     for shard in shards:
-        # It would look again by itself, a second later.
+        # Otherwise the node would retry only a second later.
         node.node.parts.resolvers.began_to_lead(shard)
     await until(
         lambda: all(

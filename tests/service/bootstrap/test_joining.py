@@ -270,7 +270,7 @@ def test_local_errors_are_reported_before_the_token_is_spent(
 
 
 def test_a_freshly_formatted_disk_counts_as_empty(tmp_path: Path) -> None:
-    """ext4 begins with such a folder."""
+    """A new ext4 file system contains this folder."""
     (tmp_path / "lost+found").mkdir()
     files = JoiningFiles(tmp_path)
     with files.held():

@@ -76,7 +76,7 @@ async def test_a_node_that_disconnects_during_a_round_gets_nothing(
 
 
 async def test_a_leaving_node_gets_nothing(leading: Running) -> None:
-    """It would give it up again, and each time a snapshot on its way begins anew."""
+    """It would hand the shard on again, and each transfer restarts any snapshot in progress."""
     expires_ms = leading.host.shards[0].clock_ms + HOUR_MS
     await begin(leading, commands.BeginReplace("node-3", "node-3", "", bytes(32), expires_ms, "ops"))
     assert (await look(leading))["node-3"] == 0
@@ -92,7 +92,7 @@ async def test_a_lagging_node_or_a_learner_gets_nothing(leading: Running) -> Non
 
 
 async def test_a_node_without_disk_space_gets_a_cooldown(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What it is given it gives back, and callers wait each time: its disk may be filled and emptied all day."""
+    """It would hand the shard back, delaying callers each time, and its disk may fill and empty all day."""
     for shard in leading.host.shards.values():
         monkeypatch.setattr(shard, "peer_copies", lambda: [PeerCopy("node-2", 0, 0, False, lacks_space=True)])
     assert await look(leading) == {"node-1": 2, "node-3": 2}
@@ -106,14 +106,14 @@ async def test_a_node_without_disk_space_gets_a_cooldown(leading: Running, monke
 
 
 async def test_a_connected_but_silent_node_gets_nothing(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its power went a moment ago, so it leads nothing: a shard that was handed to it would stand still."""
+    """It just lost power, so it leads nothing. A shard transferred to it would stall."""
     for shard in leading.host.shards.values():
         monkeypatch.setattr(shard, "peer_copies", lambda: [PeerCopy("node-2", 0, 3_000, False)])
     assert await look(leading) == {"node-1": 2, "node-3": 2}
 
 
 async def test_a_node_with_an_apply_backlog_gets_nothing(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is new, or was away, and has the log by now: a shard that was handed to it would stand still."""
+    """It is new or was down, and has only just received the log. A shard transferred to it would stall."""
     copies = [PeerCopy("node-2", 0, 0, False, has_backlog=True)]
     for shard in leading.host.shards.values():
         monkeypatch.setattr(shard, "peer_copies", lambda: copies)
@@ -123,7 +123,7 @@ async def test_a_node_with_an_apply_backlog_gets_nothing(leading: Running, monke
 
 
 async def test_a_shard_that_returns_at_once_gets_a_cooldown(leading: Running) -> None:
-    """Who was given it may be too busy to lead for long: nobody leads it each time until one is elected."""
+    """The target may be too busy to stay leader, and each bounce leaves the shard leaderless until an election."""
     await look(leading)
     for shard in leading.host.shards.values():
         leading.host.lead(shard.number, "node-1")

@@ -117,7 +117,7 @@ async def test_a_large_deletion_pauses_between_commands(instant: Running, monkey
 
 
 async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a million places each look would begin anew, a second after the other, and never come to the last ones."""
+    """Otherwise, with a million places to visit, the pass would restart every second and never reach the last ones."""
     monkeypatch.setattr(dead_letters, "POSITIONS_AT_ONCE", 1)
     async with running(tmp_path, instant=True, shards="2") as node:
         topic = await node.create_topic(TOPIC, QUEUES)
@@ -147,7 +147,7 @@ async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest
 
 
 async def test_one_shard_is_scanned_per_loop_iteration(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They look at the same times, and a hundred of them at once would hold up all else for half a second."""
+    """Shards run their passes at the same times, and a hundred at once would block the loop for half a second."""
     turns, looked = count(), list[int]()
 
     async def tick() -> None:
@@ -221,7 +221,7 @@ async def test_only_the_shard_leader_deletes_dead_letters(instant: Running) -> N
 
 
 async def test_none_is_deleted_until_all_members_support_it(tmp_path: Path) -> None:
-    """A node of the version before stops at such an entry in its log."""
+    """A node of the previous version stops at such an entry in its log."""
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         node.host.connected |= {"node-2", "node-3"}
         await node.create_topic(TOPIC, QUEUES)

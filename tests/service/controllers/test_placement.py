@@ -146,7 +146,7 @@ async def test_a_leader_transfers_leadership_instead_of_removing_itself(first: R
 
 
 async def test_a_node_removed_from_the_metadata_transfers_all_leadership(first: Running) -> None:
-    """It may never have heard of the operation that took it out there, and will not any more."""
+    """It may have missed the operation that removed it from the metadata shard, and will never learn of it now."""
     metadata = first.host.shards[0]
     metadata.configuration = founding(place for place in metadata.configuration.voters if place.node != "node-1")
     first.host.lead(0, "node-2")
@@ -156,7 +156,7 @@ async def test_a_node_removed_from_the_metadata_transfers_all_leadership(first: 
 
 
 async def test_a_sole_voter_transfers_leadership_once_there_is_another(first: Running) -> None:
-    """A node that is replaced goes from the metadata within a second; its other shards may take hours to copy."""
+    """A replaced node leaves the metadata shard within a second, but its other shards may take hours to copy."""
     await add(first)
     await join(first)
     metadata, shard = first.host.shards[0], first.host.shards[1]
@@ -173,7 +173,7 @@ async def test_a_sole_voter_transfers_leadership_once_there_is_another(first: Ru
 
 
 async def test_no_shard_adds_a_node_before_its_storage_id_is_known(first: Running) -> None:
-    """The former machine of its name may come back in that moment, and have most of the log."""
+    """The previous machine of that name may return at that moment, with most of the log."""
     metadata = first.host.shards[0]
     metadata.is_configuration_applied = False
     await add(first)
@@ -363,7 +363,7 @@ async def test_a_node_with_the_ca_key_signs_and_one_without_reports_it(tmp_path:
 
 
 async def test_replicas_follow_the_zones_before_the_first_operation(tmp_path: Path) -> None:
-    """Founders are chosen without a word of zones, which may be corrected in their settings."""
+    """Bootstrap placement ignores zones, and zones may be corrected in the settings later."""
     zones = dict(zip((f"node-{number}" for number in range(1, 6)), "aabbc", strict=True))
     founders = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70/{zones[name]}" for name in zones)
     places = [NodePlace(name, zone) for name, zone in zones.items()]

@@ -100,7 +100,7 @@ async def test_nothing_is_proposed_while_a_group_is_inside_the_oldest_batch(inst
 
 
 async def test_a_trim_never_exceeds_the_entry_limit(instant: Running) -> None:
-    """Others wait until it is applied; and settings of before there was a bound go on working."""
+    """Other commands wait while it is applied. Settings from before the limit existed keep working."""
     await made(instant, retention_bytes=1)
     await publish(instant, "a")
     (shard,) = (shard for shard in instant.host.shards.values() if lookup.queue(shard.view, TOPIC, 0) is not None)
@@ -110,7 +110,7 @@ async def test_a_trim_never_exceeds_the_entry_limit(instant: Running) -> None:
 
 
 async def test_a_failing_queue_blocks_no_other(tmp_path: Path) -> None:
-    """Where one of ten thousand is refused at each look, those behind it would never go if a look began anew for it."""
+    """If one of ten thousand queues is rejected on every pass, restarting the pass would starve those after it."""
     async with running(tmp_path, instant=True, retention_interval_ms="3600000") as node:
         settings = admin_pb2.TopicSettings(retention_bytes=1)
         for name in ("first", "second"):

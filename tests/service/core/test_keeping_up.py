@@ -49,7 +49,7 @@ async def test_whoever_may_lead_next_keeps_its_place(
 
 
 async def test_it_looks_now_and_then_and_not_at_each_entry(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of a busy shard nearly every entry has something that is to be said to others at once."""
+    """On a busy shard, nearly every entry has something to send to other shards at once."""
     shard, looks, plain = instant.host.shards[1], list[View](), cross_shard.shards_with_undelivered
     instant.host.lead(shard.number, "node-2")
     monkeypatch.setattr(cross_shard, "shards_with_undelivered", lambda view: (looks.append(view), plain(view))[1])

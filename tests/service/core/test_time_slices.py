@@ -38,7 +38,7 @@ Looked = Callable[[ModuleType, str], list[int]]
 
 @pytest.fixture
 def looked(monkeypatch: pytest.MonkeyPatch) -> Looked:
-    """Count the calls of a function of a module; a turn has time for one thing of many."""
+    """Count the calls of a module's function, with time slices that fit only one item."""
     monkeypatch.setattr(time_slices, "SLICE_S", 0)
 
     def count(module: ModuleType, name: str) -> list[int]:

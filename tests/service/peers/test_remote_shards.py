@@ -241,7 +241,7 @@ async def test_a_remote_shard_does_not_affect_local_health(spread: Running) -> N
 
 
 def test_every_query_and_its_result_are_serializable() -> None:
-    """A kind that cannot is found when a node starts, not when it is first asked."""
+    """A type that cannot be encoded is found at startup, not on its first query."""
     assert all(remote_shards.QueryCodec(question).function is question for _, question in wiring.QUERIES)
 
 
@@ -258,7 +258,7 @@ async def test_open_queries_fail_when_the_peer_disconnects(spread: Running) -> N
 
 
 async def test_the_largest_half_batches_fit_a_reply(spread: Running) -> None:
-    """A number with a bit for each of 16,384 records has more digits than Python reads."""
+    """A 16,384-bit set has more decimal digits than Python converts to an integer."""
     shards = spread.host.shards
     shards[AWAY].voters, shards[AWAY].leader = NAMES, "node-1"
     await spread.create_topic(queue_count=1)
@@ -361,7 +361,7 @@ async def test_no_node_is_removed_during_an_election(spread: Running) -> None:
 
 
 async def test_waiting_survives_a_leader_change_or_an_overload() -> None:
-    """To be told that it certainly did not happen would be wrong: it did."""
+    """A definite error would be wrong, because the operation did start."""
     refusals = [Refused(name) for name in ("NOT_LEADER", "SHARD_STOPPED", "OVERLOADED")]
 
     async def is_so() -> bool:

@@ -126,7 +126,7 @@ async def test_concurrent_callers_share_one_dead_letter_count_that_yields(
         monkeypatch.setattr(view, "range", lambda *args, whole=whole: starts.append(args[0]) or whole(*args))
 
     async def turns(turn_s: float, callers: int) -> int:
-        """How many turns others have until each shard was looked at once, and all have their answer."""
+        """Return how many loop iterations pass until each shard is read once and all callers have their answer."""
         monkeypatch.setattr(replica_queries, "SLICE_S", turn_s)
         starts.clear()
         counting, turns = asyncio.gather(*(nodes.get_node(request, Principal()) for _ in range(callers))), 0
@@ -173,7 +173,7 @@ async def test_a_leaderless_shard_only_delays_a_deletion(instant: Running) -> No
 
 
 async def test_a_group_recreated_during_its_deletion_gets_all_messages(instant: Running) -> None:
-    """Without a message that is published afterwards."""
+    """No later publish is needed to wake the consumer."""
     await instant.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(instant)
     instant.host.lead(2, "")
@@ -231,7 +231,7 @@ async def compared(node: Running, name: str = "another") -> None:
 
 
 async def test_reverted_settings_reach_every_shard_at_once(instant: Running) -> None:
-    # All is compared now and then only.
+    # A full reconciliation runs only occasionally.
     instant.node.parts.reconcile._alarm.close()
     shards = instant.host.shards
     for lease_ms in (30_000, 5_000, 30_000):

@@ -169,7 +169,7 @@ async def test_a_queue_is_removed_only_after_confirmation(instant: Running) -> N
 
 
 async def test_a_mark_applied_after_an_abort_is_soon_undone(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another node leads the metadata shard: it takes the deletion back while a mark is on its way here."""
+    """Another node leads the metadata shard, and cancels the deletion while a mark is in flight to this node."""
     monkeypatch.setattr(reconcile, "SWEEP_MS", 3_600_000)
     await instant.create_topic(TOPIC, QUEUES)
     metadata, shard = instant.host.shards[0], instant.host.shards[2]
@@ -278,7 +278,7 @@ async def test_growth_before_the_first_await_is_not_missed(instant: Running) -> 
 
 
 async def test_a_queue_without_waiters_keeps_no_event(instant: Running) -> None:
-    """Some topics have a new name with each start of a program."""
+    """Some programs use a new topic name on every start."""
     await instant.create_topic(TOPIC, 1)
     waiting = asyncio.ensure_future(instant.admin.Browse(A.BrowseRequest(topic=TOPIC, wait_ms=60_000)))
     growth = instant.node.parts.cluster._growth

@@ -90,7 +90,7 @@ async def test_a_session_that_takes_nothing_is_not_asked_more() -> None:
     for number in (1, 2):
         assert session.has_capacity
         session.ask(OpenCheck(0, number, 0, 7, 1, 1), CHECK)
-    # As if nobody had answered in time: the checks no longer count, but they still wait to be sent.
+    # Simulate a timeout: the checks no longer count as open, but still wait to be sent.
     session.close()
     assert not session.has_capacity
     client.listens.set()

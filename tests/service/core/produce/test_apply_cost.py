@@ -21,7 +21,7 @@ KEYS = keys_of_queue(0, 40)
 
 @pytest.fixture
 async def ordered(instant: Running, monkeypatch: pytest.MonkeyPatch) -> Running:
-    """A node with a topic that is ordered by key, where an entry handles 100 records."""
+    """A node with a key-ordered topic and a limit of 100 records per entry."""
     monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     await make(instant)
     return instant

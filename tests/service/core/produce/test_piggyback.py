@@ -19,7 +19,7 @@ STORED = (Batch(TOPIC, 0, 1, 1, 0, 10, 0),)
 
 
 async def a_lane_at_rest(node: Running, order: int = admin_pb2.TOPIC_ORDER_NONE) -> Dispatcher:
-    """Make a topic and let a consumer wait for its messages, who has had the first."""
+    """Create a topic and a waiting consumer that has already received the first message."""
     settings = admin_pb2.TopicSettings(order=order)
     await node.admin.CreateTopic(
         admin_pb2.CreateTopicRequest(name=TOPIC, queue_count=1, settings=settings), timeout=SECONDS

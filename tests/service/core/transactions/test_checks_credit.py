@@ -49,7 +49,7 @@ async def test_a_producer_that_reads_again_after_a_long_pause_can_be_asked_more(
     writing = asyncio.create_task(session.send_checks(client.write))
     for number in (1, 2):
         session.ask(OpenCheck(0, number, 0, 7, 1, 1), CHECK)
-        # The first one is being written when the second comes.
+        # The first check is being written when the second arrives.
         await turns()
     assert not session.has_capacity
     told.clear()

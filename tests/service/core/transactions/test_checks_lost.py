@@ -112,7 +112,7 @@ async def test_who_connects_while_somebody_silent_is_asked_is_asked_within_ten_s
     await moved(node, at_least=1)
     assert checks(node)[-1].next_check_ms - clock_ms > PROMISED_MS
     own = await Producer(node, instance=7).start()
-    # It would be asked now, were it not for the check that is open.
+    # The producer would be asked now if the check were not still open.
     await until(lambda: not any(shard._rescans for shard in node.node.parts.checks._shards.values()))
     half_a_minute_passes(node)
     await moved(node, at_least=2)
@@ -140,7 +140,7 @@ async def test_an_answer_that_comes_after_half_a_minute_counts(instant_hasty: Ru
         clock_ms = clock.put(DAY_MS + number * PROMISED_MS)
         asked = (await elsewhere.hears()).question if producer is None else await producer.check()
         await until(lambda: sum(check.counted for check in checks(node)) == number)  # noqa: B023 - waited for here
-        # As nobody's time goes on, it would be asked anew, were the check not open.
+        # The clock is frozen, so the producer would be asked again if the check were not still open.
         await until(lambda: not any(shard._rescans for shard in node.node.parts.checks._shards.values()))
         half_a_minute_passes(node)
         if isinstance(asked, relay_pb2.Question):

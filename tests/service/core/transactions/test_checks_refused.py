@@ -157,7 +157,7 @@ async def test_a_check_that_was_sent_but_not_stored_is_made_up_for_if_nobody_ans
     await overload.refuses(RecordChecks)
     overload.lasts = False
     overload.later()
-    # Whoever looks again finds the check open, and leaves it at that.
+    # Another pass finds the check open and leaves it alone.
     await until(lambda: not any(shard._rescans for shard in node.node.parts.checks._shards.values()))
     assert len(recorded(node)) == 1
     half_a_minute_passes(node)

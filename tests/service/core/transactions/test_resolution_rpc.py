@@ -40,14 +40,14 @@ class Asker:
 
     def process(self) -> ResolutionRpc:
         cluster = Cluster(node="node-1", name="test", host=self.host, nodes=(), now_ms=lambda: 1)
-        # Nothing of a process but its source of randomness is its own, and of that nothing is kept.
+        # Only the random source differs between processes, and none of its state is stored.
         return ResolutionRpc(cluster, Random(), Metrics())
 
     @asynccontextmanager
     async def asks(
         self, rpc: ResolutionRpc, errand: ResolutionRequest
     ) -> AsyncIterator[tuple[relay_pb2.Errand, asyncio.Task]]:
-        """Have an errand under way; it is what node-2 heard of it, and the waiting for it."""
+        """Start an RPC, and yield the request that node-2 received and the task that waits for its reply."""
         waiting = asyncio.create_task(rpc.run(AWAY, errand))
         await asyncio.sleep(0)
         yield relay_pb2.Relay.FromString(self.heard[-1]).errand, waiting
