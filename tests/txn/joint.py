@@ -230,7 +230,7 @@ class Words:
 
 
 def compare_joint(view: View, joint: Joint) -> None:
-    """Who asks whom and when, and who is to be told what: exactly those."""
+    """Assert that the scheduled inquiries and the undelivered decisions match the model exactly."""
     asking = {(line.shard, line.next_ms) for line in cross_shard.inquiry_queues(view)}
     wanted: dict[int, list[int]] = {}
     for half in joint.halves.values():

@@ -233,7 +233,7 @@ class Model:
             self._append(queue, freed, now_ms)
 
     def trim(self, command: TrimQueue) -> QueueTrimmed | Rejection:
-        """What became visible together goes together, if every group is done with all of it."""
+        """Messages that became visible together are trimmed together, once every group has finished them all."""
         if command.queue >= QUEUE_COUNT or command.topic != TOPIC:
             return Rejection.UNKNOWN_QUEUE
         queue = command.queue

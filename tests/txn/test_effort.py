@@ -178,7 +178,7 @@ def test_dead_lettering_singly_published_messages_costs_per_message() -> None:
 
 
 def test_a_failure_is_charged_for_the_messages_it_revokes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of each key the first fails; all that are leased behind it wait for their turn again."""
+    """The first message of each key fails, and those leased behind it wait for the key lock again."""
     monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     shard = shard_with(ordered=True)
     shard.do(default_group("g"))
@@ -201,7 +201,7 @@ def test_a_failure_is_charged_for_the_messages_it_revokes(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize(("attempts_max", "limit"), [(1, 2), (2, 5)])
 def test_last_attempt_expiries_are_chunked(monkeypatch: pytest.MonkeyPatch, attempts_max: int, limit: int) -> None:
-    """Each message becomes a dead letter; before that all of a lease wait together."""
+    """On the last attempt each message is dead-lettered. Before that, a lease's messages wait as one range."""
     monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
     shard = shard_with(ordered=False)
     lease_one_by_one(shard, 200, attempts_max=attempts_max)
