@@ -73,7 +73,7 @@ def of(questions: Iterable[tuple[str, Callable[..., Any]]]) -> Fingerprint:
 
 
 def current() -> Fingerprint:
-    """All questions as they are."""
+    """Return the fingerprint of all current queries."""
     return of(QUERIES)
 
 
