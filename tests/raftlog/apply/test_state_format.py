@@ -93,7 +93,7 @@ SIXTH = BeginAdd("n6", "", b"digest", NOW_MS + 60_000, "ops", nodes_max=16)
 def test_the_version_before_stops_at_an_entry_that_lets_a_sixth_node_come(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It would pass over how many there may be, and refuse what the other copies do."""
+    """The previous version would ignore the node limit, and reject commands that the other replicas apply."""
     monkeypatch.setattr(codec, "STATE_MACHINE_VERSION", 8)
     store, replica = of_five()
     before = store.pairs()

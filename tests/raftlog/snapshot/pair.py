@@ -125,7 +125,7 @@ class Node:
         self.replica = Replica(SHARD, store, self.log, generation=generation)
         self.place = Place(Journal(self.log, SHARD), is_leader=is_leader)
         self.installed = 0
-        # What its disk still takes, None for everything.
+        # Which writes the disk still accepts. None means all.
         self.taken: Accepts | None = None
         self.free_bytes = 1 << 40
         self.intake = ReplicaAdmission(lambda: self.taken, lambda: self.free_bytes, 0, lambda: pair.now_ms)

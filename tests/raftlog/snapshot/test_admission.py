@@ -66,7 +66,7 @@ def test_a_started_transfer_continues_while_new_messages_are_rejected() -> None:
 
 @pytest.mark.parametrize("taken", [Accepts.FREEING, Accepts.NOTHING])
 def test_a_partial_replica_is_discarded_when_the_disk_stays_full(taken: Accepts) -> None:
-    """It keeps files of the log, and nothing else would give room back."""
+    """It pins log segments, and nothing else would free the space."""
     pair = half_there()
     pair.b.taken, pair.b.free_bytes = taken, 0
     log, written, began_ms = pair.b.log, pair.b.log._writer.bytes_written, pair.now_ms

@@ -61,7 +61,7 @@ def observed(log: NodeLog, shard: int) -> tuple[object, ...]:
 
 
 def places(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:
-    """Every record that a start reads, and its file."""
+    """Return every record that recovery reads, with its segment."""
     value = store.get(checkpoint_key())
     assert value is not None
     names = {int(name.split("-")[1], 16): name for name in disk.names()}
