@@ -166,7 +166,7 @@ def test_a_database_without_an_encoding_is_read_like_any_other(
     place: Broker,  # noqa: F811 - a fixture
     by_url: bool,
 ) -> None:
-    """This is the default of a server initialized under LANG=C. psycopg returns its text as bytes."""
+    """SQL_ASCII is the default of a server initialized under LANG=C. psycopg returns its text as bytes."""
     name = f"plain_{by_url}".lower()
     with contextlib.closing(postgres.connect()) as server:
         server.execute(f"CREATE DATABASE {name} ENCODING 'SQL_ASCII' TEMPLATE template0")

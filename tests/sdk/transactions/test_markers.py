@@ -147,7 +147,7 @@ def test_markers_that_the_service_has_forgotten_long_ago_hide_no_others(
 def test_markers_are_deleted_while_the_service_says_nothing_of_others(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If they waited for it, the bounded backlog would overflow and the excess markers would stay."""
+    """If deletion waited for the service, the bounded backlog would overflow and the excess markers would stay."""
     asked = threading.Event()
 
     async def ask_in_vain(*_: object) -> None:
