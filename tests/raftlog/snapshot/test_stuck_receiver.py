@@ -68,7 +68,7 @@ def test_a_follower_with_a_full_disk_rejects_the_snapshot_and_nothing_is_retaine
 @pytest.mark.parametrize("is_killed", [False, True])
 @pytest.mark.parametrize("taken", range(3))
 def test_a_store_that_stalls_while_a_later_snapshot_begins_costs_no_bodies(taken: int, is_killed: bool) -> None:
-    """The bodies may have taken days to send. The parameter is the number of writes before the stall."""
+    """The bodies may have taken days to send. `taken` is the number of writes before the stall."""
     pair = started(60)
     pair.a.flush()
     pair.run(lambda: (stage := pair.b.snapshots.receiver.stage) is not None and stage.pairs_after > b"")
