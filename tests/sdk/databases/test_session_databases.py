@@ -55,7 +55,10 @@ def test_a_session_that_changed_another_database_alone_sends_nothing(
 
     with Tally(place.url, group="bank-a", checker=main) as tally:
         tally.bind(sessions)
-        with pytest.raises(ConfigurationError, match=r"but in Engine\(.*money\.db"), sessions.begin() as session:
+        with (
+            pytest.raises(ConfigurationError, match=r"but has changed Engine\(.*money\.db"),
+            sessions.begin() as session,
+        ):
             transfer(session)
         assert (balance(money), place.transactions()) == (1_000, [])
         # Declaring that both databases belong to the transaction logs one warning.

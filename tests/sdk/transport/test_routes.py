@@ -101,7 +101,7 @@ async def test_a_node_of_another_cluster_that_has_got_the_address_of_one_of_ours
         assert routes.node_addresses() == {address}
     # The foreign node is not trusted even while the client's own nodes are down.
     for asked in (routes, routes.emptied()):
-        with pytest.raises(Unavailable, match="it is of 'theirs', the call is for 'ours'"):
+        with pytest.raises(Unavailable, match="this node is in 'theirs', the call is for 'ours'"):
             await asked.refresh()
         assert asked.node_addresses() == {address}
     channels.close()
@@ -111,7 +111,7 @@ async def test_nor_is_one_of_an_earlier_build_which_refuses_nobody() -> None:
     channels = Channels(None)
     async with serving(Knowing({0: "node-2"}, "ours")) as address, serving(Knowing({}, "theirs")) as reused:
         await Routes((address,), channels).refresh()
-        with pytest.raises(Unavailable, match="a node of 'theirs', and 'ours' is meant"):
+        with pytest.raises(Unavailable, match="belongs to cluster 'theirs', not to 'ours'"):
             await Routes((reused,), channels).refresh()
     assert channels.cluster == "ours"
     channels.close()
@@ -208,7 +208,7 @@ async def test_where_another_cluster_answers_it_is_said_what_to_do_and_why_ours_
 ) -> None:
     """The client cannot tell whether its cluster was recreated under another name or one of its nodes is just down."""
     address, silent = str(others.node.address), f"127.0.0.1:{free_port()}"
-    says = (f"{silent} cannot be reached", "it is of 'theirs', the call is for 'ours'", "name it (`cluster=`")
+    says = (f"{silent} cannot be reached", "this node is in 'theirs', the call is for 'ours'", "name it (`cluster=`")
     async with AsyncTally(f"tally://{address},{silent}", cluster="ours", timeout_s=60) as tally:
         engine = (await tally._opened()).engine
         for _ in range(2):
