@@ -132,10 +132,9 @@ def _initial_settings(arguments: JoinArguments) -> ServerSettings:
     """Return the settings known before joining, validated so that errors are found before the token is spent."""
     given = dict(arguments.options) | {"node": arguments.token.node}
     cluster_settings = [setting for setting in SETTINGS if setting.key in CLUSTER_SETTINGS]
-    conflicts = [f"option {setting.key}" for setting in cluster_settings if setting.key in arguments.options]
-    conflicts += [
-        f"variable {setting.variable}" for setting in cluster_settings if setting.variable in arguments.environment
-    ]
+    conflicts = [f"option {setting.name}" for setting in cluster_settings if setting.key in arguments.options]
+    variables = [variable for setting in cluster_settings for variable in setting.variables]
+    conflicts += [f"variable {variable}" for variable in variables if variable in arguments.environment]
     if conflicts:
         # A value that differs from the cluster's would spend the token on a node that all others reject.
         raise SettingsError(f"{conflicts[0]}: the cluster sets it; leave it out with --join")

@@ -132,15 +132,15 @@ def _syntax(said: str, text: str) -> str:
 
 
 def _from_environment(environment: Mapping[str, str]) -> dict[str, Given]:
-    variables = {PREFIX + name.upper(): setting for setting in SETTINGS for name in (setting.key, setting.name)}
+    variables = {variable: setting for setting in SETTINGS for variable in setting.variables}
     given: dict[str, Given] = {}
     for name, text in environment.items():
         if not name.startswith(PREFIX) or name in OTHER_VARIABLES or _is_from_kubernetes(name, text):
             continue
         setting = variables.get(name)
         if setting is None:
-            near = get_close_matches(name.removeprefix(PREFIX).lower(), _BY_KEY, n=1)
-            advice = f"; perhaps {_BY_KEY[near[0]].variable} is meant" if near else ""
+            near = get_close_matches(name.removeprefix(PREFIX), [each.removeprefix(PREFIX) for each in variables], n=1)
+            advice = f"; perhaps {PREFIX}{near[0]} is meant" if near else ""
             raise SettingsError(f"environment variable {name} names no setting of tallymqd{advice}")
         if setting.key in given:
             raise SettingsError(f"environment variable {name} sets the same as {given[setting.key].where}")
@@ -205,7 +205,7 @@ def _given(setting: Setting, value: object, where: str) -> Given:
         parsed = parse_value(setting, value)
     except BadValue as error:
         reasons = "".join(f"; {reason}" for reason in (str(error), setting.reason) if reason)
-        raise SettingsError(f"{where}: {setting.key} is {value!r}, allowed: {setting.allowed}{reasons}") from None
+        raise SettingsError(f"{where}: {setting.name} is {value!r}, allowed: {setting.allowed}{reasons}") from None
     if isinstance(parsed, Path) and is_in_use_literally(str(value)):
         warning = (
             f"{where}: {setting.key} {value!r} is taken literally because {str(parsed.absolute())!r} exists; set that "

@@ -44,6 +44,11 @@ class Setting:
         return "TALLYMQ_" + self.key.upper()
 
     @property
+    def variables(self) -> tuple[str, ...]:
+        """Its environment variables, under both of its names."""
+        return tuple(dict.fromkeys(("TALLYMQ_" + self.name.upper(), self.variable)))
+
+    @property
     def allowed(self) -> str:
         """The allowed values, in words."""
         if self.kind == "integer":

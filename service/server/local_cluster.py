@@ -59,8 +59,8 @@ def nodes_of(settings: ServerSettings) -> tuple[ServerSettings, ...]:
     settings = _sized(settings)
     if settings.processes > (most := nodes_max(settings.copies)):
         raise SettingsError(
-            f"--processes {settings.processes} with copies = {settings.copies}: {most} nodes hold all shards at most; "
-            f"leave `copies` out, or set it below {settings.copies}"
+            f"--processes {settings.processes} with replication_factor = {settings.copies}: at most {most} nodes can "
+            f"hold all shards; leave replication_factor out, or set it below {settings.copies}"
         )
     data, zone = settings.data.absolute(), _machine()
     members = tuple(

@@ -288,7 +288,13 @@ def test_two_processes_do_not_join_in_one_directory(
 
 
 @pytest.mark.parametrize(
-    ("variable", "value"), [("TALLYMQ_COPIES", "4"), ("TALLYMQ_SHARDS", "8"), ("TALLYMQ_CLUSTER", "tellers")]
+    ("variable", "value"),
+    [
+        ("TALLYMQ_COPIES", "4"),
+        ("TALLYMQ_REPLICATION_FACTOR", "4"),
+        ("TALLYMQ_SHARDS", "8"),
+        ("TALLYMQ_CLUSTER", "tellers"),
+    ],
 )
 def test_cluster_settings_cannot_be_set_by_variables(tmp_path: Path, variable: str, value: str) -> None:
     told = {variable: value, "TALLYMQ_DATA": str(tmp_path / "data")}

@@ -77,7 +77,7 @@ def test_more_processes_than_copies_share_the_work_and_a_cluster_keeps_what_it_w
     assert sizes(5, copies="5") == {(4, 5)}
     assert sizes(5, shards="40", copies="4") == {(40, 4)}
     assert sizes(16) == {(49, 3)}
-    with pytest.raises(SettingsError, match="with copies = 5: 5 nodes hold all shards at most; leave `copies` out"):
+    with pytest.raises(SettingsError, match="with replication_factor = 5: at most 5 nodes can hold all shards"):
         sizes(6, copies="5")
     assert sizes(5, shards="4") == {(4, 3)}, "said on purpose, though it is the default"
     prepare(told(tmp_path, 5))
