@@ -8,8 +8,8 @@ MAKEFLAGS += --no-builtin-rules
 PYTHON ?= python3
 PYTHON312 ?= python3.12
 BIN := .venv/bin
-# Many tests spend their time waiting for servers, so each core gets two processes.
-TEST_PROCESSES ?= $(shell echo $$(( $$(nproc) * 2 )))
+# Tests mostly wait, so several worker processes share a core. TEST_PROCESSES=n overrides their number.
+per_core = $(shell echo $$(( $$(nproc) * $(1) )))
 # How long `make long` runs the simulator, in real minutes.
 SIMULATED_MINUTES ?= 0.5
 PACKAGES := proto raftlog service sdk txn
@@ -87,10 +87,10 @@ bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1: 100,000
 
 # Each file runs in one process, so that its tests share their servers.
 PYTEST := $(BIN)/python -m pytest
-IN_PARALLEL := --dist loadfile --maxprocesses 6 -n
+IN_PARALLEL := --dist loadfile --no-loadscope-reorder --maxprocesses 6 -n
 
 test: .venv/installed ## The quick tests (ARGS="-k name" selects)
-	@$(PYTEST) -m 'not long and not soak' $(IN_PARALLEL) $(TEST_PROCESSES) $(ARGS)
+	@$(PYTEST) -m 'not long and not soak' $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,3)) $(ARGS)
 
 # Runs `make PREFIX-PART` for every part, also after one has failed, and names the parts that failed.
 define run_parts
@@ -109,7 +109,7 @@ else
 endif
 
 long-tests: .venv/installed
-	@$(PYTEST) -m 'long and not soak and not alone' --durations 12 $(IN_PARALLEL) $(TEST_PROCESSES)
+	@$(PYTEST) -m 'long and not soak and not alone' --durations 12 $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 long-faults: .venv/installed
 	@$(PYTEST) -m 'long and not soak and alone' -rA tests/cluster
@@ -125,7 +125,7 @@ else
 endif
 
 soak-tests: .venv/installed
-	@$(PYTEST) -m 'soak and not alone' --durations 12 $(IN_PARALLEL) $(TEST_PROCESSES)
+	@$(PYTEST) -m 'soak and not alone' --durations 12 $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 soak-faults: .venv/installed
 	@$(PYTEST) -m 'soak and alone' -rA tests/cluster

@@ -12,6 +12,7 @@ import random
 import shutil
 import signal
 import subprocess
+import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -145,6 +146,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
     for item in items:
         if any(marker.name in SLOW_NEEDS for marker in item.iter_markers()):
             item.add_marker("long")
+    # Mix the files that compute with those that wait, so that parallel workers keep the cores busy to the end.
+    items.sort(key=lambda item: zlib.crc32(item.nodeid.partition("::")[0].encode()))
     yield
     for item in items:
         for marker in item.iter_markers():

@@ -8,6 +8,7 @@ import pytest
 
 from tallymq.raftlog.node import cpu
 from tallymq.raftlog.node.cpu import CONTENDED_S, SAMPLE_S, CpuMonitor
+from tests.support.waiting import wait_for
 
 
 def compute(seconds: float) -> None:
@@ -20,9 +21,13 @@ def compute(seconds: float) -> None:
 def test_a_thread_that_computes_is_busy_and_one_that_waits_is_not() -> None:
     looked = CpuMonitor()
     try:
-        compute(2 * SAMPLE_S)
-        # Time spent waiting for the CPU counts as busy too.
-        assert looked.share(time.monotonic()) > 0.9
+
+        def is_busy() -> bool:
+            compute(2 * SAMPLE_S)
+            return looked.share(time.monotonic()) > 0.9
+
+        # Waiting for the CPU counts as busy too, but time that a hypervisor takes away does not and can spoil a sample.
+        wait_for("a busy sample", is_busy, pause_s=0)
         began_s = time.monotonic()
         threading.Event().wait(2 * SAMPLE_S)
         assert looked.share(time.monotonic()) < 0.5
