@@ -75,8 +75,9 @@ async def test_without_a_majority_callers_learn_soon_that_nobody_leads(three: Cl
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
 @pytest.mark.sample(1)
 async def test_without_a_majority_transactions_wait_once_and_go_on_by_the_outbox(
-    three: Cluster, survivor: str, bank: Bank
+    three: Cluster, survivor: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("tallymq._transport.nodes.FRESH_S", 0.5)  # The test waits for ten route refreshes.
     path = bank("lilei")
     led = await asyncio.to_thread(leader, three)
     left = led if survivor == "leader" else next(node for node in three.nodes if node is not led)
