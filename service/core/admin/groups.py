@@ -242,7 +242,9 @@ class GroupAdmin:
     async def _put_topic_policy(self, name: str, policy: TopicPolicy, *, remove: bool) -> GroupUpdate:
         """Set or remove a group's policy for one topic. A new group gets default settings for its other topics."""
         await ensure_in_metadata(self._cluster, name)
-        replaced = _group(await self._find(name), ()).topic_settings.get(policy.topic)
+        # A follower may not know the group. The proposal then redirects the caller to the leader.
+        before = lookup.group(self._cluster.metadata.view, name)
+        replaced = None if before is None else _group(before, ()).topic_settings.get(policy.topic)
         await self._cluster.require(self._cluster.metadata, PutTopicPolicy(name, policy, remove=remove))
         return GroupUpdate(_group(await self._find(name), [policy.topic]), replaced=replaced)
 

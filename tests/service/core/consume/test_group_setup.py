@@ -57,6 +57,17 @@ async def test_joining_on_a_follower_names_the_leader(first):
     assert "127.0.0.1:7270" in info.metadata.values()
 
 
+async def test_a_follower_redirects_the_topic_policy_of_a_new_group(first):
+    await first.create_topic(queue_count=1)
+    settings = admin_pb2.GroupSettings(attempts_max=3)
+    # The first policy in a cluster raises the state machine version, which is redirected in any case.
+    await first.admin.PutGroup(admin_pb2.PutGroupRequest(name="other", topic=TOPIC, settings=settings), timeout=SECONDS)
+    first.host.lead(0, "node-2")
+    with pytest.raises(grpc.aio.AioRpcError) as refused:
+        await put(first, topic=TOPIC, settings=settings)
+    assert error_info(refused.value).reason == "NOT_LEADER"
+
+
 async def test_a_subscription_without_credit_fixes_the_position(instant):
     route = await instant.create_topic(queue_count=4)
     consumer = await Subscriber(instant, start_at=M.START_AT_LATEST).start(records=0)
