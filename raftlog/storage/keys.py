@@ -135,9 +135,3 @@ def decode_applied(value: bytes | None) -> int:
 def decode_stamped(value: bytes | None) -> int:
     """Return the latest timestamp up to the applied index in Unix milliseconds, or 0 if there is none."""
     return 0 if value is None else int(_APPLIED_VALUE.unpack(value)[1])
-
-
-def applied_generation(key: bytes) -> tuple[int, int]:
-    """Return shard and generation from an `applied_key`."""
-    shard, generation = _SHARD_GENERATION.unpack(key[1:])
-    return shard, generation
