@@ -107,6 +107,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_npm": lambda: missing_program("npm"),
     "needs_java": lambda: missing_program("javac") or missing_program("mvn"),
     "needs_haproxy": lambda: missing_program("haproxy"),
+    "needs_nginx": lambda: missing_program("nginx"),
     "needs_rclone": missing_rclone,
     "needs_nft": lambda: missing_program("nft"),
     "needs_tun": missing_tun,

@@ -1,8 +1,6 @@
 """HAProxy in front of nodes or gateways, with the configuration of docs/guides/gateways.md."""
 
 import re
-import socket
-import subprocess
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -11,8 +9,7 @@ from pathlib import Path
 
 from tests.support.nodes import Node
 from tests.support.ports import free_port
-from tests.support.programs import program_path
-from tests.support.waiting import wait_for
+from tests.support.programs import listening, program_path
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "guides" / "gateways.md"
 LOGGING = '    log stdout format raw local0\n    log-format "%s %HPO %ST %ts"\n'
@@ -41,18 +38,5 @@ def round_robin(folder: Path, servers: Sequence[Node]) -> Iterator[Proxy]:
     text += "".join(f"    server {one.name} {one.client_address} port {one.metrics_port}\n" for one in servers)
     (folder / "haproxy.cfg").write_text(text, "utf-8")
     command = [program_path("haproxy"), "-db", "-n", "256", "-f", folder / "haproxy.cfg"]
-    with (
-        proxy.log.open("ab") as log,
-        subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log) as process,
-    ):
-
-        def is_listening() -> bool:
-            assert process.poll() is None, proxy.log.read_text("utf-8")
-            with socket.socket() as probe:
-                return probe.connect_ex(("127.0.0.1", port)) == 0
-
-        try:
-            wait_for("HAProxy to listen", is_listening)
-            yield proxy
-        finally:
-            process.kill()
+    with listening(command, port, proxy.log):
+        yield proxy
