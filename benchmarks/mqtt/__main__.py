@@ -13,9 +13,9 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from tallymq.service.fronts.mqtt.packets import Kind
+from tallymq.service.features.mqtt.front.packets import Kind
 from tallymq.service.server.open_files import raise_file_limit
-from tests.mqtt.raw import Raw, publish_packet
+from tests.service.features.mqtt.raw import Raw, publish_packet
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster, Node
 from tests.support.ports import free_port

@@ -23,7 +23,6 @@ from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.verifier import Verifier
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.mqtt_store import MqttStore
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.metadata_wait import MetadataWait
 from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame, Handle
@@ -34,6 +33,7 @@ from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.halves import Half, read_halves
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.sessions import Session
+from tallymq.service.features.mqtt.store import MqttStore
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.commands import Decision, LeasedRange

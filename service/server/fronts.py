@@ -79,7 +79,7 @@ def _mqtt(settings: ServerSettings, connections: int, http_front: HttpFront) -> 
     """Return the listener of `listen_mqtt`, if that is set, and let it serve WebSocket on the HTTP port."""
     if settings.listen_mqtt is None:
         return []
-    from tallymq.service.fronts.mqtt.front import MqttFront
+    from tallymq.service.features.mqtt.front.front import MqttFront
 
     if connections < settings.mqtt_connections_max:
         log.warning(
@@ -106,7 +106,7 @@ def _webhooks(settings: ServerSettings, files: int) -> list[Front]:
     """Return the sender of webhooks, if they have any allowed target. The listeners may use `files` open files."""
     if not settings.webhook_targets:
         return []
-    from tallymq.service.fronts.http.webhooks.front import WebhookFront
+    from tallymq.service.features.webhooks.front.front import WebhookFront
 
     raise_file_limit(files + CONCURRENCY_SUM_MAX)
     return [WebhookFront(settings)]

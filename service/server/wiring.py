@@ -18,7 +18,6 @@ from tallymq.service.controllers.balancing import LeaderBalancer
 from tallymq.service.controllers.dead_letters import DeadLetters
 from tallymq.service.controllers.group_expiry import GroupExpiry
 from tallymq.service.controllers.monitor import Monitor, disk_full_ms
-from tallymq.service.controllers.mqtt import MqttKeeper
 from tallymq.service.controllers.node_drain import NodeDrain
 from tallymq.service.controllers.placement import PlacementController
 from tallymq.service.controllers.quotas import Exchange
@@ -52,7 +51,6 @@ from tallymq.service.core.identity.secrets import open_secrets
 from tallymq.service.core.identity.verifier import Verifier, open_tokens
 from tallymq.service.core.leaderless import Absences
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.mirroring.runner import MirrorRunner
 from tallymq.service.core.overload.admission import Admission
 from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.produce.frames import Frames
@@ -64,12 +62,14 @@ from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.cross_shard import Resolvers
 from tallymq.service.core.transactions.producers import Producers
 from tallymq.service.core.transactions.sessions import Sessions
+from tallymq.service.features.mirrors.link import GrpcLink
+from tallymq.service.features.mirrors.runner import MirrorRunner
+from tallymq.service.features.mqtt.keeper import MqttKeeper
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.observability.traffic import Traffic
 from tallymq.service.peers.remote_shards import RemoteShards
 from tallymq.service.peers.resolution_rpc import ResolutionRpc
 from tallymq.service.server.gauges import add_capacity_metrics, add_gauges, add_overload_gauges
-from tallymq.service.server.mirror_link import GrpcLink
 from tallymq.service.server.peer_dispatch import dispatch_peer_message
 from tallymq.txn.metadata import layout
 from tallymq.txn.model.types import (

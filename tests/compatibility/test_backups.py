@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import Tally
-from tests.backup.runbook import SMALL, restore
+from tests.service.features.backups.runbook import SMALL, restore
 from tests.support.nodes import Cluster
 
 

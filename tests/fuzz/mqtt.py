@@ -3,14 +3,14 @@
 from contextlib import suppress
 
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.mqtt.names import parse_filter, tree_of
-from tallymq.service.core.mqtt.publisher import check_publication
-from tallymq.service.fronts.mqtt import wire
-from tallymq.service.fronts.mqtt.messages import properties_of, publication_of
-from tallymq.service.fronts.mqtt.packets import Decoder, Publish, Subscribe
-from tallymq.service.fronts.mqtt.reasons import Violation
-from tallymq.service.fronts.mqtt.wire import Property
-from tests.mqtt.raw import connect_packet, publish_packet, subscribe_packet
+from tallymq.service.features.mqtt.front import wire
+from tallymq.service.features.mqtt.front.messages import properties_of, publication_of
+from tallymq.service.features.mqtt.front.packets import Decoder, Publish, Subscribe
+from tallymq.service.features.mqtt.front.reasons import Violation
+from tallymq.service.features.mqtt.front.wire import Property
+from tallymq.service.features.mqtt.names import parse_filter, tree_of
+from tallymq.service.features.mqtt.publisher import check_publication
+from tests.service.features.mqtt.raw import connect_packet, publish_packet, subscribe_packet
 
 
 def read_packets(data: bytes) -> None:

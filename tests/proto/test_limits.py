@@ -33,11 +33,14 @@ from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN
 from tallymq.service.config import settings
 from tallymq.service.core import errors
-from tallymq.service.core.admin import access, backups, joining, monitoring, transactions, webhook_values, webhooks
+from tallymq.service.core.admin import access, joining, monitoring, transactions
 from tallymq.service.core.consume import subscription
-from tallymq.service.core.mirroring import model as mirroring
-from tallymq.service.core.mirroring import validation as mirror_limits
 from tallymq.service.core.transactions.sessions import CHECKS_MAX, CLIENT_BYTES_MAX
+from tallymq.service.features.backups import admin as backups
+from tallymq.service.features.mirrors import model as mirroring
+from tallymq.service.features.mirrors import validation as mirror_limits
+from tallymq.service.features.webhooks import admin as webhooks
+from tallymq.service.features.webhooks import values as webhook_values
 from tallymq.txn.consumption import lease
 from tallymq.txn.messages import frame
 from tallymq.txn.metadata.audit import PLACE_BYTES

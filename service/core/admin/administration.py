@@ -8,13 +8,11 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer
 from tallymq.service.core.admin.access import AccessAdmin
 from tallymq.service.core.admin.audit import AuditAdmin
-from tallymq.service.core.admin.backups import BackupAdmin
 from tallymq.service.core.admin.dead_letters import DeadLetterAdmin
 from tallymq.service.core.admin.delayed import DelayedAdmin
 from tallymq.service.core.admin.group_lags import GroupLags
 from tallymq.service.core.admin.groups import GroupAdmin
 from tallymq.service.core.admin.joining import JoinAdmin
-from tallymq.service.core.admin.mirrors import MirrorAdmin
 from tallymq.service.core.admin.monitoring import MonitoringAdmin
 from tallymq.service.core.admin.nodes import NodeAdmin
 from tallymq.service.core.admin.operations import OperationAdmin
@@ -23,14 +21,16 @@ from tallymq.service.core.admin.scaling import ScalingAdmin
 from tallymq.service.core.admin.tenants import TenantAdmin
 from tallymq.service.core.admin.topics import TopicAdmin
 from tallymq.service.core.admin.transactions import TransactionAdmin
-from tallymq.service.core.admin.webhooks import WebhookAdmin
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.identity.secrets import open_secrets
 from tallymq.service.core.leaderless import Absences
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.mirroring.source import MirrorSource
 from tallymq.service.core.transactions.checks import Checks
+from tallymq.service.features.backups.admin import BackupAdmin
+from tallymq.service.features.mirrors.admin import MirrorAdmin
+from tallymq.service.features.mirrors.source import MirrorSource
+from tallymq.service.features.webhooks.admin import WebhookAdmin
 
 SUBJECTS: dict[str, type] = {
     "topics": TopicAdmin,

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import Struct
 
 from tallymq.proto import admin_pb2
-from tallymq.service.core.admin.webhook_values import origin_of
+from tallymq.service.features.webhooks.values import origin_of
 from tallymq.txn.model.access import AuthMode
 from tallymq.txn.model.types import TopicClass
 

@@ -15,12 +15,12 @@ from typing import Any
 
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.administration import SUBJECTS
-from tallymq.service.core.admin.webhook_assignment import Assigner
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import from_exception
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
-from tallymq.service.core.mqtt_store import MqttStore
+from tallymq.service.features.mqtt.store import MqttStore
+from tallymq.service.features.webhooks.assignment import Assigner
 
 Function = Callable[..., Awaitable[Any]]
 

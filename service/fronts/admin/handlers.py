@@ -17,11 +17,11 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.administration import Administration
 from tallymq.service.core.admin.transactions import TransactionFilter
 from tallymq.service.core.errors import Refused
+from tallymq.service.features.backups.handlers import BackupHandlers
+from tallymq.service.features.mirrors.handlers import MirrorHandlers
+from tallymq.service.features.webhooks.handlers import WebhookHandlers
 from tallymq.service.fronts.admin import audit, replies
 from tallymq.service.fronts.admin.access import AccessHandlers
-from tallymq.service.fronts.admin.backups import BackupHandlers
-from tallymq.service.fronts.admin.mirrors import MirrorHandlers
-from tallymq.service.fronts.admin.webhooks import WebhookHandlers
 
 
 class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):

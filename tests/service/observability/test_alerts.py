@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
-from tallymq.service.core.webhooks import metrics as webhook_metrics
+from tallymq.service.features.webhooks import metrics as webhook_metrics
 from tests.service.core.transactions.test_check_times import DAY_MS, Clock
 from tests.service.core.transactions.test_checks import Producer, prepare
 from tests.service.core.transactions.test_cross_shard import Transaction, commit, handle

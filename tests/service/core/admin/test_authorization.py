@@ -16,8 +16,8 @@ from tallymq.proto.api.topics import TopicChanges
 from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal
 from tallymq.service.core.admin.audit import AuditFilter
 from tallymq.service.core.admin.transactions import TransactionFilter
-from tallymq.service.core.admin.webhooks import WebhookSettings
-from tallymq.service.core.mirroring.model import Login, Read
+from tallymq.service.features.mirrors.model import Login, Read
+from tallymq.service.features.webhooks.admin import WebhookSettings
 from tallymq.txn.model.access import AccessKey, Grant
 from tallymq.txn.model.commands import UpdateGroup
 from tallymq.txn.model.mirror import Mirror

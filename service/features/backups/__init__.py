@@ -1,0 +1,1 @@
+"""The server's side of backups. See docs/decisions/backups.md."""

@@ -1,0 +1,158 @@
+"""Create, describe and delete mirrors, at their target."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from tallymq.proto.api.layout import set_size
+from tallymq.proto.api.validation import check_name
+from tallymq.service.core.access import CLUSTER, SYSTEM, Action, Authorizer, Principal
+from tallymq.service.core.admin.topics import TopicAdmin
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.upgrade import require_version
+from tallymq.service.features.mirrors.model import Login, Progress, SourceTopic
+from tallymq.service.features.mirrors.runner import MirrorRunner
+from tallymq.service.features.mirrors.validation import checked_mirror
+from tallymq.txn.metadata.mirror import conflict, mirrors
+from tallymq.txn.model.commands import DeleteMirror, PutMirror
+from tallymq.txn.model.draft import reading
+from tallymq.txn.model.mirror import Mirror
+from tallymq.txn.model.types import TopicOptions
+
+STREAMS_MAX = 1_024
+"""Per mirror, when it is created. Each keeps a call open at the source."""
+PROGRESS_S = 1.5
+"""How long a status waits for another node."""
+
+
+@dataclass(frozen=True)
+class MirrorStatus:
+    """A mirror without its secrets, and the progress of each of its topics."""
+
+    mirror: Mirror
+    topics: list[Progress]
+
+
+class MirrorAdmin:
+    """Mirror use cases. The wiring sets `runner`, and `at_node`, which returns the use cases of any node."""
+
+    runner: MirrorRunner
+    at_node: Callable[[str], MirrorAdmin]
+
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, topics: TopicAdmin) -> None:
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._topics = topics
+
+    async def create_mirror(self, principal: Principal, mirror: Mirror, login: Login) -> MirrorStatus:
+        """Create or extend a mirror, and create its missing topics. The source must answer, and tells its name."""
+        # As for users: it stores credentials, makes the nodes connect elsewhere, and may write to any topic.
+        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
+        cluster, mirror = self._cluster, checked_mirror(mirror, login)
+        await cluster.catch_up(cluster.metadata)
+        sealed = login.seal(self.runner.secrets, mirror.name)
+        sources = await self._describe(mirror, login)
+        mirror = replace(mirror, source=sources[mirror.topics[0]].site, sealed_secrets=sealed)
+        self._check_sources(mirror, sources)
+        await require_version(cluster, cluster.metadata)
+        for name, source in sources.items():
+            if cluster.find_topic(name) is None:
+                await self._create_topic(principal, name, source)
+        await cluster.require(cluster.metadata, PutMirror(mirror))
+        return MirrorStatus(replace(mirror, sealed_secrets=b""), list(map(Progress, mirror.topics)))
+
+    async def delete_mirror(self, principal: Principal, name: str) -> None:
+        """Stop a mirror. Its topics and positions stay, so a new mirror from the same site continues."""
+        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
+        await self._find(name)
+        await self._cluster.require(self._cluster.metadata, DeleteMirror(name))
+
+    async def list_mirrors(self, principal: Principal) -> list[MirrorStatus]:
+        """Return all mirrors, sorted by name."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        return await self._statuses(await self._all())
+
+    async def get_mirror(self, principal: Principal, name: str) -> MirrorStatus:
+        """Return a mirror."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        return (await self._statuses([await self._find(name)]))[0]
+
+    async def list_streams(self, principal: Principal) -> list[tuple[str, int, Progress]]:
+        """Return the mirror, queue and state of each stream that this node copies."""
+        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
+        return self.runner.progress()
+
+    async def _describe(self, mirror: Mirror, login: Login) -> dict[str, SourceTopic]:
+        link = self.runner.connect(mirror, login)
+        try:
+            with Tasks() as tasks:
+                found = await asyncio.gather(
+                    *(tasks.start(link.describe(each, mirror.groups)) for each in mirror.topics)
+                )
+        finally:
+            await link.close()
+        return dict(zip(mirror.topics, found, strict=True))
+
+    def _check_sources(self, mirror: Mirror, sources: dict[str, SourceTopic]) -> None:
+        if mirror.source == self._cluster.name:
+            raise Refused("MIRROR_SAME_NAME", mirror.source)
+        if reason := conflict(reading(self._cluster.metadata.view), mirror):
+            raise Refused("MIRROR_CONFLICT", reason)
+        if (count := sum(each.stream_count for each in sources.values())) > STREAMS_MAX:
+            raise Refused("OUT_OF_RANGE", f"the topics have {count:,} queues, and a mirror at most {STREAMS_MAX:,}")
+        for name, source in sources.items():
+            if (topic := self._cluster.find_topic(name)) is not None:
+                if topic.deleting:
+                    raise Refused("TOPIC_DELETING", name)
+                source.check_target(topic)
+
+    async def _create_topic(self, principal: Principal, name: str, source: SourceTopic) -> None:
+        options = TopicOptions(priority=source.priority)
+        await self._topics.create_topic(
+            principal,
+            name,
+            source.stream_count // set_size(options),
+            retention_ms=source.retention_ms,
+            retention_bytes=source.retention_bytes,
+            ordered_by_key=bool(source.key_queues),
+            options=options,
+        )
+
+    async def _all(self) -> list[Mirror]:
+        await self._cluster.catch_up(self._cluster.metadata)
+        return [replace(each, sealed_secrets=b"") for each in mirrors(reading(self._cluster.metadata.view))]
+
+    async def _find(self, name: str) -> Mirror:
+        check_name(name, "name")
+        for each in await self._all():
+            if each.name == name:
+                return each
+        raise Refused("UNKNOWN_MIRROR", name)
+
+    async def _statuses(self, found: Sequence[Mirror]) -> list[MirrorStatus]:
+        streams: dict[tuple[str, str, int], Progress] = {}
+
+        async def ask(node: str) -> None:
+            with suppress(Refused, TimeoutError):
+                async with asyncio.timeout(PROGRESS_S):
+                    reported = await self.at_node(node).list_streams(SYSTEM)
+                for mirror, queue, each in reported:
+                    streams[mirror, each.topic, queue] = each
+
+        def total(mirror: str, name: str) -> Progress:
+            topic = self._cluster.find_topic(name)
+            if topic is None:
+                return Progress(name, error="The topic was deleted here.")
+            absent = Progress(name, error="The leader of one of its shards has not reported.")
+            queues = range(SourceTopic.of("", topic).stream_count)
+            return sum((streams.get((mirror, name, queue), absent) for queue in queues), Progress(name))
+
+        await asyncio.gather(*(ask(each.node) for each in self._cluster.nodes if found))
+        return [MirrorStatus(each, [total(each.name, name) for name in each.topics]) for each in found]

@@ -1,0 +1,162 @@
+"""Copies one stream. All its progress is in the shard, so the copier of the next leader simply continues."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from time import monotonic
+
+import structlog
+from google.protobuf.message import DecodeError
+
+from tallymq.proto import frames_pb2
+from tallymq.proto.api.batches import check_batch, describe_batch, hashes_of_keys
+from tallymq.proto.api.layout import first_count, set_size
+from tallymq.proto.api.model import EncodedBatch, Frame
+from tallymq.raftlog.node.proposal_future import outcome_of
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.positions import join_shard
+from tallymq.service.core.errors import Refused, from_exception, from_outcome
+from tallymq.service.core.overload.admission import Admission
+from tallymq.service.core.upgrade import require_version
+from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, Link, Page, Progress, Read
+from tallymq.service.features.mirrors.source import find_stream
+from tallymq.txn.messages.copies import position_of
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.commands import StoreCopies
+from tallymq.txn.model.draft import reading
+from tallymq.txn.model.mirror import Finished, Mirror, MirrorPosition
+from tallymq.txn.model.outcomes import Rejection
+from tallymq.txn.model.types import Batch
+from tallymq.txn.queries.mirror_groups import ALL_MS, advance_command
+
+IDLE_S = 5.0
+"""How long a read waits for messages."""
+GROUPS_S = 1.0
+"""How often the positions of groups are read while they may be moving."""
+RETRY_S_MIN, RETRY_S_MAX = 0.1, 3.0
+
+log = structlog.get_logger("tallymq.service.features.mirrors")
+
+
+@dataclass
+class Target:
+    """What the copiers of a node share. `grow(topic, queue_count)` adds queues."""
+
+    cluster: Cluster
+    admission: Admission
+    link_of: Callable[[Mirror], Link]
+    grow: Callable[[str, int], Awaitable[object]]
+    page_bytes_max: int = PAGE_BYTES_MAX
+    missed: int = 0
+
+
+class Copier:
+    """Reads a page from the source, stores it, and moves the groups, until it is cancelled."""
+
+    def __init__(self, target: Target, mirror: Mirror, topic: TopicInfo, queue: int) -> None:
+        self._target = target
+        self._cluster = target.cluster
+        self._mirror = mirror
+        self._topic = topic
+        self._queue = queue
+        self._shard = self._cluster.shard_of_queue(topic, queue)
+        self._error = ""
+        self._lag_messages = self._lag_ms = 0
+        self._copied_s = monotonic()
+        self._wait_s = self._groups_due_s = 0.0
+
+    def progress(self) -> Progress:
+        """Return the stream's state. While the source is silent, the lag grows with the time since its last reply."""
+        silent_s = monotonic() - self._copied_s
+        is_current = not self._lag_messages and silent_s < self._wait_s + 1
+        lag_ms = 0 if is_current else self._lag_ms + int(silent_s * 1_000)
+        position = self._position()
+        return Progress(self._topic.name, position.copied, position.missed, self._lag_messages, lag_ms, self._error)
+
+    async def run(self) -> None:
+        """Copy forever. A failure is logged once, and retried."""
+        pause_s, logged = RETRY_S_MIN, ""
+        while True:
+            try:
+                await self._step()
+                pause_s, logged, self._error = RETRY_S_MIN, "", ""
+            except Exception as error:
+                refused = from_exception(error)
+                self._error, self._wait_s = str(refused), 0.0
+                if logged != refused.name:
+                    stream = {"mirror": self._mirror.name, "topic": self._topic.name, "queue": self._queue}
+                    is_bug = refused.name == "INTERNAL_ERROR"
+                    log.warning("mirroring is delayed", **stream, error=self._error, exc_info=is_bug)
+                logged = refused.name
+                await asyncio.sleep(max(pause_s, refused.retry_after_ms / 1_000))
+                pause_s = min(2 * pause_s, RETRY_S_MAX)
+
+    def _position(self) -> MirrorPosition:
+        return position_of(reading(self._shard.view), self._topic.topic_id, self._queue, self._mirror.source)
+
+    async def _step(self) -> None:
+        name, position = self._topic.name, self._position()
+        groups = self._mirror.groups if monotonic() >= self._groups_due_s else ()
+        limits = self._target.page_bytes_max, int(self._wait_s * 1_000)
+        link = self._target.link_of(self._mirror)
+        page = await link.read(Read(name, self._queue, position.checkpoints, groups, *limits))
+        page.topic.check_target(self._topic)
+        if page.checkpoints != position.checkpoints:
+            await self._store(page, position.version)
+        self._lag_messages, self._lag_ms, self._copied_s = page.lag_messages, page.lag_ms, monotonic()
+        if self._queue == 0 and page.topic.stream_count > len(self._cluster.topic(name).queue_shards):
+            await self._target.grow(name, page.topic.queue_count // set_size(self._topic.options))
+        for group in groups:
+            self._groups_due_s = monotonic() + GROUPS_S
+            await self._advance(group, {each.site: each for each in page.finished if each.group == group})
+        may_move = groups != self._mirror.groups or any(each.before_time_ms != ALL_MS for each in page.finished)
+        self._wait_s = GROUPS_S if may_move else IDLE_S
+
+    async def _store(self, page: Page, version: int) -> None:
+        topic, admission = self._topic, self._target.admission
+        encoded = [decode_batch(self._topic.name, each.records) for each in page.batches]
+        self._lag_messages = page.lag_messages + sum(len(each.record_lengths) for each in encoded)
+        is_tracked = admission.admit(Frame(encoded))
+        batches = await self._describe(encoded)
+        if [each.crc32c for each in batches] != [each.crc32c for each in page.batches]:
+            raise Refused("MIRROR_SOURCE_FAILED", "a batch was damaged in transit")
+        await require_version(self._cluster, self._shard)
+        stream = topic.name, topic.topic_id, self._queue, self._mirror.source
+        copies = tuple(each.copy for each in page.batches)
+        command = StoreCopies(*stream, version, page.checkpoints, page.missed, batches, copies)
+        future = self._cluster.propose(self._shard, command, [each.records for each in encoded])
+        if is_tracked:
+            admission.proposed(self._shard, batches, future)
+        if isinstance(result := await outcome_of(future), Rejection):
+            raise from_outcome(result)
+        self._target.missed += page.missed
+
+    async def _describe(self, encoded: Sequence[EncodedBatch]) -> tuple[Batch, ...]:
+        found = []
+        for each in encoded:
+            await self._cluster.query_slice.pause()
+            # The source has validated the records as its settings demand, and rejecting one would block the stream.
+            check_batch(each, validate_records=False)
+            hashes = hashes_of_keys(each.topic, each.records) if self._topic.ordered_by_key else ()
+            found.append(describe_batch(each, self._queue, first_count(self._topic), hashes))
+        return tuple(found)
+
+    async def _advance(self, group: str, by_origin: dict[str, Finished]) -> None:
+        if not by_origin:
+            return
+        cluster, shard = self._cluster, self._shard
+        await join_shard(cluster, shard, group, cluster.topic(self._topic.name), latest=False)
+        for number, queue in find_stream(shard, self._topic, self._queue).items():
+            while command := advance_command(reading(shard.view), queue, number, group, cluster.name, by_origin):
+                await cluster.require(shard, command)
+
+
+def decode_batch(topic: str, records: bytes) -> EncodedBatch:
+    """Return a batch of the source with the lengths of its records. Raises Refused."""
+    try:
+        lengths = list(map(len, frames_pb2.RawRecordBatch.FromString(records).records))
+    except DecodeError:
+        raise Refused("MIRROR_SOURCE_FAILED", "a batch is malformed") from None
+    return EncodedBatch(topic, records, lengths)

@@ -1,0 +1,138 @@
+"""The source's side of a mirror. It only reads, so an absent or slow target costs it nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from tallymq.proto.api.scanning import SCAN_BYTES_MAX, Batches
+from tallymq.proto.api.validation import QUEUE_COUNT_MAX, WAIT_MS_MAX, check_items, check_name, check_range
+from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.mirrors.model import GROUPS_MAX, PAGE_BYTES_MAX, CopiedBatch, Page, Read, SourceTopic
+from tallymq.txn.model import bits
+from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.draft import reading
+from tallymq.txn.model.mirror import Copy, Finished, Origin
+from tallymq.txn.queries import mirror_groups, mirror_stream
+from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
+from tallymq.txn.queries.mirror_stream import Run, Stream
+
+RUNS_MAX = 512
+"""The most batches in a page. The target stores a page with one command."""
+
+
+def find_stream(shard: Shard, topic: TopicInfo, queue: int) -> Stream:
+    """Return the queues of a stream. Raises Refused if the shard does not have them, or no longer."""
+    stream = mirror_stream.stream_of(reading(shard.view), topic.name, topic.topic_id, queue)
+    if not stream:
+        raise Refused("TOPIC_NOT_READY", topic.name)
+    return stream
+
+
+class MirrorSource:
+    """The use cases that another site's mirror calls."""
+
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, draining: Draining) -> None:
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._draining = draining
+
+    async def get_mirror_source(self, principal: Principal, topic: str, groups: Sequence[str]) -> SourceTopic:
+        """Describe a topic, if the caller may mirror it with the positions of these groups."""
+        self._authorize(principal, topic, groups)
+        await self._cluster.catch_up(self._cluster.metadata)
+        return SourceTopic.of(self._cluster.name, self._cluster.topic(topic))
+
+    async def browse_for_mirror(self, principal: Principal, request: Read) -> Page:
+        """On a stream's leader: return its next messages, waiting up to `wait_ms` for the first."""
+        self._authorize(principal, request.topic, request.groups)
+        _check(request)
+        cluster = self._cluster
+        await cluster.wait_for_topic(request.topic)
+        topic = cluster.topic(request.topic)
+        described = SourceTopic.of(cluster.name, topic)
+        if request.queue >= described.stream_count:
+            # The target's topic has more queues.
+            with Tasks() as tasks:
+                await tasks.until_first(self._draining, timeout_s=request.wait_ms / 1_000)
+            return Page(described, request.checkpoints)
+        shard = cluster.shard_of_queue(topic, request.queue)
+        if not shard.is_leader:
+            raise cluster.not_leader(shard)
+        await self._wait(find_stream(shard, topic, request.queue), request)
+        self._authorize(principal, request.topic, request.groups)
+        await cluster.catch_up(shard)
+        page = await self._read(shard, topic, request, described)
+        finished: list[Finished] = []
+        for group in request.groups:
+            await cluster.query_slice.pause()
+            stream = find_stream(shard, topic, request.queue)
+            finished += mirror_groups.finished(reading(shard.view), stream, group, cluster.name, page.checkpoints)
+        return replace(page, finished=tuple(finished))
+
+    def _authorize(self, principal: Principal, topic: str, groups: Sequence[str]) -> None:
+        self._authorizer.authorize(principal, Action.BROWSE, Resource("topic", topic))
+        check_name(topic, "topic")
+        check_items(len(groups), 0, GROUPS_MAX, "groups")
+        for group in groups:
+            self._authorizer.authorize(principal, Action.DESCRIBE, Resource("consumer_group", group))
+            check_name(group, "groups")
+
+    async def _wait(self, stream: Stream, request: Read) -> None:
+        offsets = {each.queue: each.offset for each in request.checkpoints}
+        if request.wait_ms and all(queue.next_offset == offsets.get(number) for number, queue in stream.items()):
+            with Tasks() as tasks:
+                grown = [tasks.start(self._cluster.wait_for_growth(request.topic, number)) for number in stream]
+                await tasks.until_first(self._draining, *grown, timeout_s=request.wait_ms / 1_000)
+
+    async def _read(self, shard: Shard, topic: TopicInfo, request: Read, described: SourceTopic) -> Page:
+        await self._cluster.query_slice.pause()
+        draft, stream = reading(shard.view), find_stream(shard, topic, request.queue)
+        checkpoints, missed = mirror_stream.resume(draft, stream, request.checkpoints)
+        runs = mirror_stream.runs_after(draft, stream, checkpoints, RUNS_MAX + 1)
+        batches, passed = await self._load(shard, runs[:RUNS_MAX], request.record_bytes_max or PAGE_BYTES_MAX)
+        for run in runs[:passed]:
+            checkpoints[run.queue] = replace(
+                checkpoints[run.queue], offset=run.end_offset, visible_time_ms=run.visible_ms
+            )
+        return Page(
+            described,
+            tuple(checkpoints.values()),
+            tuple(batches),
+            missed=missed,
+            lag_messages=sum(queue.next_offset - checkpoints[number].offset for number, queue in stream.items()),
+            lag_ms=max(shard.clock_ms - runs[passed].visible_ms, 0) if passed < len(runs) else 0,
+        )
+
+    async def _load(self, shard: Shard, runs: Sequence[Run], bytes_left: int) -> tuple[list[CopiedBatch], int]:
+        """Return the batches that fit a page, and how many runs that passes. The first always fits."""
+        found: list[CopiedBatch] = []
+        stored, records_left = Batches(shard.read), APPLY_COST_MAX
+        for passed, run in enumerate(runs):
+            if not run.is_copied:
+                continue
+            await self._cluster.query_slice.pause()
+            source, reference = run.entry.source, run.entry.source.reference
+            stored.load(reference)
+            records, crc32c = stored.sliced.visible(
+                reference.crc32c, reference.count, bits.full(run.size) << run.record
+            )
+            bytes_left, records_left = bytes_left - len(records), records_left - run.size
+            if found and min(bytes_left, records_left, SCAN_BYTES_MAX - stored.bytes_read) < 0:
+                return found, passed
+            origin = Origin(self._cluster.name, run.queue, run.end_offset, run.visible_ms)
+            copy = Copy(origin, source.instance, source.sequence, source.first_position + run.record)
+            found.append(CopiedBatch(copy, records, crc32c))
+        return found, len(runs)
+
+
+def _check(request: Read) -> None:
+    check_range(request.wait_ms, 0, WAIT_MS_MAX, "wait_ms")
+    check_range(request.record_bytes_max, 0, PAGE_BYTES_MAX, "record_bytes_max")
+    check_items(len(request.checkpoints), 0, QUEUE_COUNT_MAX, "checkpoints")

@@ -1,0 +1,48 @@
+"""Calls to the `MqttStore` of the metadata shard's leader, and retries for work that has no caller to fail."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import lru_cache
+from typing import Concatenate, ParamSpec, TypeVar, cast
+
+from tallymq.raftlog.settings import METADATA_SHARD
+from tallymq.service.core.access import Principal
+from tallymq.service.core.api import Core
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.forwarding.methods import METHODS
+from tallymq.service.features.mqtt.store import MqttStore
+
+RETRY_S = 0.5
+
+_Arguments = ParamSpec("_Arguments")
+_Result = TypeVar("_Result")
+
+
+@lru_cache(4_096)
+def from_any_host(principal: Principal) -> Principal:
+    """Return the key under which devices share calls. Each has its own address, which no authorization depends on."""
+    return principal._replace(source="")
+
+
+async def on_store(
+    core: Core,
+    function: Callable[Concatenate[MqttStore, _Arguments], Awaitable[_Result]],
+    /,
+    *positional: _Arguments.args,
+    **named: _Arguments.kwargs,
+) -> _Result:
+    """Run a method of the leader's store. Raises Refused."""
+    return cast("_Result", await core.forwarding.router.call(METADATA_SHARD, METHODS[function], positional, named))
+
+
+async def retrying(core: Core, call: Callable[[], Awaitable[_Result]]) -> _Result:
+    """Repeat an idempotent call for as long as its error is retryable and the server is not stopping."""
+    while True:
+        try:
+            return await call()
+        except Refused as refused:
+            if not refused.row.retryable or core.draining.begun.is_set():
+                raise
+        await asyncio.sleep(RETRY_S)

@@ -1,0 +1,160 @@
+"""Accepts MQTT connections on `listen_mqtt`, and WebSocket connections from the HTTP front."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from contextlib import suppress
+
+import structlog
+from aiohttp import web
+
+from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
+from tallymq.raftlog.transport.tls import why
+from tallymq.service.auth.reloading import FileGroup
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.core.api import Core
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.identity.authenticator import Caller
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.mqtt.front.connection import CONNECT_S, Connection, PartialPackets
+from tallymq.service.features.mqtt.front.packets import PACKET_BYTES_MAX
+from tallymq.service.features.mqtt.front.streams import Stream, Tcp, Transport, WebSocket
+from tallymq.service.features.mqtt.hub import Hub
+from tallymq.service.fronts.listening import certified_caller, listen_failure, tls_context
+
+HANDSHAKES_MAX = 1_024
+"""For each of TLS handshakes and connections before their CONNACK. Beyond it, the busiest host loses its oldest."""
+NO_CATCH_ALL = "none"
+
+log = structlog.get_logger("tallymq.service.features.mqtt.front")
+
+
+class MqttFront:
+    """Serves up to `connections_max` connections."""
+
+    def __init__(self, settings: ServerSettings, connections_max: int) -> None:
+        self._settings = settings
+        self._connections_max = connections_max
+        self._acceptor = Acceptor(self._protocol, _log_handshake, None, CONNECT_S, handshakes_max=HANDSHAKES_MAX)
+        self._hub: Hub | None = None
+        self._is_draining = False
+        self._open: set[Connection] = set()
+        self._connecting: dict[Connection, str] = {}
+        self._partial = PartialPackets()
+        self._tasks = Tasks(lambda error: log.error("MQTT connection failed", exc_info=error))
+
+    async def bind(self) -> None:
+        """Take the port. Raises StartFailedError or SettingsError."""
+        listen = self._settings.listen_mqtt
+        assert listen is not None
+        self._use_tls(self._tls_context())
+        try:
+            await self._acceptor.start(listen.host, listen.port)
+        except (OSError, UnicodeError) as error:
+            raise listen_failure("listen_mqtt", listen, error) from None
+
+    def follow_certificates(self, files: FileGroup, /) -> None:
+        """Use reloaded certificates for new connections."""
+        if self._acceptor.tls is not None:
+            files.add(self._tls_context, self._use_tls)
+
+    async def start(self, core: Core, /) -> None:
+        """Serve clients."""
+        catch_all = self._settings.mqtt_catch_all
+        self._hub = Hub(core, "" if catch_all == NO_CATCH_ALL else catch_all)
+        core.metrics.gauge("tallymq_mqtt_connections", "Open MQTT connections", lambda: [({}, len(self._open))])
+        log.info("serving MQTT", port=self._acceptor.port, tls=self._acceptor.tls is not None)
+
+    async def drain(self) -> None:
+        """End all connections, so that their clients move to another server."""
+        self._is_draining = True
+        self._acceptor.close()
+        for connection in self._open:
+            connection.end(Refused("SHUTTING_DOWN"))
+
+    async def stop(self, grace_s: float, /) -> None:
+        """Close what remains within `grace_s`."""
+        await self._acceptor.wait_closed()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(grace_s):
+                await self._tasks.wait()
+        self._tasks.cancel()
+        await self._tasks.wait()
+        if self._hub is not None:
+            self._hub.stop()
+
+    async def serve_websocket(self, request: web.Request, caller: Caller, is_cross_origin: bool) -> web.StreamResponse:
+        """Upgrade a request, and serve it until it ends. Raises Refused."""
+        response = web.WebSocketResponse(protocols=("mqtt",), compress=False, max_msg_size=2 * PACKET_BYTES_MAX)
+        raw = request.transport
+        if (
+            raw is None
+            or "mqtt" not in request.headers.get("Sec-WebSocket-Protocol", "")
+            or not response.can_prepare(request)
+        ):
+            raise Refused("MALFORMED_REQUEST", "this path takes WebSocket connections with the subprotocol mqtt")
+        await response.prepare(request)
+        # aiohttp cancels this handler when the client closes, but the client's last messages must still be stored.
+        await asyncio.shield(self._tasks.start(self._serve(WebSocket(response), raw, caller, is_cross_origin)))
+        return response
+
+    def _tls_context(self) -> ssl.SSLContext | None:
+        context = tls_context(self._settings, for_api=True)
+        if context is not None and self._settings.client_certificate_required:
+            context.verify_mode = ssl.CERT_REQUIRED
+        return context
+
+    def _use_tls(self, context: ssl.SSLContext | None) -> None:
+        self._acceptor.tls = context
+
+    def _protocol(self) -> asyncio.BaseProtocol:
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._accepted)
+
+    def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        source, tls = (writer.get_extra_info("peername") or ("",))[0], writer.get_extra_info("ssl_object")
+        try:
+            is_certified = self._settings.client_certificate_required
+            caller = certified_caller(source, tls) if is_certified else Caller(source, tls is not None)
+            # For clients that turn MQTT's own keep-alive off.
+            writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        except (Refused, OSError):
+            writer.transport.abort()
+        else:
+            self._tasks.start(self._serve(Tcp(reader, writer), writer.transport, caller, needs_password=False))
+
+    async def _serve(
+        self, transport: Transport, raw: asyncio.WriteTransport, caller: Caller, needs_password: bool
+    ) -> None:
+        if self._hub is None or self._is_draining or not self._make_space(self._hub.core):
+            raw.abort()
+            return
+        stream = Stream(transport)
+        connection = Connection(self._hub, stream, caller, self._partial, needs_password)
+        self._open.add(connection)
+        self._connecting[connection] = f"{caller.source}:"
+        try:
+            with self._hub.core.draining.call():
+                await connection.run(lambda: self._connecting.pop(connection, None))
+            await stream.close()
+        finally:
+            self._open.remove(connection)
+            self._connecting.pop(connection, None)
+            raw.abort()
+
+    def _make_space(self, core: Core) -> bool:
+        """Return whether another connection may begin, if need be at the cost of one that has no session yet."""
+        if len(self._open) < self._connections_max and len(self._connecting) < HANDSHAKES_MAX:
+            return True
+        if not self._connecting:
+            core.metrics.count_call("Mqtt.Connect", "TOO_MANY_STREAMS")
+            return False
+        evicted = first_of_busiest(self._connecting)
+        del self._connecting[evicted]
+        evicted.end(Refused("TOO_MANY_STREAMS", "MQTT connections"))
+        return True
+
+
+def _log_handshake(address: str, error: Exception) -> None:
+    log.debug("TLS handshake with an MQTT client failed", address=address, reason=why(error))

@@ -1,0 +1,203 @@
+"""One connection's hold on an MQTT session."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Sequence
+from functools import partial
+from itertools import groupby
+
+import structlog
+from msgspec import msgpack
+
+from tallymq.service.core.access import Principal
+from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.mqtt.calls import on_store
+from tallymq.service.features.mqtt.checkpoints import Checkpoints
+from tallymq.service.features.mqtt.epochs import carry_over
+from tallymq.service.features.mqtt.model import RETAIN, Client, Login, Options, Progress, Publication
+from tallymq.service.features.mqtt.outbox import Outbox
+from tallymq.service.features.mqtt.publisher import check_publication
+from tallymq.service.features.mqtt.store import SESSION_EXPIRY_S_MAX, VALUE_BYTES_MAX, MqttStore, Will
+from tallymq.service.features.mqtt.subscriptions import Services, Subscriptions
+from tallymq.txn.model.commands import CloseMqttSession, SaveMqttSession
+
+UNRELEASED_MAX = 1_024
+"""A client's QoS 2 messages between PUBLISH and PUBREL."""
+
+log = structlog.get_logger("tallymq.service.features.mqtt")
+
+
+class Session:
+    """The front calls one coroutine at a time, and passes the client's acknowledgements to `outbox` at any time.
+
+    An error that concerns one message or filter, and that a retry would repeat, is returned. Any other is raised as
+    Refused. The connection must then end, so that the client connects and sends again.
+    """
+
+    def __init__(self, services: Services, number: int, principal: Principal, login: Login, client: Client) -> None:
+        self.number = number
+        self.principal = principal
+        self.login = login
+        self.expiry_s = min(login.expiry_s, SESSION_EXPIRY_S_MAX)
+        self.with_will = False
+        self.is_resumed = False
+        self.epoch = services.core.forwarding.directory.epoch()
+        self.index = 0
+        """The Raft index at which it was opened; 0 until then."""
+        self._services = services
+        self._client = client
+        self._tasks = Tasks(self._failed)
+        self._lock = asyncio.Lock()
+        """Held while the subscriptions change."""
+        self._checkpoints = Checkpoints(self._save if self.expiry_s else None, self._tasks)
+        load, clock_ms = partial(services.catalog.load, principal), services.core.forwarding.directory.clock_ms
+        self.outbox = Outbox(client, login.receive_max, self._checkpoints, self._tasks, load, clock_ms)
+        self._subscriptions = Subscriptions(services, principal, login, self.outbox, self._tasks, self.end)
+        self._restored = Progress()
+        self._unreleased: dict[int, str] = {}
+        self._has_started = self._may_be_open = False
+
+    async def open(self) -> None:
+        """Take the session, from another connection if need be."""
+        services, login, will = self._services, self.login, None
+        if login.will is not None:
+            delay_s = min(login.will_delay_s, SESSION_EXPIRY_S_MAX)
+            will = Will(await self._topic_for(login.will), msgpack.encode(login.will), 1_000 * delay_s)
+        asked = (login.client_id, services.server, self.number, login.clean_start, 1_000 * self.expiry_s, will)
+        async with self._lock:
+            self._may_be_open = True
+            try:
+                opened = await on_store(services.core, MqttStore.open_session, self.principal, *asked)
+            except Refused as refused:
+                self._may_be_open = not refused.row.definite
+                raise
+            self.index, self.is_resumed = opened.index, opened.is_resumed
+            if opened.progress:
+                self._restored = msgpack.decode(opened.progress, type=Progress)
+                await carry_over(services.core, self.principal, self._restored)
+                await self._subscriptions.restore(self._restored)
+
+    def start(self) -> None:
+        """Begin to deliver, once the client has been told that it is connected."""
+        self._has_started = self.with_will = True
+        self._unreleased = self._restored.unreleased
+        self.outbox.resume(self._restored.in_flight)
+        self._subscriptions.start()
+
+    def end(self, reason: Refused) -> None:
+        """Stop delivering, and make the front close the connection."""
+        self._subscriptions.stop()
+        self._client.end(reason)
+
+    def close(self) -> CloseMqttSession | None:
+        """Stop all work, and return the command that gives up the session, if one is needed."""
+        self._subscriptions.stop()
+        self._tasks.cancel()
+        if not self._may_be_open:
+            return None
+        progress = self._progress() if self._has_started and self.expiry_s else b""
+        progress = progress if len(progress) <= VALUE_BYTES_MAX else b""
+        expiry_ms = 1_000 * min(self.expiry_s, SESSION_EXPIRY_S_MAX)
+        return CloseMqttSession(self._services.server, self.number, expiry_ms, self.with_will, progress)
+
+    async def publish(self, messages: Sequence[Publication]) -> list[Refused | None]:
+        """Store messages of QoS 0 or 1 in order, and return the error of each."""
+        errors: list[Refused | None] = [None] * len(messages)
+        frames: dict[int, tuple[str, int | None]] = {}
+        for at, message in enumerate(messages):
+            try:
+                # A retained message goes alone, because it has limits of its own.
+                frames[at] = await self._topic_for(message), at if RETAIN in message.headers else None
+            except Refused as refused:
+                errors[at] = _final(refused)
+        for (topic, _), group in groupby(frames, frames.__getitem__):
+            run = list(group)
+            try:
+                await self._services.publisher.publish(self.principal, topic, [messages[at] for at in run])
+            except Refused as refused:
+                for at in run:
+                    errors[at] = _final(refused)
+        return errors
+
+    async def reserve(self, packet_ids: Sequence[int]) -> None:
+        """Save a request id for each new QoS 2 packet ID, so that a retry on any server uses the same."""
+        new = {each: secrets.token_urlsafe(16) for each in packet_ids if each not in self._unreleased}
+        if len(self._unreleased) + len(new) > UNRELEASED_MAX:
+            raise Refused("MQTT_LIMIT_REACHED", f"more than {UNRELEASED_MAX:,} messages wait for PUBREL")
+        if new:
+            self._unreleased.update(new)
+            await self._checkpoints.save()
+
+    async def publish_once(self, packet_id: int, message: Publication) -> Refused | None:
+        """Store the QoS 2 message of a reserved packet ID unless that was done before, and return its error."""
+        if request_id := self._unreleased[packet_id]:
+            try:
+                topic = await self._topic_for(message)
+                await self._services.publisher.publish_once(self.principal, topic, message, request_id)
+            except Refused as refused:
+                return _final(refused)
+            # The session may outlast the topic's memory of the request id.
+            self._unreleased[packet_id] = ""
+            self._checkpoints.save_soon()
+        return None
+
+    async def release(self, packet_ids: Sequence[int]) -> list[bool]:
+        """Free QoS 2 packet IDs for new messages, and return whether each was in use."""
+        found = [self._unreleased.pop(each, None) is not None for each in packet_ids]
+        if any(found):
+            await self._checkpoints.save()
+        return found
+
+    async def subscribe(self, wanted: Sequence[Options]) -> list[int | Refused]:
+        """Return the granted QoS or the error of each subscription."""
+        results: list[int | Refused] = []
+        async with self._lock:
+            with self._subscriptions.changing():
+                for options in wanted:
+                    try:
+                        results.append(await self._subscriptions.add(options))
+                    except Refused as refused:
+                        results.append(_final(refused))
+                await self._checkpoints.save()
+        return results
+
+    async def unsubscribe(self, filters: Sequence[str]) -> list[bool]:
+        """Return whether each subscription existed."""
+        async with self._lock:
+            with self._subscriptions.changing():
+                found = [self._subscriptions.remove(text) for text in filters]
+        if any(found):
+            await self._checkpoints.save()
+        return found
+
+    async def refresh(self) -> None:
+        """Follow a change of topics or grants. Raises Refused if a subscription is no longer allowed."""
+        async with self._lock:
+            await self._subscriptions.refresh()
+
+    async def _topic_for(self, message: Publication) -> str:
+        check_publication(message)
+        return await self._services.catalog.topic_for(self.principal, message.name)
+
+    def _progress(self) -> bytes:
+        subscriptions, positions = list(self._subscriptions.by_filter.values()), self._subscriptions.positions()
+        return msgpack.encode(Progress(subscriptions, positions, self.outbox.in_flight(), self._unreleased))
+
+    async def _save(self, sequence: int) -> None:
+        command = SaveMqttSession(self._services.server, self.number, sequence, self._progress())
+        await on_store(self._services.core, MqttStore.save_session, command)
+
+    def _failed(self, error: BaseException) -> None:
+        if not isinstance(error, Refused):
+            log.error("MQTT delivery failed", exc_info=error)
+        self.end(from_exception(error))
+
+
+def _final(refused: Refused) -> Refused:
+    """Return an error that the client is told as the outcome of its request. Raise any other."""
+    if refused.row.definite and not refused.row.retryable and refused.name != "UNAUTHENTICATED":
+        return refused
+    raise refused

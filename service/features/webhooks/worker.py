@@ -1,0 +1,126 @@
+"""Runs the webhooks that the leader of shard 0 assigns to this node or gateway."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from tallymq.raftlog.settings import METADATA_SHARD
+from tallymq.service.core.api import Core
+from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.forwarding.methods import WEBHOOK_HEARTBEAT
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.webhooks.assignment import Job, Status
+from tallymq.service.features.webhooks.checks import CheckCallback
+from tallymq.service.features.webhooks.delivery import Delivery
+from tallymq.service.features.webhooks.metrics import families
+from tallymq.service.features.webhooks.model import Endpoint, Run, log
+
+HEARTBEAT_S = 0.5
+HEARTBEAT_TIMEOUT_S = 2.0
+ORPHANED_S = 30.0
+"""Without an answer from the leader for this long, the webhooks stop: they may have been deleted or reassigned."""
+RETRY_S = 1.0
+
+
+class Worker:
+    """`targets` is this server's allow-list, and `connect` returns a job's endpoint."""
+
+    def __init__(self, core: Core, targets: tuple[str, ...], connect: Callable[[Job], Endpoint]) -> None:
+        self._core = core
+        self._targets = targets
+        self._connect = connect
+        # Gateways may share a name.
+        self._id = f"{core.node} {secrets.token_hex(4)}"
+        self._runs: dict[str, Run] = {}
+        self._tasks = Tasks(_log_failure)
+        self._run_tasks = Tasks(_log_failure)
+        core.metrics.add_collector(lambda: families(list(self._runs.values())))
+
+    def start(self) -> None:
+        """Begin to ask for webhooks."""
+        self._tasks.start(self._follow_assignments())
+
+    def drain(self) -> None:
+        """Take no more work, and make the server's shutdown wait for the requests in flight."""
+        if self._targets:
+            self._targets = ()
+            self._assign({})
+            self._core.draining.wait_for(self._tasks.start(self._leave()))
+
+    async def stop(self) -> None:
+        """Abort the remaining requests."""
+        for tasks in (self._tasks, self._run_tasks):
+            tasks.cancel()
+            await tasks.wait()
+
+    async def _follow_assignments(self) -> None:
+        answered_s = time.monotonic()
+        while True:
+            if (jobs := await self._heartbeat()) is not None:
+                answered_s = time.monotonic()
+                self._assign(jobs if self._targets else {})
+            elif time.monotonic() - answered_s > ORPHANED_S:
+                self._assign({})
+            await asyncio.sleep(HEARTBEAT_S)
+
+    async def _leave(self) -> None:
+        await self._run_tasks.wait()
+        await self._heartbeat()
+
+    async def _heartbeat(self) -> dict[str, Job | None] | None:
+        arguments = self._id, self._targets, {identifier: run.status for identifier, run in self._runs.items()}
+        jobs: dict[str, Job | None] | None = None
+        with suppress(Refused, TimeoutError):
+            async with asyncio.timeout(HEARTBEAT_TIMEOUT_S):
+                jobs = await self._core.forwarding.router.call(METADATA_SHARD, WEBHOOK_HEARTBEAT, arguments, {})
+        return jobs
+
+    def _assign(self, jobs: dict[str, Job | None]) -> None:
+        """Stop what is outdated and start what is new. A new revision starts once the old one has ended."""
+        for identifier, run in self._runs.items():
+            if identifier not in jobs or jobs[identifier] is not None:
+                run.stopping.set()
+        for identifier, job in jobs.items():
+            if job is not None and identifier not in self._runs:
+                run = Run(job.webhook, self._connect(job), Status(job.webhook.revision, self._core.node))
+                self._runs[identifier] = run
+                self._run_tasks.start(self._run(run))
+
+    async def _run(self, run: Run) -> None:
+        try:
+            with Tasks(_log_failure) as tasks:
+                sender = (CheckCallback if run.webhook.checks else Delivery)(self._core.simple, run, tasks)
+                serving = tasks.start(self._keep_serving(run, sender))
+                await run.stopping.wait()
+                serving.cancel()
+                await tasks.wait()
+                if isinstance(sender, Delivery):
+                    await sender.release_held()
+        finally:
+            del self._runs[run.webhook.id]
+            await run.endpoint.close()
+
+    async def _keep_serving(self, run: Run, sender: CheckCallback | Delivery) -> None:
+        with self._core.connections.stream(run.principal, f"webhook {run.webhook.id}") as connection:
+            while True:
+                try:
+                    # As for clients, no quota holds back decisions.
+                    if not run.webhook.checks:
+                        await connection.try_admit()
+                        connection.check()
+                    await sender.serve()
+                except Exception as error:  # noqa: BLE001 - the status reports it
+                    if not isinstance(error, Refused):
+                        _log_failure(error)
+                    refused = from_exception(error)
+                    run.note_error(f"{refused.name}: {refused.message}")
+                    run.set_state("blocked")
+                await asyncio.sleep(RETRY_S)
+
+
+def _log_failure(error: BaseException) -> None:
+    log.error("webhook task failed", exc_info=error)

@@ -1,0 +1,391 @@
+"""Exact packet sequences against a node in this process, with a second MQTT front that stands for another server."""
+
+import asyncio
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import aiohttp
+import pytest
+
+from tallymq.proto.access_keys import digest_of, generate_key
+from tallymq.proto.api.topics import TopicChanges
+from tallymq.service.config.settings import Address
+from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.simple.model import Message
+from tallymq.service.features.mqtt import hub, keeper, outbox, publisher
+from tallymq.service.features.mqtt.front import connection
+from tallymq.service.features.mqtt.front.front import MqttFront
+from tallymq.service.features.mqtt.front.packets import Kind
+from tallymq.service.features.mqtt.front.reasons import Reason
+from tallymq.service.features.mqtt.front.wire import Property
+from tallymq.service.features.mqtt.model import Publication
+from tallymq.service.features.mqtt.store import shared_group
+from tallymq.txn.consumption.group_options import expires_after_ms
+from tallymq.txn.model.access import AccessKey, AuthMode, Grant
+from tallymq.txn.model.commands import CloseMqttSession, DropMqttServer, SaveMqttSession, UpdateGroup
+from tallymq.txn.model.keys import GROUPS, MQTT, end_of
+from tallymq.txn.model.types import GroupOptions
+from tallymq.txn.mqtt import layout
+from tallymq.txn.queries import lookup
+from tests.service.features.mqtt.raw import SECONDS, Raw, connect_packet, publish_packet
+from tests.service.running import running
+from tests.support.ports import free_port
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.long
+
+
+class World:
+    def __init__(self, node, ports):
+        self.node, self.ports, self.clients = node, ports, []
+        self.core, self.admin, self.metadata = node.parts.core, node.parts.broker.admin, node.parts.cluster.metadata
+
+    async def open(self, at=0):
+        self.clients.append(await Raw.open(self.ports[at]))
+        return self.clients[-1]
+
+    async def connect(self, client_id="", at=0, **options):
+        return await (await self.open(at)).connect(client_id, **options)
+
+    async def subscriber(self, pattern, client_id="", qos=1, **options):
+        client = await self.connect(client_id, **options)
+        assert await client.subscribe(pattern, qos) == qos
+        return client
+
+    async def send(self, name, *payloads):
+        await self.core.simple.send(SYSTEM, [Message(name.partition("/")[0], each, name) for each in payloads])
+
+    def stored(self, prefix):
+        return self.metadata.view.range(prefix, end_of(prefix), 1_000)
+
+    async def user(self, name, *grants):
+        key_id, secret = generate_key()
+        await self.admin.access.create_user(SYSTEM, name, AccessKey(key_id, digest_of(secret)))
+        await self.admin.access.add_grants(SYSTEM, name, [Grant(*each.split()) for each in grants])
+        return key_id, secret
+
+    async def enforce(self):
+        key_id, secret = generate_key()
+        await self.admin.access.set_auth_mode(SYSTEM, AuthMode.ENFORCING, "root", AccessKey(key_id, digest_of(secret)))
+
+
+@pytest.fixture
+async def world(tmp_path):
+    """The second front has no catch-all topic, and takes three connections."""
+    ports = free_port(), free_port()
+    async with running(tmp_path, instant=True, listen_mqtt=f"127.0.0.1:{ports[0]}") as started:
+        await started.create_topic("t")
+        world, address = World(started.node, ports), Address("127.0.0.1", ports[1])
+        other = MqttFront(replace(started.node.settings, listen_mqtt=address, mqtt_catch_all="none"), 3)
+        await other.bind()
+        await other.start(world.core)
+        yield world
+        for client in world.clients:
+            client.close()
+        await other.drain()
+        await other.stop(1)
+
+
+async def test_4_3_3_10_a_repeated_qos_2_publish_is_stored_once_on_any_server(world):
+    listener, first = await world.subscriber("t/a"), await world.connect("device", expiry_s=600)
+    assert await first.publish("t/a", b"same", 2) == 0
+    second = await world.connect("device", 1, expiry_s=600)
+    assert await first.ending() == Reason.SESSION_TAKEN_OVER
+    assert await second.publish("t/a", b"same", 2) == 0
+    await world.send("t/a", b"between")
+    second.ack(Kind.PUBREL, 1)
+    assert await second.expect(Kind.PUBCOMP) == b"\0\1"
+    assert await (await world.connect("device", expiry_s=600)).publish("t/a", b"same", 2) == 0
+    assert await listener.payloads(3) == [b"same", b"between", b"same"]
+
+
+async def test_4_4_0_1_another_server_repeats_publish_and_pubrel_with_their_packet_ids(world):
+    first = await world.subscriber("t/a", "device", 2, expiry_s=600)
+    await world.send("t/a", b"one")
+    sent = await first.message()
+    second = await world.connect("device", 1, expiry_s=600)
+    assert await second.message() == sent._replace(is_repeat=True)
+    second.ack(Kind.PUBREC, sent.packet_id)
+    release = await second.expect(Kind.PUBREL)
+    third = await world.connect("device", expiry_s=600)
+    assert await third.expect(Kind.PUBREL) == release
+    await world.send("t/a", b"two")
+    assert (await third.message()).payload == b"two"
+
+
+async def test_3_3_4_9_a_slow_client_gets_its_receive_maximum_loses_nothing_and_delays_no_other(world, monkeypatch):
+    monkeypatch.setattr(outbox, "QUEUED_MAX", 8)
+    slow = await world.subscriber("t/#", "slow", expiry_s=600, properties=[(Property.RECEIVE_MAXIMUM, 1)])
+    quick, payloads = await world.subscriber("t/#"), [b"%d" % each for each in range(100)]
+    await world.send("t/a", *payloads)
+    assert await quick.payloads(100) == payloads
+    assert await slow.payloads(20) == payloads[:20]
+    await slow.message()
+    slow.send(b"\xc0\0")
+    await slow.expect(Kind.PINGRESP)
+    assert await (await world.connect("slow", expiry_s=600)).payloads(80) == payloads[20:]
+
+
+async def test_many_returning_sessions_each_get_what_they_missed(world):
+    payloads = [b"%d" % each for each in range(30)]
+    for each in payloads:
+        await (await world.subscriber("t/a", each.decode(), expiry_s=600)).leave()
+        await world.send("t/a", each)
+    clients = await asyncio.gather(*[world.connect(each.decode(), expiry_s=600) for each in payloads])
+    await world.send("t/a", b"last")
+    for at, client in enumerate(clients):
+        assert await client.payloads(31 - at) == [*payloads[at:], b"last"]
+
+
+async def test_3_3_2_5_messages_retained_messages_and_sessions_expire(world):
+    await (await world.subscriber("t/a", "device", expiry_s=600)).leave()
+    sender = await world.connect("sender", expiry_s=1)
+    await sender.publish("t/a", b"short", retain=True, properties=[(Property.MESSAGE_EXPIRY, 1)])
+    await sender.publish("t/a", b"long", properties=[(Property.MESSAGE_EXPIRY, 600)])
+    await sender.leave()
+    await until(lambda: len(world.stored(layout.SESSIONS)) == 1 and not world.stored(layout.RETAINED))
+    message = await (await world.connect("device", expiry_s=600)).message()
+    assert message.payload == b"long"
+    assert message.properties[Property.MESSAGE_EXPIRY] < 600
+
+
+async def test_3_1_2_25_a_message_above_the_clients_maximum_is_skipped(world):
+    limits = [(Property.MAXIMUM_PACKET_SIZE, 100), (Property.RECEIVE_MAXIMUM, 1)]
+    client = await world.subscriber("t/a", properties=limits)
+    await world.send("t/a", bytes(100), b"small")
+    assert await client.payloads(1) == [b"small"]
+
+
+async def test_3_1_2_22_a_silent_client_is_disconnected_and_its_will_published(world):
+    listener, silent = await world.subscriber("t/a"), await world.connect("silent", keep_alive_s=1, will="t/a")
+    assert await silent.ending() == Reason.KEEP_ALIVE_TIMEOUT
+    assert await listener.payloads(1) == [b"silent"]
+
+
+async def test_a_server_that_was_declared_dead_ends_its_connections(world):
+    client = await world.connect()
+    ((key, _),) = world.stored(layout.SERVERS)
+    await world.metadata.propose(DropMqttServer(layout.last_number(key), 8))
+    assert await client.ending() == Reason.SERVER_BUSY
+
+
+async def test_a_new_epoch_ends_the_connections_of_a_server_that_kept_running(world, monkeypatch):
+    client = await world.connect()
+    monkeypatch.setattr(world.core.forwarding.directory, "epoch", lambda: 1)
+    assert await client.ending() == Reason.SERVER_BUSY
+
+
+async def test_a_server_that_cannot_reach_the_leader_ends_its_connections(world, monkeypatch):
+    async def poll(*_):
+        raise Refused("OVERLOADED")
+
+    client = await world.connect()
+    monkeypatch.setattr(hub, "CUT_OFF_S", 0)
+    monkeypatch.setattr(world.core.broker.mqtt, "poll", poll)
+    assert await client.ending() == Reason.SERVER_BUSY
+
+
+async def test_a_paused_topic_retains_nothing_and_blocks_no_other_wills(world, monkeypatch):
+    monkeypatch.setattr(keeper, "WILLS_IN_FLIGHT_MAX", 1)
+    monkeypatch.setattr(publisher, "THROTTLED_S_MAX", 0)
+    await world.admin.topics.update_topic(SYSTEM, "t", TopicChanges(paused=True))
+    listener, blocked = await world.subscriber("+/will"), await world.connect("blocked", will="t/will")
+    blocked.send(publish_packet("t/a", b"rejected", retain=True))
+    assert await blocked.ending() == Reason.SERVER_BUSY
+    assert world.stored(layout.RETAINED) == []
+    await until(lambda: world.stored(layout.WILLS))
+    (await world.connect("other", will="other/will")).close()
+    assert await listener.payloads(1) == [b"other"]
+    await world.admin.topics.update_topic(SYSTEM, "t", TopicChanges(paused=False))
+    assert await listener.payloads(1) == [b"blocked"]
+
+
+async def test_devices_on_different_hosts_share_frames(world, monkeypatch):
+    frames, publish = set(), world.core.broker.publish
+
+    async def recording(principal, frame):
+        frames.add(frame.identity)
+        return await publish(principal, frame)
+
+    monkeypatch.setattr(world.core.broker, "publish", recording)
+    sender, message = publisher.Publisher(world.core), Publication("t/a", b"", {})
+    devices = [Principal(source=f"127.0.0.{number}") for number in range(1, 51)]
+    await asyncio.gather(*[sender.publish(each, "t", [message]) for each in devices])
+    await asyncio.gather(*[sender.publish_once(each, "t", message, each.source) for each in devices])
+    assert 0 < len(frames) < len(devices)
+
+
+async def test_a_shared_group_expires_after_its_longest_session_unless_an_operator_keeps_it(world):
+    name = shared_group(Principal(), "g", "t/a")
+
+    async def lifetime_s(expiry_s):
+        await (await world.subscriber("$share/g/t/a", expiry_s=expiry_s)).leave()
+        return expires_after_ms(lookup.group(world.metadata.view, name)) // 1_000
+
+    assert [await lifetime_s(each) for each in (0, 7_200, 0)] == [3_600, 7_200, 7_200]
+    await world.admin.groups.update_group(SYSTEM, UpdateGroup(name, GroupOptions(), ("expires_after_ms",)))
+    assert await lifetime_s(0) == 0
+
+
+async def test_in_a_new_epoch_a_session_reads_reused_offsets_as_new_messages(world, monkeypatch):
+    first, directory = await world.subscriber("t/a", "device", expiry_s=600), world.core.forwarding.directory
+    epoch = directory.clock_ms()
+    await world.send("t/a", b"acknowledged", b"in flight")
+    await first.payloads(1)
+    await first.message()
+    await first.leave()
+    monkeypatch.setattr(directory, "epoch", lambda: epoch)
+    second = await world.connect("device", expiry_s=600)
+    await world.send("t/a", b"last")
+    assert await second.payloads(3) == [b"acknowledged", b"in flight", b"last"]
+
+
+async def test_calls_without_a_known_server_number_change_nothing(world):
+    await world.connect("device", expiry_s=600)
+    store, before = world.core.broker.mqtt, world.stored(MQTT)
+    with pytest.raises(Refused, match="SESSION_TAKEN_OVER"):
+        await store.save_session(SaveMqttSession(7, 1, 9, b"forged"))
+    await store.close_session(CloseMqttSession(7, 1, 0, True, b""))
+    await store.poll(7, 0)
+    assert world.stored(MQTT) == before
+    assert 7 not in store.seen_s
+
+
+async def test_4_8_2_a_leaving_member_gives_its_messages_to_another(world):
+    first = await world.subscriber("$share/g/t/a")
+    await world.send("t/b", b"other")
+    await world.send("t/a", b"job")
+    await first.message()
+    second = await world.subscriber("$share/g/t/a", at=1)
+    await first.leave()
+    assert await second.payloads(1) == [b"job"]
+
+
+async def test_subscriptions_follow_topics_that_are_created_and_deleted(world):
+    listeners = [await world.subscriber("new/a"), await world.subscriber("#"), await world.subscriber("new/#", at=1)]
+    assert await (await world.connect(at=1)).publish("new/a") == Reason.TOPIC_NAME_INVALID
+    for payload in (b"first", b"second"):
+        await world.admin.topics.create_topic(SYSTEM, "new")
+        await world.send("new/a", payload)
+        assert [await each.payloads(1) for each in listeners] == [[payload]] * 3
+        await world.admin.topics.delete_topic(SYSTEM, "new")
+
+
+async def test_retained_messages_are_read_in_pages_and_deleted_with_their_topic(world):
+    sender, payloads = await world.connect(), [b"%02d" % each for each in range(70)]
+    for each in payloads:
+        await sender.publish(f"t/{each.decode()}", each, retain=True)
+    assert await sender.publish("t/large", bytes(200_000), retain=True) == Reason.QUOTA_EXCEEDED
+    assert await (await world.subscriber("t/+")).payloads(70) == payloads
+    await world.admin.topics.delete_topic(SYSTEM, "t")
+    await until(lambda: not world.stored(layout.RETAINED))
+
+
+async def test_an_idle_device_saves_nothing_and_has_no_group(world):
+    await world.subscriber("t/idle", "idle", expiry_s=600, will="t/will")
+    active, seen_s = await world.subscriber("t/a"), world.core.broker.mqtt.seen_s
+    # Every save would raise the stored sequence number.
+    before = world.stored(MQTT)
+    await world.send("t/a", b"for another")
+    await active.payloads(1)
+    since_s = max(seen_s.values())
+    await until(lambda: max(seen_s.values()) > since_s + 1)
+    assert world.stored(MQTT) == before
+    assert world.stored(GROUPS) == []
+
+
+async def test_4_13_a_malformed_oversized_or_slow_packet_ends_only_its_connection(world, monkeypatch):
+    bystander = await world.subscriber("t/a")
+    monkeypatch.setattr(connection, "PACKET_S", 0.05)
+    bad = {
+        b"\0\0": Reason.MALFORMED_PACKET,
+        b"\x30\xff\xff\x7f": Reason.PACKET_TOO_LARGE,
+        b"\x30\5\0": Reason.KEEP_ALIVE_TIMEOUT,
+    }
+    for data, reason in bad.items():
+        client = await world.connect()
+        client.send(data)
+        assert await client.ending() == reason
+    monkeypatch.setattr(connection, "CONNECT_S", 0.05)
+    with pytest.raises(EOFError):
+        await (await world.open()).read()
+    await world.send("t/a", b"still here")
+    assert await bystander.payloads(1) == [b"still here"]
+
+
+async def test_an_invalid_message_does_not_fail_its_neighbours(world):
+    client, large = await world.connect(), [(Property.USER, ("a", "b" * 40_000))]
+    client.send(
+        publish_packet("t/a") + publish_packet("$a") + publish_packet("t/a", properties=large) + publish_packet("t")
+    )
+    assert [(await client.expect(Kind.PUBACK))[2:3] for _ in range(4)] == [b"", b"\x90", b"\x83", b""]
+
+
+async def test_a_full_server_prefers_clients_to_connections_that_say_nothing(world):
+    await world.open(1)
+    assert [(await world.connect(at=1)).reason for _ in range(3)] == [0] * 3
+    with pytest.raises((EOFError, ConnectionError)):
+        await world.connect(at=1)
+
+
+async def test_grants_decide_and_their_revocation_ends_connections(world):
+    await world.admin.topics.create_topic(SYSTEM, "secret")
+    ann, bob = await world.user("ann", "consume topic t"), await world.user("bob", "administer topic *")
+    anonymous = await world.connect()
+    await world.enforce()
+    assert await anonymous.ending() == (await world.connect()).reason == Reason.NOT_AUTHORIZED
+    assert (await world.connect(key=(ann[0], "wrong"))).reason == Reason.BAD_USER_NAME_OR_PASSWORD
+    assert (await world.connect(key=ann, will="t/a")).reason == Reason.NOT_AUTHORIZED
+    # Bob's scan serves Ann too, and their equal client IDs do not clash.
+    sender, reader = await world.subscriber("t/b", "same", key=bob), await world.subscriber("t/a", "same", key=ann)
+    denied = [await reader.publish("t/a"), await reader.subscribe("secret/#"), await reader.subscribe("$share/g/t/a")]
+    assert denied == [Reason.NOT_AUTHORIZED] * 3
+    await sender.publish("secret/a", b"retained", retain=True)
+    assert await reader.subscribe("#") == 1
+    await sender.publish("secret/a", b"live")
+    await sender.publish("t/a", b"public")
+    assert await reader.payloads(1) == [b"public"]
+    await world.admin.access.remove_grants(SYSTEM, "ann", [Grant("consume", "topic", "t")])
+    assert await reader.ending() == Reason.NOT_AUTHORIZED
+
+
+async def test_an_expiring_token_ends_the_connection_and_leaves_the_will(world, monkeypatch):
+    listener, hour_ms = await world.subscriber("t/a"), int(time.time() * 1_000) + 3_600_000
+
+    async def authenticate(*_):
+        return Principal("jwt:device", credential="jwt", expires_ms=hour_ms)
+
+    monkeypatch.setattr(world.core.authenticator, "authenticate", authenticate)
+    monkeypatch.setattr(hub, "time", SimpleNamespace(time=lambda: hour_ms / 1_000))
+    assert await (await world.connect("device", will="t/a")).ending() == Reason.NOT_AUTHORIZED
+    assert await listener.payloads(1) == [b"device"]
+
+
+async def test_a_tenants_devices_use_its_topics_and_quotas(world, monkeypatch):
+    monkeypatch.setattr(publisher, "THROTTLED_S_MAX", 0)
+    await world.admin.tenants.create_tenant(SYSTEM, "acme", {"connections": 1})
+    await world.admin.topics.create_topic(SYSTEM, "acme/t")
+    key = await world.user("acme/device", "publish tenant acme")
+    client = await world.connect(key=key)
+    assert (await world.connect(key=key)).reason == Reason.QUOTA_EXCEEDED
+    assert await client.publish("t/a") == 0
+    await world.admin.tenants.update_tenant(SYSTEM, "acme", {"messages_per_second": 1})
+    first = Kind.PUBACK
+    async with asyncio.timeout(SECONDS):
+        while first == Kind.PUBACK:
+            client.send(publish_packet("t/a"))
+            first, body = await client.read()
+    assert (first, body[0]) == (Kind.DISCONNECT, Reason.QUOTA_EXCEEDED)
+    assert [each.key for each in await world.core.simple.receive(SYSTEM, "acme/t", "g", wait_ms=30_000)] == ["t/a"]
+
+
+async def test_a_page_of_another_site_needs_a_credential(world):
+    key, url = await world.user("ann", "consume topic t"), f"{world.node.api_url}/mqtt"
+    async with aiohttp.ClientSession() as http:
+        assert (await http.get(url)).status == 400
+        for given, reason in (((), Reason.NOT_AUTHORIZED), (key, Reason.SUCCESS)):
+            async with http.ws_connect(url, protocols=["mqtt"], origin="https://app.example") as socket:
+                await socket.send_bytes(connect_packet(key=given))
+                assert (await socket.receive_bytes(timeout=SECONDS))[3] == reason
