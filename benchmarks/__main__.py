@@ -13,7 +13,7 @@ from pathlib import Path
 from benchmarks import report
 from benchmarks.runs import Row, Runs
 from benchmarks.works import WORKS, choose
-from tallymq.proto.api.validation import QUEUE_COUNT_MAX
+from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX
 from tests.compatibility.releases import export, python_environment
 
 BUILD = Path(__file__).resolve().parent.parent / "build" / "bench"

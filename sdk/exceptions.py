@@ -18,9 +18,9 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from tallymq.proto import messaging_pb2
-from tallymq.proto.refusals import BY_NAME, CLIENT_BY_NAME, REFUSALS, Refusal
+from tallymq.proto.refusals import BY_NAME, CLIENT_BY_NAME, REFUSALS, Error, Refusal
 
-Error = TypeVar("Error", bound="TallyError")
+ErrorT = TypeVar("ErrorT", bound="TallyError")
 
 OVERSIZE = "SERVER: Received message larger than max"
 """The start of gRPC's error for an oversized request. It carries no error code of ours; the request did not run."""
@@ -61,10 +61,10 @@ class TallyError(Exception):
         return f"{text} {self.hint}" if self.hint else text
 
 
-def _row(row: Refusal) -> Callable[[type[Error]], type[Error]]:
+def _row(row: Refusal) -> Callable[[type[ErrorT]], type[ErrorT]]:
     """Return a class decorator that copies the attributes from a row of the error table."""
 
-    def fill(error_class: type[Error]) -> type[Error]:
+    def fill(error_class: type[ErrorT]) -> type[ErrorT]:
         error_class.code, error_class.name, error_class.hint = row.code, row.name, row.hint
         error_class.definite, error_class.retryable = row.definite, row.retryable
         return error_class
@@ -159,25 +159,25 @@ def _error_class(row: Refusal) -> type[Refused]:
 
 
 REFUSAL_CLASSES: dict[str, type[Refused]] = {
-    row.name: _error_class(row) for row in REFUSALS if row.name != "OUTCOME_UNKNOWN"
+    row.name: _error_class(row) for row in REFUSALS if row.name != Error.OUTCOME_UNKNOWN
 }
 """The exception class for each error name. OUTCOME_UNKNOWN is defined above."""
 REFUSAL_CLASSES[MemoryFull.name] = MemoryFull
 
-HandleExpired = REFUSAL_CLASSES["HANDLE_EXPIRED"]
-WrongHandle = REFUSAL_CLASSES["WRONG_HANDLE"]
-AlreadyCommitted = REFUSAL_CLASSES["ALREADY_COMMITTED"]
-AlreadyRolledBack = REFUSAL_CLASSES["ALREADY_ROLLED_BACK"]
-ForeignHandle = REFUSAL_CLASSES["FOREIGN_HANDLE"]
-FilterConflict = REFUSAL_CLASSES["FILTER_CONFLICT"]
-IllegalFilter = REFUSAL_CLASSES["ILLEGAL_FILTER"]
-UnknownTopic = REFUSAL_CLASSES["UNKNOWN_TOPIC"]
+HandleExpired = REFUSAL_CLASSES[Error.HANDLE_EXPIRED]
+WrongHandle = REFUSAL_CLASSES[Error.WRONG_HANDLE]
+AlreadyCommitted = REFUSAL_CLASSES[Error.ALREADY_COMMITTED]
+AlreadyRolledBack = REFUSAL_CLASSES[Error.ALREADY_ROLLED_BACK]
+ForeignHandle = REFUSAL_CLASSES[Error.FOREIGN_HANDLE]
+FilterConflict = REFUSAL_CLASSES[Error.FILTER_CONFLICT]
+IllegalFilter = REFUSAL_CLASSES[Error.ILLEGAL_FILTER]
+UnknownTopic = REFUSAL_CLASSES[Error.UNKNOWN_TOPIC]
 
 
 def refusal_error(name: str, message: str = "", hint: str = "", leader_address: str = "") -> TallyError:
     """Return the exception for an error name. A name that this version does not know gives a plain `Refused`."""
     known = BY_NAME.get(name)
-    if name == "OUTCOME_UNKNOWN":
+    if name == Error.OUTCOME_UNKNOWN:
         return OutcomeUnknown(message or (known.message if known else name), hint=hint or None)
     error_class = REFUSAL_CLASSES.get(name, Refused)
     text = message or (known.message if known else name)

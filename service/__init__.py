@@ -7,7 +7,7 @@ who is waiting, and clients restore that after a restart.
 Invariants:
 
 - Every failure leaves as an entry of the error table, which says whether the request certainly did not happen
-  (`core.errors`). Invalid requests are rejected before anything is proposed (`proto.api`).
+  (`core.errors`). Invalid requests are rejected before anything is proposed (`proto.broker_logic`).
 - Records are validated once on arrival and never re-encoded. Only visible records are delivered.
 - Streams have backpressure in frames and in bytes. Nothing more is leased for a consumer that does not read, and less
   for one that answers late. Connections, long-lived calls and unparsed requests have limits too.

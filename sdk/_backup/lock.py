@@ -15,6 +15,7 @@ from typing import Literal, Self
 
 from tallymq._backup.errors import BackupError
 from tallymq._backup.storage import Storage
+from tallymq.proto.refusals import Error
 
 RENEW_S = 30
 EXPIRY_S = 600
@@ -51,7 +52,7 @@ class Lock:
         with self._renewing:
             if force or abs(time.time() - self._renewed_s) >= RENEW_S:
                 if self._storage.read(self._name, _TIME_BYTES_MAX) is None:
-                    raise BackupError("BACKUP_LOCKED", f"This command has lost its lock on {self._storage.url}.")
+                    raise BackupError(Error.BACKUP_LOCKED, f"This command has lost its lock on {self._storage.url}.")
                 self._write()
 
     def _write(self) -> None:
@@ -61,5 +62,5 @@ class Lock:
     def _expire(self, name: str) -> None:
         renewed = self._storage.read(name, _TIME_BYTES_MAX) or b""
         if renewed.isdigit() and time.time() - int(renewed) < EXPIRY_S:
-            raise BackupError("BACKUP_LOCKED", f"`tallymq backup {self._other}` holds {self._storage.url}/{name}.")
+            raise BackupError(Error.BACKUP_LOCKED, f"`tallymq backup {self._other}` holds {self._storage.url}/{name}.")
         self._storage.delete(name)

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tallymq._backup.errors import BackupError
+from tallymq.proto.refusals import Error
 
 FORMAT_VERSION = 1
 MANIFEST_BYTES_MAX = 1 << 30
@@ -95,12 +96,12 @@ def decode_manifest(content: bytes, backup_id: str) -> Manifest:
         file = msgspec.json.decode(content, type=_File)
         if file.format > FORMAT_VERSION:
             message = f"Backup {backup_id} has format {file.format}, and this version reads format {FORMAT_VERSION}."
-            raise BackupError("BACKUP_TOO_NEW", message)
+            raise BackupError(Error.BACKUP_TOO_NEW, message)
         if file.format != FORMAT_VERSION or hashlib.sha256(bytes(file.backup)).hexdigest() != file.sha256:
             raise ValueError("its checksum does not match")
         manifest = msgspec.json.decode(file.backup, type=Manifest)
         if manifest.id != backup_id:
             raise ValueError(f"it describes backup {manifest.id}")
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
-        raise BackupError("BACKUP_DAMAGED", f"The manifest of backup {backup_id} is damaged: {error}.") from None
+        raise BackupError(Error.BACKUP_DAMAGED, f"The manifest of backup {backup_id} is damaged: {error}.") from None
     return manifest

@@ -20,6 +20,7 @@ from tallymq._backup.manifest import (
     encode_manifest,
 )
 from tallymq._backup.storage import DRAFT_SUFFIX, Storage
+from tallymq.proto.refusals import Error
 
 READS_AHEAD = 3
 _CHUNK_FILE = re.compile(rf"{DIGEST_PATTERN}(\.\w+{re.escape(DRAFT_SUFFIX)})?")
@@ -40,16 +41,16 @@ class Repository:
         """Return the ID of an existing backup, given its ID or "latest"."""
         ids, wanted = self.ids(), wanted.strip().lower().removesuffix(".json")
         if not ids:
-            raise BackupError("UNKNOWN_BACKUP", f"There are no backups at {self.storage.url}.")
+            raise BackupError(Error.UNKNOWN_BACKUP, f"There are no backups at {self.storage.url}.")
         if wanted != "latest" and wanted not in ids:
-            raise BackupError("UNKNOWN_BACKUP", f"There is no backup {wanted!r}; the latest is {ids[-1]}.")
+            raise BackupError(Error.UNKNOWN_BACKUP, f"There is no backup {wanted!r}; the latest is {ids[-1]}.")
         return ids[-1] if wanted == "latest" else wanted
 
     def read_manifest(self, backup_id: str) -> Manifest:
         """Return a verified manifest."""
         content = self.storage.read(f"backups/{backup_id}.json", MANIFEST_BYTES_MAX)
         if content is None:
-            raise BackupError("UNKNOWN_BACKUP", f"Backup {backup_id} has been deleted.")
+            raise BackupError(Error.UNKNOWN_BACKUP, f"Backup {backup_id} has been deleted.")
         return decode_manifest(content, backup_id)
 
     def write_manifest(self, manifest: Manifest) -> None:
@@ -90,7 +91,7 @@ class Repository:
         return content
 
     def _damaged(self, chunk: Chunk, problem: str) -> BackupError:
-        return BackupError("BACKUP_DAMAGED", f"The file {self.storage.url}/chunks/{chunk.sha256} {problem}.")
+        return BackupError(Error.BACKUP_DAMAGED, f"The file {self.storage.url}/chunks/{chunk.sha256} {problem}.")
 
     def unused_chunks(self, without: Collection[str]) -> dict[str, int]:
         """Return the sizes of the chunks that only these backups need, or none. Fails if another backup is damaged."""

@@ -11,6 +11,7 @@ from typing import Protocol
 from urllib.parse import unquote
 
 from tallymq._backup.errors import BackupError
+from tallymq.proto.refusals import Error
 
 DRAFT_SUFFIX = ".draft"
 
@@ -44,7 +45,7 @@ def open_storage(url: str) -> Storage:
         return Bucket("/".join(filter(None, rest.split("/"))))
     # The URL is not repeated, because it may hold a password.
     raise BackupError(
-        "BACKUP_URL_INVALID",
+        Error.BACKUP_URL_INVALID,
         "A backup's URL is a directory, file:///DIRECTORY or s3://BUCKET/PREFIX, without credentials or an endpoint.",
     )
 
@@ -55,7 +56,7 @@ def _reporting(action: str, url: str, kind: type[Exception] = OSError) -> Iterat
         yield
     except kind as error:
         reason = str(getattr(error, "strerror", None) or error).rstrip(".")
-        raise BackupError("BACKUP_STORAGE_FAILED", f"Cannot {action} {url}: {reason}.") from error
+        raise BackupError(Error.BACKUP_STORAGE_FAILED, f"Cannot {action} {url}: {reason}.") from error
 
 
 class Directory:
@@ -125,7 +126,7 @@ class Bucket:
         try:
             import s3fs
         except ImportError:
-            raise BackupError("BACKUP_URL_INVALID", 'An s3:// URL needs `pip install "tallymq[s3]"`.') from None
+            raise BackupError(Error.BACKUP_URL_INVALID, 'An s3:// URL needs `pip install "tallymq[s3]"`.') from None
         self._files = s3fs.S3FileSystem(use_listings_cache=False, skip_instance_cache=True)
 
     # s3fs passes on the exceptions of botocore and aiohttp, which share no base class.

@@ -21,6 +21,7 @@ from tallymq._base.encoding import encode_body
 from tallymq.exceptions import ConfigurationError, refusal_error
 from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import RELAYED_HEADER, RESERVED_HEADERS, content_hash, header_of
+from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import REQUEST_ID_BYTES_MAX, fingerprint
 from tallymq.types import CONTENT_TYPE, Body, Encoder, Headers, utc_time
 
@@ -52,7 +53,7 @@ class Outgoing:
 def check_name(name: str, what: str) -> str:
     """Return the name, or raise IllegalName."""
     if len(name) > NAME_BYTES_MAX or _NAME.fullmatch(name) is None:
-        raise refusal_error("ILLEGAL_NAME", f"{what} {name!r} is not a legal name.")
+        raise refusal_error(Error.ILLEGAL_NAME, f"{what} {name!r} is not a legal name.")
     return name
 
 
@@ -103,17 +104,17 @@ def outgoing(
     payload, content_type = encode_body(body, encoder)
     key_bytes = _as_bytes(key, "A key")
     if len(key_bytes) > KEY_BYTES_MAX:
-        raise refusal_error("KEY_TOO_LONG")
+        raise refusal_error(Error.KEY_TOO_LONG)
     if len(_text(tag, "A tag").encode("utf-8")) > TAG_BYTES_MAX:
-        raise refusal_error("TAG_TOO_LONG")
+        raise refusal_error(Error.TAG_TOO_LONG)
     if isinstance(keys, str | bytes):
         raise TypeError(f"keys are several strings: write keys=[{keys!r}].")
     if len(keys) > SEARCH_KEYS_MAX or any(
         not 1 <= len(_text(each, "Each of keys").encode("utf-8")) <= NAME_BYTES_MAX for each in keys
     ):
-        raise refusal_error("ILLEGAL_SEARCH_KEYS")
+        raise refusal_error(Error.ILLEGAL_SEARCH_KEYS)
     if not 0 <= priority <= PRIORITY_MAX:
-        raise refusal_error("ILLEGAL_RECORD", f"Priority is 0 to {PRIORITY_MAX}, not {priority}.")
+        raise refusal_error(Error.ILLEGAL_RECORD, f"Priority is 0 to {PRIORITY_MAX}, not {priority}.")
     record = messaging_pb2.Record(
         key=key_bytes,
         tag=tag,
@@ -127,7 +128,7 @@ def outgoing(
         compress(record, compression)
     encoded = record.SerializeToString()
     if len(encoded) > RECORD_BYTES_MAX:
-        raise refusal_error("BATCH_TOO_LARGE", f"The message is {len(encoded)} bytes; at most {RECORD_BYTES_MAX}.")
+        raise refusal_error(Error.BATCH_TOO_LARGE, f"The message is {len(encoded)} bytes; at most {RECORD_BYTES_MAX}.")
     return Outgoing(topic, key_bytes, encoded, _delivery_time_ms(deliver_at, delay))
 
 
@@ -149,12 +150,12 @@ def _headers(headers: Headers | None, content_type: bytes) -> list[messaging_pb2
     if content_type:
         values.setdefault(CONTENT_TYPE, content_type)
     if len(values) > HEADERS_MAX:
-        raise refusal_error("TOO_MANY_HEADERS")
+        raise refusal_error(Error.TOO_MANY_HEADERS)
     sizes = [len(name.encode("utf-8")) for name in values]
     if any(not 1 <= size <= NAME_BYTES_MAX for size in sizes):
-        raise refusal_error("ILLEGAL_HEADER_NAME")
+        raise refusal_error(Error.ILLEGAL_HEADER_NAME)
     if sum(sizes) + sum(map(len, values.values())) > HEADER_BYTES_MAX:
-        raise refusal_error("HEADERS_TOO_LARGE")
+        raise refusal_error(Error.HEADERS_TOO_LARGE)
     return [messaging_pb2.Header(name=name, value=value) for name, value in values.items()]
 
 
@@ -165,7 +166,7 @@ def _delivery_time_ms(deliver_at: datetime | None, delay: timedelta | None) -> i
         if not isinstance(delay, timedelta):
             raise TypeError(f"delay is a timedelta, not {type(delay).__name__}: write delay=timedelta(seconds=...).")
         if delay > DELIVERY_AHEAD_MAX:
-            raise refusal_error("DELIVERY_TIME_TOO_FAR")
+            raise refusal_error(Error.DELIVERY_TIME_TOO_FAR)
         deliver_at = datetime.now(UTC) + delay if delay > timedelta(0) else None
     if deliver_at is None:
         return 0
@@ -174,7 +175,7 @@ def _delivery_time_ms(deliver_at: datetime | None, delay: timedelta | None) -> i
     if deliver_at.tzinfo is None:
         raise ValueError("deliver_at is an aware time; give it a time zone, for example datetime.now(UTC) + ...")
     if deliver_at - datetime.now(UTC) > DELIVERY_AHEAD_MAX:
-        raise refusal_error("DELIVERY_TIME_TOO_FAR")
+        raise refusal_error(Error.DELIVERY_TIME_TOO_FAR)
     return max(1, round(deliver_at.timestamp() * 1000))
 
 
@@ -196,7 +197,7 @@ def message_id_bytes(identity: str) -> bytes:
 def checked_id(identity: str) -> bytes:
     """Return the 16 bytes of an id that the application gave. Raises IllegalId."""
     if re.fullmatch(r"[0-9A-Fa-f]{32}", _text(identity, "An id").strip()) is None:
-        raise refusal_error("ILLEGAL_ID", f"{identity!r} is not an id, which has 32 hexadecimal digits.")
+        raise refusal_error(Error.ILLEGAL_ID, f"{identity!r} is not an id, which has 32 hexadecimal digits.")
     return bytes.fromhex(identity.strip())
 
 

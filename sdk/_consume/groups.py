@@ -12,6 +12,7 @@ from tallymq._produce.engine import Engine
 from tallymq._transport.channel import ADMIN, MESSAGING, PERMISSION_DENIED
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto.refusals import Error
 from tallymq.types import Retry
 
 log = logging.getLogger("tallymq")
@@ -109,7 +110,7 @@ async def _fix_position(spec: ConsumerSpec, calls: LeaseCalls, shard: int, timeo
         await calls.call(shard, "JoinGroup", request, messaging_pb2.JoinGroupReply, timeout_s)
     except TallyError as error:
         if spec.start_at_ms and error.message.startswith("UNIMPLEMENTED:"):
-            raise refusal_error("UPGRADE_UNFINISHED", "A node does not support a time in start_at=.") from error
+            raise refusal_error(Error.UPGRADE_UNFINISHED, "A node does not support a time in start_at=.") from error
         # A node of the first release answers UNIMPLEMENTED, which counts as retryable. The subscription can fall back
         # to the end of a queue, but not to a time.
         if not error.retryable or spec.start_at_ms:

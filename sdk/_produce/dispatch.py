@@ -14,6 +14,7 @@ from tallymq._transport.channel import DENIED, FORWARDING, Channels
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import OutcomeUnknown, TallyError, Unavailable, UnknownTopic, error_of_refusal, refusal_error
 from tallymq.proto import messaging_pb2
+from tallymq.proto.refusals import Error
 from tallymq.types import jitter
 
 STUCK_S = 2.0
@@ -25,9 +26,11 @@ LEADERLESS_SHARE = 1 / 6
 """A frame fails once its shard is leaderless for this share of its timeout, but at least LEADERLESS_S_MIN."""
 IMMEDIATE_REDIRECTS = 3
 """Redirects that are followed without backoff. Two nodes that name each other must not cause a busy loop."""
-TOPIC_ERRORS = frozenset(("TOPIC_DELETING", "METADATA_BEHIND", "TOPIC_NOT_READY", "TOPIC_ORDER_CHANGED"))
+TOPIC_ERRORS = frozenset(
+    (Error.TOPIC_DELETING, Error.METADATA_BEHIND, Error.TOPIC_NOT_READY, Error.TOPIC_ORDER_CHANGED)
+)
 """Errors that concern one topic. The shard still accepts other topics, whose messages must not wait."""
-RESIZED = frozenset(("QUEUE_COUNT_CHANGED", "UNKNOWN_QUEUE"))
+RESIZED = frozenset((Error.QUEUE_COUNT_CHANGED, Error.UNKNOWN_QUEUE))
 """Errors that mean the topic was recreated with another queue count since its route was fetched."""
 
 
@@ -116,7 +119,9 @@ class Dispatcher:
         # A node of another cluster rejects the stream before it reads any frame. A node that ends a stream for its
         # caller's access first answers the frames that it has read.
         is_denied = problem.name in DENIED
-        frame.maybe_stored |= frame.sent and problem.name != "OTHER_CLUSTER" and not (is_denied and problem.definite)
+        frame.maybe_stored |= (
+            frame.sent and problem.name != Error.OTHER_CLUSTER and not (is_denied and problem.definite)
+        )
         if is_denied:
             unknown = OutcomeUnknown(f"It may have been stored before it was refused: {problem}")
             answers.fail(frame.items, unknown if frame.maybe_stored else problem)
@@ -141,11 +146,11 @@ class Dispatcher:
 
     def _on_error(self, frame: Frame, rejection: messaging_pb2.Refusal) -> None:
         error = error_of_refusal(rejection)
-        if frame.kind == "idempotent" and rejection.name == "WRONG_BATCH_COUNT":
-            error = refusal_error("UPGRADE_UNFINISHED", f"{frame.address} does not support request_id.")
+        if frame.kind == "idempotent" and rejection.name == Error.WRONG_BATCH_COUNT:
+            error = refusal_error(Error.UPGRADE_UNFINISHED, f"{frame.address} does not support request_id.")
         self._routes.clock.reported(rejection.time_ms, by_leader=True)
         frame.maybe_stored |= not rejection.definite
-        if rejection.name == "NOT_LEADER":
+        if rejection.name == Error.NOT_LEADER:
             self._follow_redirect(frame, rejection.leader_address)
         elif rejection.name in TOPIC_ERRORS and frame.kind != "decide":
             self._on_topic_error(frame, rejection.name, error)
@@ -164,7 +169,7 @@ class Dispatcher:
             and (
                 rejection.name in RESIZED
                 or len(frame.topics) > 1
-                or (rejection.name == "SEVERAL_SHARDS" and len(frame.batches) > 1)
+                or (rejection.name == Error.SEVERAL_SHARDS and len(frame.batches) > 1)
                 or (rejection.time_ms and self._routes.clock.differs(frame.clock_ahead_ms))
             )
         ):
@@ -248,7 +253,7 @@ class Dispatcher:
         A plain retry would bounce until the deadline: the old shard's leader redirects to the topic's leader, and a
         route refresh points back at the old shard's leader.
         """
-        error = refusal_error("QUEUE_COUNT_CHANGED")
+        error = refusal_error(Error.QUEUE_COUNT_CHANGED)
         self._finish(frame)
         if frame.cross_shard is not None:
             # The sender reroutes the whole transaction.

@@ -37,6 +37,7 @@ from tallymq._produce.linger import DecisionLinger
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
+from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import queue_of_request
 from tallymq.types import Receipt, jitter
 
@@ -156,7 +157,7 @@ class Engine:
             self._check_open()
         if not outgoing.key and outgoing.topic in self.routes.ordered_by_key:
             # Reject it here, or the service would reject the whole frame.
-            raise refusal_error("KEY_MISSING")
+            raise refusal_error(Error.KEY_MISSING)
         item = Item(self.loop.create_future(), deadline)
         item.outgoing = outgoing
         item.open_ids = open_ids
@@ -250,7 +251,7 @@ class Engine:
         self._check_open()
         shards = await self.routes.queue_shards(outgoing.topic, deadline)
         if not outgoing.key and outgoing.topic in self.routes.ordered_by_key:
-            raise refusal_error("KEY_MISSING")
+            raise refusal_error(Error.KEY_MISSING)
         item = Item(self.loop.create_future(), deadline)
         item.outgoing = outgoing
         return self._choose_queue(item, shards), item
@@ -335,7 +336,7 @@ class Engine:
     def _reroute(self, frame: Frame, name: str, error: TallyError) -> None:
         """Split or reroute a rejected frame, so that only the items at fault fail. None of it was stored."""
         # The topic was recreated on other shards. Send each queue separately until the routes are refreshed.
-        by_queue = name == "SEVERAL_SHARDS"
+        by_queue = name == Error.SEVERAL_SHARDS
         if by_queue:
             self.routes.refresh_soon(frame.topics)
         parts: dict[tuple[str, int], list[Item]] = {}
@@ -417,9 +418,9 @@ class Engine:
             except TallyError as error:
                 if error.message.startswith("UNIMPLEMENTED:"):
                     name = path.rpartition("/")[2]
-                    raise refusal_error("UPGRADE_UNFINISHED", f"{address} does not support {name}.") from error
+                    raise refusal_error(Error.UPGRADE_UNFINISHED, f"{address} does not support {name}.") from error
                 if not error.retryable or left_s <= 0:
-                    if error.name == "NOT_LEADER":
+                    if error.name == Error.NOT_LEADER:
                         raise Unavailable(
                             f"No leader was found in time. {error.message}{self.routes.connect_error}"
                         ) from error

@@ -17,6 +17,7 @@ from tallymq._produce.dispatch import RESIZED
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.proto import messaging_pb2
+from tallymq.proto.refusals import Error
 from tallymq.types import jitter
 
 UNSUPPORTED_S = 60.0
@@ -24,9 +25,9 @@ UNSUPPORTED_S = 60.0
 PARTICIPANTS_MAX = 1_024
 """The service's limit on half batches outside the coordinator frame."""
 RETRY_S = 0.1
-STALE_ROUTE = RESIZED | {"SEVERAL_SHARDS"}
+STALE_ROUTE = RESIZED | {Error.SEVERAL_SHARDS}
 """Errors that mean the cached routes of a frame's topics are stale."""
-RETRIED = STALE_ROUTE | {"FENCED", "DEADLINE_PASSED", "DEADLINE_TOO_FAR"}
+RETRIED = STALE_ROUTE | {Error.FENCED, Error.DEADLINE_PASSED, Error.DEADLINE_TOO_FAR}
 """Errors after which the whole transaction is retried under a new identity."""
 
 
@@ -55,7 +56,7 @@ class CrossShardPreparer:
             try:
                 return await self._attempt(outgoing, deadline)
             except (UnsupportedError, TallyError) as error:
-                if isinstance(error, UnsupportedError) or error.name == "JOINT_UNSUPPORTED":
+                if isinstance(error, UnsupportedError) or error.name == Error.JOINT_UNSUPPORTED:
                     self._unsupported_until = loop.time() + UNSUPPORTED_S
                     return None
                 if error.name not in RETRIED or loop.time() + RETRY_S >= deadline:
@@ -97,7 +98,9 @@ class CrossShardPreparer:
             if handles and stored[0].shard != home:
                 # Its topic was recreated on another shard, so the participants name the wrong coordinator shard.
                 engine.decide_soon(stored[:1], commit=False)
-                raise refusal_error("QUEUE_COUNT_CHANGED", "A topic of the transaction was recreated on another shard.")
+                raise refusal_error(
+                    Error.QUEUE_COUNT_CHANGED, "A topic of the transaction was recreated on another shard."
+                )
         except BaseException:
             engine.open_ids.discard(last[0].id)
             raise
@@ -135,7 +138,7 @@ def _check_count(parts: dict[int, list[list[Item]]]) -> None:
     count = sum(len({(item.outgoing.topic, item.queue) for item in items}) for each in parts.values() for items in each)
     if count > PARTICIPANTS_MAX:
         raise refusal_error(
-            "TOO_MANY_ITEMS",
+            Error.TOO_MANY_ITEMS,
             f"The messages of this transaction make {count} half batches outside its coordinator frame; the limit"
             f" is {PARTICIPANTS_MAX:,}.",
             "Publish fewer messages, or to fewer topics and queues, in one database transaction.",

@@ -45,6 +45,7 @@ from tallymq.exceptions import (
 )
 from tallymq.proto import CLUSTER_KEY, FORWARD_KEY, FORWARD_TO_LEADER, messaging_pb2
 from tallymq.proto.credentials import AUTHORIZATION_KEY
+from tallymq.proto.refusals import Error
 from tallymq.types import Tls
 
 Reply = TypeVar("Reply", bound=Protobuf)
@@ -290,7 +291,7 @@ def error_of_status(error: GRPCError) -> TallyError:
                 )
             )
     if error.status is Status.RESOURCE_EXHAUSTED and (error.message or "").startswith(OVERSIZE):
-        return refusal_error("BATCH_TOO_LARGE", f"The request is larger than the service takes: {error.message}.")
+        return refusal_error(Error.BATCH_TOO_LARGE, f"The request is larger than the service takes: {error.message}.")
     if error.status in {Status.UNAVAILABLE, Status.RESOURCE_EXHAUSTED, Status.UNAUTHENTICATED}:
         return Unavailable(error.message or error.status.name)
     return OutcomeUnknown(f"{error.status.name}: {error.message or 'no details'}")
@@ -474,7 +475,9 @@ class Channels:
     def pin_cluster(self, cluster: str) -> None:
         """Record the cluster that answered. Raises Refused for a wrong one, since older nodes do not check it."""
         if self.cluster not in ("", cluster):
-            raise refusal_error("OTHER_CLUSTER", f"The node belongs to cluster {cluster!r}, not to {self.cluster!r}.")
+            raise refusal_error(
+                Error.OTHER_CLUSTER, f"The node belongs to cluster {cluster!r}, not to {self.cluster!r}."
+            )
         self.cluster = cluster
 
     def watch(self, is_settled: Callable[[int], bool]) -> None:

@@ -19,6 +19,7 @@ from tallymq._transport.dial import ADVERTISE_HINT, FORWARD_AFTER_S
 from tallymq._transport.identity import is_same_process
 from tallymq.exceptions import TallyError
 from tallymq.proto import FORWARD_TO_NODE, admin_pb2
+from tallymq.proto.refusals import Error
 
 log = logging.getLogger("tallymq")
 
@@ -132,7 +133,7 @@ class Fallback:
         try:
             found = await _get_node(self._channels.of(address))
         except TallyError as error:
-            if error.name == "OTHER_CLUSTER" or error.message.startswith("UNIMPLEMENTED:"):
+            if error.name == Error.OTHER_CLUSTER or error.message.startswith("UNIMPLEMENTED:"):
                 return f"{address}, the address of {node}, does not belong to this cluster."
             return self._connect_error(address)
         if found.node.node != node:

@@ -16,6 +16,7 @@ from tallymq._transport.dial import without_wildcard
 from tallymq._transport.fallback import Fallback
 from tallymq.exceptions import ClosedError, ConfigurationError, Refused, TallyError, Unavailable, refusal_error
 from tallymq.proto import messaging_pb2
+from tallymq.proto.refusals import Error
 
 log = logging.getLogger("tallymq")
 
@@ -177,7 +178,7 @@ class Routes:
             # Count only a reply that lacked the topic. Another waiter may have dropped the route since the reply came.
             asked += problem is None and topic in self._denied
             if asked >= UNKNOWN_TOPIC_LOOKUPS:
-                raise refusal_error("UNKNOWN_TOPIC", f"There is no topic {topic!r}.")
+                raise refusal_error(Error.UNKNOWN_TOPIC, f"There is no topic {topic!r}.")
             if loop.time() >= deadline:
                 # A node may wait on every request that names an unknown topic, so stop naming it. Other waiters add it
                 # again.
@@ -253,7 +254,7 @@ class Routes:
                     raise
                 is_rejection = isinstance(error, Refused)
                 self._problems[address] = f"{address}: {error.message} {error.hint}" if is_rejection else error.message
-                found_others |= error.name == "OTHER_CLUSTER"
+                found_others |= error.name == Error.OTHER_CLUSTER
                 continue
             if forwarder and not reply.forwards:
                 self._problems[address] = f"{address.removesuffix(FORWARDING)} runs a version that cannot forward."

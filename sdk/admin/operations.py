@@ -17,6 +17,7 @@ from tallymq.admin.messages import MessageOperations
 from tallymq.admin.results import Group, GroupReset, GroupStatus, Topic, TopicClass, TopicStatus
 from tallymq.exceptions import REFUSAL_CLASSES, ConfigurationError, UnknownTopic, refusal_error
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.refusals import Error
 from tallymq.types import Duration, Message, Retry, Time, duration_ms
 
 PAGE = 1_000
@@ -25,7 +26,7 @@ QUEUES_MAX = 1_024
 RETENTION_BYTES_MAX = 1 << 62
 LEASE_MS_MIN, LEASE_MS_MAX = 1_000, 43_200_000
 EXPIRES_AFTER_MS_MIN = 60_000
-UnknownGroup = REFUSAL_CLASSES["UNKNOWN_GROUP"]
+UnknownGroup = REFUSAL_CLASSES[Error.UNKNOWN_GROUP]
 
 
 class Operations(MessageOperations):
@@ -91,12 +92,12 @@ class Operations(MessageOperations):
         reply = await self._call(request, pb.CreateTopicReply, timeout_s)
         self._engine.routes.forget_topic(name)
         if priority and not reply.topic.settings.priority:
-            raise refusal_error("UPGRADE_UNFINISHED", f"{name} exists now, but the server ignored priority.")
+            raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} exists now, but the server ignored priority.")
         if dedup_window is not None and not reply.topic.settings.dedup_window_ms:
-            raise refusal_error("UPGRADE_UNFINISHED", f"{name} exists now, but the server ignored dedup_window.")
+            raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} exists now, but the server ignored dedup_window.")
         # A server that knows classes always reports a window.
         if settings.topic_class and not reply.topic.settings.dedup_window_ms:
-            raise refusal_error("UPGRADE_UNFINISHED", f"{name} exists now, but the server ignored topic_class.")
+            raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} exists now, but the server ignored topic_class.")
         return results.topic_of(reply.topic)
 
     @operation

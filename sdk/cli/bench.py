@@ -23,6 +23,7 @@ from tallymq.cli.values import duration, size
 from tallymq.exceptions import ConfigurationError
 from tallymq.load.offer import BODY_BYTES_MIN, GROUP, KINDS, Kind, Offer
 from tallymq.proto import admin_pb2 as admin
+from tallymq.proto.refusals import Error
 
 if TYPE_CHECKING:
     from tallymq.load.result import Result
@@ -202,7 +203,7 @@ def _deleted(run: Run, topic: str) -> bool:
             run.write(lambda stubs: stubs.admin.DeleteTopic, admin.DeleteTopicRequest(name=topic))
             return True
         except Failure as failure:
-            if failure.name == "TOPIC_IN_DOUBT" and time.monotonic() < end and _rolled_back(run, topic):
+            if failure.name == Error.TOPIC_IN_DOUBT and time.monotonic() < end and _rolled_back(run, topic):
                 continue
             run.printer.failure(failure)
             run.printer.say(f"Topic {topic} was not deleted; `tallymq topic delete {topic}` removes it.")
@@ -221,7 +222,7 @@ def _rolled_back(run: Run, topic: str) -> bool:
                 run.write(lambda stubs: stubs.admin.DecideTransaction, request)
     except Failure as failure:
         # A check decided it meanwhile, which is just as good.
-        return failure.name in {"ALREADY_COMMITTED", "HANDLE_EXPIRED", "UNKNOWN_TRANSACTION"}
+        return failure.name in {Error.ALREADY_COMMITTED, Error.HANDLE_EXPIRED, Error.UNKNOWN_TRANSACTION}
     return True
 
 

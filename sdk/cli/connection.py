@@ -37,6 +37,7 @@ from tallymq.proto.admin_pb2_grpc import AdminStub
 from tallymq.proto.credentials import AUTHORIZATION_KEY
 from tallymq.proto.messaging_pb2 import RouteRequest
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
+from tallymq.proto.refusals import Error
 
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
@@ -376,7 +377,7 @@ class _Attempts:
         return min(CONNECT_TIMEOUT_S, self.left_s() / 2) if self.to_ask else self.left_s()
 
     def next_address(self) -> str | None:
-        if not self.to_ask and not self.ended and self.last is not None and self.last.name == "NOT_LEADER":
+        if not self.to_ask and not self.ended and self.last is not None and self.last.name == Error.NOT_LEADER:
             # An election is in progress, or not all nodes know its result: try them again while there is time.
             threading.Event().wait(min(ELECTION_PAUSE_S, self.left_s()))
             self.to_ask = [server for server in self.servers if server not in self.silent]
@@ -390,17 +391,22 @@ class _Attempts:
     def failed(self, failure: Failure) -> None:
         self.last = failure
         self.maybe_done |= failure.definite is False
-        if failure.name == "NOT_LEADER":
+        if failure.name == Error.NOT_LEADER:
             self._follow(failure.leader_address)
         elif not self._should_try_next_node(failure):
             self.ended = True
 
     def _should_try_next_node(self, failure: Failure) -> bool:
-        if failure.name == "BODY_DAMAGED":
+        if failure.name == Error.BODY_DAMAGED:
             # Other nodes have their own replicas.
             return True
         # Overload is no better on another node, and an operator should see a full disk.
-        is_node_local = failure.name in {"OVERLOADED", "DISK_FULL", "TOO_MANY_STREAMS", "QUOTA_EXCEEDED"}
+        is_node_local = failure.name in {
+            Error.OVERLOADED,
+            Error.DISK_FULL,
+            Error.TOO_MANY_STREAMS,
+            Error.QUOTA_EXCEEDED,
+        }
         return failure.exit is Exit.UNAVAILABLE and failure.retryable and not is_node_local
 
     def _follow(self, leader_address: str) -> None:
@@ -415,7 +421,7 @@ class _Attempts:
         if self.maybe_done and self.last.definite:
             # An earlier attempt may have worked, whatever the last one said.
             self.last.definite = False
-        if self.last.name == "NOT_LEADER" and not self.last.leader_address:
+        if self.last.name == Error.NOT_LEADER and not self.last.leader_address:
             # The error's own hint is for clients that ask a single server once.
             waited = f"for {self.timeout_ms / 1000:g} s no server knew of one"
             self.last.message = f"There is no leader: {waited}. The last error: {self.last.message}"
@@ -423,7 +429,7 @@ class _Attempts:
                 "A majority of the nodes must run and reach each other; see `tallymq cluster health`. "
                 "If it is lost for good, run `tallymqd recover` on a survivor."
             )
-        elif self.last.name == "NOT_LEADER" and (reason := self.silent.get(self.last.leader_address)):
+        elif self.last.name == Error.NOT_LEADER and (reason := self.silent.get(self.last.leader_address)):
             self.last.message = f"The leader cannot be reached at {self.last.leader_address} ({reason})."
             self.last.hint = ADVERTISE_HINT
         return self.last

@@ -13,7 +13,7 @@ from google.rpc.status_pb2 import Status
 
 from tallymq.cli.exits import Exit, exit_of_status
 from tallymq.exceptions import OVERSIZE, ConfigurationError, TallyError
-from tallymq.proto.refusals import BY_NAME
+from tallymq.proto.refusals import BY_NAME, Error
 
 if TYPE_CHECKING:
     import grpc
@@ -144,7 +144,7 @@ _NEVER_SENT = "failed to connect to all addresses"
 def _failure_of_status(status: str, details: str, *, address: str, writes: bool) -> Failure:
     if status == "RESOURCE_EXHAUSTED" and details.startswith(OVERSIZE):
         return refused_here(
-            "BATCH_TOO_LARGE", f"The request is larger than {address} takes ({details}).", writes=writes
+            Error.BATCH_TOO_LARGE, f"The request is larger than {address} takes ({details}).", writes=writes
         )
     message, hint = _SENTENCES.get(status, ("{address} failed.", "See the log of the node."))
     message = message.format(address=address)

@@ -18,6 +18,7 @@ from tallymq.cli.progress import UNENDED, VOTERS_MAX, come_back, ended_well, fol
 from tallymq.cli.survey import Survey, survey
 from tallymq.cli.values import duration, valid_text
 from tallymq.proto import admin_pb2 as admin
+from tallymq.proto.refusals import Error
 
 LIFETIME_MS_MIN, LIFETIME_MS_MAX = 1_000, 604_800_000
 JOIN_ADDRESSES_MAX = VOTERS_MAX
@@ -144,7 +145,7 @@ def admitting(cluster_view: Survey) -> str:
     """
     admitters = [answer for answer in cluster_view.responding if answer.report.admits]
     if not admitters:
-        raise refused_here("NO_AUTHORITY", "No node that answers has the key of the cluster's authority.")
+        raise refused_here(Error.NO_AUTHORITY, "No node that answers has the key of the cluster's authority.")
     admitters.sort(key=lambda answer: (not any(replica.leads for replica in answer.shards), answer.node))
     known = [cluster_view.addresses.get(answer.node) for answer in admitters]
     return ",".join(

@@ -15,6 +15,7 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here
 from tallymq.cli.printer import Column, Item
 from tallymq.proto import messaging_pb2 as messaging
+from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import fingerprint, queue_of_request
 
 BATCH_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
@@ -37,7 +38,7 @@ LINES_COLUMNS = (
 def check_size(record: messaging.Record) -> None:
     """Raise Failure if no frame can hold the record."""
     if record.ByteSize() + 16 > BATCH_BYTES_MAX:
-        raise refused_here("BATCH_TOO_LARGE")
+        raise refused_here(Error.BATCH_TOO_LARGE)
 
 
 class Publisher:
@@ -62,7 +63,7 @@ class Publisher:
         reply = self._run.read(lambda stubs: stubs.messaging.Route, request)
         found = next((each for each in reply.topics if each.topic == self.topic and each.queue_shards), None)
         if found is None:
-            raise refused_here("UNKNOWN_TOPIC")
+            raise refused_here(Error.UNKNOWN_TOPIC)
         shards = found.queue_shards
         self._queue_count = len(shards)
         if self._request_id:
@@ -78,7 +79,7 @@ class Publisher:
             try:
                 return self._send(records)
             except Failure as failure:
-                if failure.name != "QUEUE_COUNT_CHANGED" or not failure.definite:
+                if failure.name != Error.QUEUE_COUNT_CHANGED or not failure.definite:
                     raise
             self.choose_queue()
         return self._send(records)
@@ -112,8 +113,8 @@ class Publisher:
         try:
             return self._run.write(lambda stubs: stubs.messaging.Publish, request)
         except Failure as failure:
-            if failure.name == "WRONG_BATCH_COUNT":
-                raise refused_here("UPGRADE_UNFINISHED") from failure
+            if failure.name == Error.WRONG_BATCH_COUNT:
+                raise refused_here(Error.UPGRADE_UNFINISHED) from failure
             raise
 
 
@@ -127,7 +128,7 @@ def read_lines(read: Callable[[int], bytes]) -> Iterator[list[bytes]]:
         *lines, unfinished = (unfinished + chunk).split(b"\n")
         yield [line.removesuffix(b"\r") for line in lines]
         if len(unfinished) > BATCH_BYTES_MAX:
-            raise refused_here("BATCH_TOO_LARGE")
+            raise refused_here(Error.BATCH_TOO_LARGE)
     if unfinished:
         yield [unfinished.removesuffix(b"\r")]
 

@@ -11,6 +11,7 @@ from tallymq.cli.printer import Column, Item
 from tallymq.cli.survey import Survey, survey
 from tallymq.cli.values import time_text, valid_text
 from tallymq.proto import admin_pb2 as admin
+from tallymq.proto.refusals import Error
 
 
 def shard_item(number: int, cluster_view: Survey) -> Item:
@@ -132,7 +133,7 @@ def show(run: Run, number: int) -> None:
     """Show one SHARD and its replicas."""
     cluster_view = survey(run)
     if number not in cluster_view.shard_numbers:
-        raise refused_here("UNKNOWN_SHARD", f"The cluster has no shard {number}.", writes=False)
+        raise refused_here(Error.UNKNOWN_SHARD, f"The cluster has no shard {number}.", writes=False)
     item, replicas = shard_item(number, cluster_view), copy_items(number, cluster_view)
     if run.printer.for_programs:
         run.printer.one({**item, "copies": replicas}, ())

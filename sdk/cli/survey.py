@@ -21,6 +21,7 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
+from tallymq.proto.refusals import Error
 
 ASK_MS_MAX = 5_000
 """Timeout for all requests to one node; `--timeout` may lower it."""
@@ -276,7 +277,7 @@ def _missing(name: str, address: str, at_address: Answer | None, is_mapped: bool
 
 def _no_answer_failure(answers: Collection[Answer]) -> Failure:
     for answer in answers:
-        if answer.failure is not None and answer.failure.name in ("UNAUTHENTICATED", "PERMISSION_DENIED"):
+        if answer.failure is not None and answer.failure.name in (Error.UNAUTHENTICATED, Error.PERMISSION_DENIED):
             return answer.failure
     return Failure(
         exit=Exit.UNAVAILABLE,
@@ -293,4 +294,4 @@ def one_node(run: Run, name: str) -> tuple[Survey, Answer]:
     for answer in cluster_view.answers:
         if answer.node == name:
             return cluster_view, answer
-    raise refused_here("UNKNOWN_NODE", f"The cluster has no node {name!r}.", writes=False)
+    raise refused_here(Error.UNKNOWN_NODE, f"The cluster has no node {name!r}.", writes=False)

@@ -17,6 +17,7 @@ from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.values import duration, rate, show_duration, show_rate, size, size_text, valid_text
 from tallymq.proto import admin_pb2 as admin
+from tallymq.proto.refusals import Error
 
 QUEUES_DEFAULT = 4
 """What the service gives a topic that is created without --queues."""
@@ -187,7 +188,7 @@ def create(
     try:
         reply = run.write(lambda stubs: stubs.admin.CreateTopic, request)
     except Failure as failure:
-        if failure.name == "TOPIC_EXISTS":
+        if failure.name == Error.TOPIC_EXISTS:
             with contextlib.suppress(Failure):
                 found = run.read(lambda stubs: stubs.admin.GetTopic, admin.GetTopicRequest(name=name)).topic
                 if differences := _differences(

@@ -18,11 +18,11 @@ from tallymq.memory.consumers import Consumers
 from tallymq.memory.state import State
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import frames_pb2
-from tallymq.proto.api import dead_letters, delayed, resets, search
-from tallymq.proto.api.encoding import transaction_message
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.group_options import check_update, update_of
-from tallymq.proto.api.groups import (
+from tallymq.proto.broker_logic import dead_letters, delayed, resets, search
+from tallymq.proto.broker_logic.encoding import transaction_message
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.group_options import check_update, update_of
+from tallymq.proto.broker_logic.groups import (
     GroupSettings,
     group_message,
     group_of,
@@ -32,10 +32,10 @@ from tallymq.proto.api.groups import (
     settings_of,
     with_defaults,
 )
-from tallymq.proto.api.lag import DrainEstimator, GroupLag
-from tallymq.proto.api.layout import initial_shards
-from tallymq.proto.api.scanning import filter_after
-from tallymq.proto.api.topics import (
+from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag
+from tallymq.proto.broker_logic.layout import initial_shards
+from tallymq.proto.broker_logic.scanning import filter_after
+from tallymq.proto.broker_logic.topics import (
     RETENTION_MS_DEFAULT,
     QueueStatus,
     changes_of,
@@ -47,7 +47,7 @@ from tallymq.proto.api.topics import (
     topic_message,
     update_command,
 )
-from tallymq.proto.api.validation import LIMIT_MAX, check_id, check_name, check_optional_name
+from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_id, check_name, check_optional_name
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.metadata.topic import updated
@@ -112,7 +112,7 @@ class Admin:
         """Delete a topic and end its subscriptions."""
         state, topic = self._state, self._topic(request.name)
         if any(queue.in_doubt for queue in self._queues(topic)):
-            raise Refused("TOPIC_IN_DOUBT", topic.name)
+            raise Refused(Error.TOPIC_IN_DOUBT, topic.name)
         state.apply(commands.DeleteTopic(topic.name))
         state.apply(commands.ConfirmDelete(topic.name, topic.topic_id, state.shard.index))
         for queue in range(len(topic.queue_shards)):
@@ -145,7 +145,7 @@ class Admin:
         check_name(name, "name")
         topic = lookup.topic(self._view, name)
         if topic is None:
-            raise Refused("UNKNOWN_TOPIC", name)
+            raise Refused(Error.UNKNOWN_TOPIC, name)
         return topic
 
     def _queues(self, topic: TopicInfo) -> list[QueueInfo]:
@@ -238,7 +238,7 @@ class Admin:
         wanted, found = search.search_of(request), search.Found()
         search.check_search(wanted)
         if wanted.queue >= len(self._topic(wanted.topic).queue_shards):
-            raise Refused("UNKNOWN_QUEUE", wanted.topic)
+            raise Refused(Error.UNKNOWN_QUEUE, wanted.topic)
         for _ in search.scan(lambda: self._view, self._state.shard.read, wanted, found):
             pass
         return search.found_reply(found)
@@ -264,7 +264,7 @@ class Admin:
         """Delete a group that has no consumers."""
         name = self._group(request.name).name
         if count := self._consumers.count(name):
-            raise Refused("GROUP_IN_USE", f"{name} has {count}")
+            raise Refused(Error.GROUP_IN_USE, f"{name} has {count}")
         self._state.require(commands.DeleteGroup(name))
         drop = commands.DropGroup(name, self._state.shard.index, REMOVED_AT_ONCE)
         while self._state.apply(drop) == GroupDropped(complete=False):
@@ -276,7 +276,7 @@ class Admin:
         check_name(name, "name")
         info = lookup.group(self._view, name)
         if info is None:
-            raise Refused("UNKNOWN_GROUP", name)
+            raise Refused(Error.UNKNOWN_GROUP, name)
         return info
 
     def _lags(self, group: str) -> list[GroupLag]:
@@ -319,7 +319,7 @@ class Admin:
         place, topic = dead_letters.check_selection(selection), self._topic(selection.topic)
         self._group(selection.group)
         if place.queue >= len(topic.queue_shards):
-            raise Refused("UNKNOWN_QUEUE", topic.name)
+            raise Refused(Error.UNKNOWN_QUEUE, topic.name)
         page = dead_letters.Page(self._view, topic, selection, place)
         list(page.read_records(self._state.shard.read))
         return page
@@ -351,5 +351,5 @@ class Admin:
         """Return a transaction, without its history."""
         found = lookup.transaction(self._view, request.transaction_id)
         if found is None:
-            raise Refused("UNKNOWN_TRANSACTION")
+            raise Refused(Error.UNKNOWN_TRANSACTION)
         return pb.GetTransactionReply(transaction=transaction_message(self._state.shard.transaction(*found)))

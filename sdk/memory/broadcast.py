@@ -6,7 +6,7 @@ from tallymq.exceptions import error_of_refusal
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.broadcast import (
+from tallymq.proto.broker_logic.broadcast import (
     Position,
     ReadOptions,
     ShardPage,
@@ -17,9 +17,9 @@ from tallymq.proto.api.broadcast import (
     read_reply,
     start_offsets,
 )
-from tallymq.proto.api.encoding import to_message
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.filters import matcher_of
+from tallymq.proto.broker_logic.encoding import to_message
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.filters import matcher_of
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.queries import lookup
 
@@ -68,7 +68,7 @@ class Reading:
         shard = self._state.shard
         topic = lookup.topic(shard.view, options.topic)
         if topic is None:
-            raise Refused("UNKNOWN_TOPIC", options.topic)
+            raise Refused(Error.UNKNOWN_TOPIC, options.topic)
         position = self._position = (self._position or self._start(options, topic)).on(topic)
         reader = ShardReader(shard.view, shard.read, options, topic.topic_id, matcher_of(options.filter))
         for _ in reader.read(position.by_shard(topic)[shard.number]):

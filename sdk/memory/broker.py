@@ -22,9 +22,9 @@ from tallymq.memory import faults
 from tallymq.memory.channel import MemoryChannels
 from tallymq.memory.core import Core
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.encoding import delivery_message
-from tallymq.proto.api.model import Transaction
-from tallymq.proto.api.translation import delivery_of
+from tallymq.proto.broker_logic.encoding import delivery_message
+from tallymq.proto.broker_logic.model import Transaction
+from tallymq.proto.broker_logic.translation import delivery_of
 from tallymq.proto.slices import Sliced
 from tallymq.txn.model.answers import DeadLetterInfo
 from tallymq.txn.model.bits import numbers

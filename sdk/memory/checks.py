@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from tallymq.memory.state import PRINCIPAL, State
 from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.decoding import answer_of
-from tallymq.proto.api.encoding import check_message
-from tallymq.proto.api.translation import check_of
+from tallymq.proto.broker_logic.decoding import answer_of
+from tallymq.proto.broker_logic.encoding import check_message
+from tallymq.proto.broker_logic.translation import check_of
 from tallymq.txn.messages.check_backoff import back_off_ms, unknown_wait_ms
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.commands import CheckSent, Decide, Decision, RecordChecks

@@ -9,15 +9,15 @@ from tallymq.memory import filters, groups
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.decoding import options_of
-from tallymq.proto.api.encoding import delivery_message, to_message
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.filters import Filter
-from tallymq.proto.api.limits import rates_of
-from tallymq.proto.api.model import ConsumerOptions
-from tallymq.proto.api.priorities import PriorityScheduler
-from tallymq.proto.api.translation import delivery_of, lease_command
-from tallymq.proto.api.validation import LEASE_BYTES_MAX, RECORDS_DEFAULT, RECORDS_MAX
+from tallymq.proto.broker_logic.decoding import options_of
+from tallymq.proto.broker_logic.encoding import delivery_message, to_message
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.limits import rates_of
+from tallymq.proto.broker_logic.model import ConsumerOptions
+from tallymq.proto.broker_logic.priorities import PriorityScheduler
+from tallymq.proto.broker_logic.translation import delivery_of, lease_command
+from tallymq.proto.broker_logic.validation import LEASE_BYTES_MAX, RECORDS_DEFAULT, RECORDS_MAX
 from tallymq.proto.slices import Sliced
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.outcomes import Leased
@@ -149,7 +149,7 @@ class Consumers:
     def end_all(self, topic: str) -> None:
         """End the subscriptions of a topic that was deleted."""
         for subscription in self._by_topic.pop(topic, []):
-            self._state.fail_stream(subscription, refusal_error("UNKNOWN_TOPIC"))
+            self._state.fail_stream(subscription, refusal_error(Error.UNKNOWN_TOPIC))
 
     def deliver(self) -> None:
         """Lease the messages of the woken topics to the subscriptions that have credit."""

@@ -27,10 +27,10 @@ from tallymq.memory.produce import ProduceStream
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue, StreamHandler
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.proto.api.decoding import claimed_filter
-from tallymq.proto.api.encoding import route_reply, to_message
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import NodeAddress, Route, ShardLeader
+from tallymq.proto.broker_logic.decoding import claimed_filter
+from tallymq.proto.broker_logic.encoding import route_reply, to_message
+from tallymq.proto.broker_logic.errors import Refused
+from tallymq.proto.broker_logic.model import NodeAddress, Route, ShardLeader
 from tallymq.txn.model.commands import (
     Expire,
 )

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from tallymq.memory.state import State
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.filters import Filter, conflict, is_same
-from tallymq.proto.api.model import ConsumerOptions
-from tallymq.proto.api.scanning import GroupScan, filter_update, group_filter
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.filters import Filter, conflict, is_same
+from tallymq.proto.broker_logic.model import ConsumerOptions
+from tallymq.proto.broker_logic.scanning import GroupScan, filter_update, group_filter
 from tallymq.txn.model.commands import Lease
 from tallymq.txn.queries import lookup
 
@@ -23,7 +23,7 @@ def check_free(state: State, live: Iterable[ConsumerOptions], group: str, topic:
 def claim(state: State, live: Iterable[ConsumerOptions], group: str, topic: str, wanted: Filter) -> None:
     """Make `wanted` the group's filter on a topic. Raises Refused."""
     if not state.queue_count(topic):
-        raise Refused("UNKNOWN_TOPIC", topic)
+        raise Refused(Error.UNKNOWN_TOPIC, topic)
     check_free(state, live, group, topic, wanted)
     if not is_same(wanted, group_filter(lookup.group(state.shard.view, group), topic)):
         state.ensure_group(group)

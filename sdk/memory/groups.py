@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tallymq.memory.state import State
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.decoding import start_time_ms, starts_at_latest
-from tallymq.proto.api.errors import Refused
+from tallymq.proto.broker_logic.decoding import start_time_ms, starts_at_latest
+from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.txn.model.commands import JoinGroup
 from tallymq.txn.queries import lookup
 
@@ -20,7 +20,7 @@ def join(state: State, request: messaging_pb2.JoinGroupRequest | messaging_pb2.S
     """Create the group if it is new, and give it a position on every queue of the topic. Raises Refused."""
     topic = lookup.topic(state.shard.view, request.topic)
     if topic is None:
-        raise Refused("UNKNOWN_TOPIC")
+        raise Refused(Error.UNKNOWN_TOPIC)
     state.ensure_group(request.consumer_group)
     queues = tuple(range(len(topic.queue_shards)))
     latest = starts_at_latest(request.start_at)

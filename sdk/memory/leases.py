@@ -5,8 +5,8 @@ from __future__ import annotations
 from tallymq.memory import faults
 from tallymq.memory.state import State
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.decoding import ranges_of
-from tallymq.proto.api.encoding import lease_reply
+from tallymq.proto.broker_logic.decoding import ranges_of
+from tallymq.proto.broker_logic.encoding import lease_reply
 from tallymq.txn.model.commands import Acknowledge, Command, Extend, LeasedRange, NegativeAcknowledge, Release
 from tallymq.txn.model.outcomes import RangesDone
 

@@ -8,13 +8,13 @@ from tallymq.exceptions import MemoryFull
 from tallymq.memory.state import PRINCIPAL, State
 from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api import decoding, encoding
-from tallymq.proto.api.batches import describe_batch, hashes_of_keys
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.layout import adapt
-from tallymq.proto.api.model import Accepted, Frame
-from tallymq.proto.api.requests import with_window
-from tallymq.proto.api.translation import with_role
+from tallymq.proto.broker_logic import decoding, encoding
+from tallymq.proto.broker_logic.batches import describe_batch, hashes_of_keys
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.layout import adapt
+from tallymq.proto.broker_logic.model import Accepted, Frame
+from tallymq.proto.broker_logic.requests import with_window
+from tallymq.proto.broker_logic.translation import with_role
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Decide, Prepare, Publish, PublishOnce, RaiseVersion
 from tallymq.txn.model.outcomes import Decided, Prepared, RequestRepeated, Stored
@@ -107,7 +107,7 @@ class ProduceStream:
         """Make the client refresh its route and send the frame again, as a node does."""
         if (topic.topic_id, queue_count) not in self._told:
             self._told.add((topic.topic_id, queue_count))
-            raise Refused("QUEUES_ADDED", topic.name)
+            raise Refused(Error.QUEUES_ADDED, topic.name)
 
     def _store(self, command: Publish | Prepare, frame: Frame) -> Accepted[Any]:
         if any(batch.delivery_times_ms for batch in frame.batches):

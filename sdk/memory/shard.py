@@ -6,7 +6,7 @@ from bisect import bisect_left, insort
 from collections.abc import Sequence
 
 from tallymq.exceptions import MemoryFull
-from tallymq.proto.api.model import Transaction
+from tallymq.proto.broker_logic.model import Transaction
 from tallymq.txn import machine
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.commands import Command, Entry

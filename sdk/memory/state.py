@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from tallymq.memory.faults import Faults
 from tallymq.memory.shard import Shard
 from tallymq.memory.streams import ReplyQueue, StreamHandler
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.limits import GroupLimits, TopicLimits
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.limits import GroupLimits, TopicLimits
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.commands import Command
 from tallymq.txn.model.outcomes import Rejection, Result
@@ -77,7 +77,7 @@ class State:
         """Apply a command. Raises Refused if the state machine rejects it, or MemoryFull."""
         result = self.apply(command, bodies)
         if isinstance(result, Rejection):
-            raise Refused(result.value, time_ms=self.now_ms if result.value.startswith("DEADLINE_") else 0)
+            raise Refused(Error[result.value], time_ms=self.now_ms if result.value.startswith("DEADLINE_") else 0)
         return result
 
     def ensure_group(self, name: str) -> int:

@@ -26,6 +26,7 @@ from google.rpc.error_details_pb2 import ErrorInfo
 from google.rpc.status_pb2 import Status
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc
+from tallymq.proto.refusals import Error
 from tallymq.service.auth.authority import find_pinned
 from tallymq.service.auth.tokens import Token
 from tallymq.service.config.settings import Address
@@ -94,7 +95,7 @@ def confirm_membership(
     except _Retry:
         return
     except JoinFailed as failure:
-        if failure.error_name == "MEMBERSHIP_ENDED":
+        if failure.error_name == Error.MEMBERSHIP_ENDED:
             raise
 
 

@@ -19,6 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallymq.proto.certificates import common_names
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.transport.tls import period_problem
 from tallymq.service.auth.authority import UNREADABLE, Authority, RequestUnusable, is_issued_by
 from tallymq.service.bootstrap.files import write
@@ -55,22 +56,22 @@ class Signer:
     async def serve(self, peer: str, node: str, certificate: bytes) -> bytes:
         """Serve `renew` to a peer, for the name under which the link authenticated it."""
         if node != peer:
-            raise Refused("MALFORMED_REQUEST", f"{peer} cannot renew the certificate of {node}")
+            raise Refused(Error.MALFORMED_REQUEST, f"{peer} cannot renew the certificate of {node}")
         return self.renew(node, certificate)
 
     def renew(self, node: str, certificate: bytes) -> bytes:
         """Return the successor of a member's own certificate. Both are DER. Raises Refused."""
         if self.authority is None:
-            raise Refused("NO_AUTHORITY", self._cluster.node)
+            raise Refused(Error.NO_AUTHORITY, self._cluster.node)
         known = lookup.node(self._cluster.metadata.view, node)
         # A bootstrap member may be missing from the registry.
         is_member = known.stage is NodeStage.JOINED if known else any(each.node == node for each in self._cluster.nodes)
         if not is_member or self._cluster.revocations.is_revoked(certificate):
-            raise Refused("MEMBERSHIP_ENDED", node)
+            raise Refused(Error.MEMBERSHIP_ENDED, node)
         try:
             renewed = self.authority.renew(certificate, node)
         except RequestUnusable as error:
-            raise Refused("MALFORMED_REQUEST", str(error)) from None
+            raise Refused(Error.MALFORMED_REQUEST, str(error)) from None
         log.info("signed a renewed certificate", peer=node, expires=renewed.not_valid_after_utc.isoformat())
         return renewed.public_bytes(Encoding.DER)
 

@@ -15,8 +15,9 @@ from dataclasses import dataclass, field, replace
 import structlog
 from msgspec import structs
 
-from tallymq.proto.api.layout import first_count
-from tallymq.proto.api.topics import ensure_command, is_in_sync
+from tallymq.proto.broker_logic.layout import first_count
+from tallymq.proto.broker_logic.topics import ensure_command, is_in_sync
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.controllers.removal import Removal
 from tallymq.service.core import leaderless
@@ -108,7 +109,7 @@ class Reconciler:
             await self._compare_topics(synced, alarm)
             await self._compare_groups(synced)
         except Refused as refused:
-            if refused.name != "METADATA_BEHIND":
+            if refused.name != Error.METADATA_BEHIND:
                 raise
             alarm.set_due(self._cluster.now_ms() + BEHIND_MS)
 

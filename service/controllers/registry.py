@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from tallymq.proto.api.model import NodeAddress
+from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.raftlog.settings import Member
 from tallymq.service.auth.revocation import Revocations
 from tallymq.service.config.addresses import Reached, dialable, plausible_addresses

@@ -11,7 +11,7 @@ from collections import defaultdict
 
 import structlog
 
-from tallymq.proto.api.resets import queue_command
+from tallymq.proto.broker_logic.resets import queue_command
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused

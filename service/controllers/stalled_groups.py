@@ -10,6 +10,7 @@ from heapq import nlargest
 
 import structlog
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.admin.group_lags import GroupLags
 from tallymq.service.core.admin.nodes import StalledGroup
@@ -120,7 +121,7 @@ class StalledGroups:
         metadata = self._cluster.metadata
         nodes = {self._cluster.node, *metadata.voters, *metadata.learners}
         replies = await asyncio.gather(*(self._ask(node, names) for node in nodes))
-        if any(isinstance(each, Refused) and each.name == "UPGRADE_UNFINISHED" for each in replies):
+        if any(isinstance(each, Refused) and each.name == Error.UPGRADE_UNFINISHED for each in replies):
             # A node of the first release serves consumers, but cannot say so. Those of a node that is down move away.
             return {}
         answers = [each for each in replies if isinstance(each, Usage)]

@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 import structlog
 
-from tallymq.proto.api.reserved_groups import topic_of_reserved
+from tallymq.proto.broker_logic.reserved_groups import topic_of_reserved
+from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import is_public
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Refused
@@ -133,7 +134,7 @@ class Authorizer:
         """Raise Refused NOT_LEADER, which clients retry, if the policy may be outdated."""
         self._confirm_if_level()
         if not self._is_current:
-            raise Refused("NOT_LEADER", "this node has yet to catch up with shard 0")
+            raise Refused(Error.NOT_LEADER, "this node has yet to catch up with shard 0")
 
     def authorize(self, principal: Principal, action: Action, resource: Resource) -> None:
         """Raise Refused UNAUTHENTICATED, PERMISSION_DENIED or NOT_AN_OPERATOR unless the principal may do this."""
@@ -157,7 +158,7 @@ class Authorizer:
         try:
             self.authorize(principal, action, resource)
         except Refused as refused:
-            if refused.name == "PERMISSION_DENIED" and not self.allows(principal, Action.DESCRIBE, resource):
+            if refused.name == Error.PERMISSION_DENIED and not self.allows(principal, Action.DESCRIBE, resource):
                 raise unknown from None
             raise
 
@@ -171,7 +172,7 @@ class Authorizer:
         if self.policy.mode and self.policy.allows(principal.name, Action.DECIDE, resource):
             return ANY_PRINCIPAL
         if principal.name == ANY_PRINCIPAL:
-            raise Refused("UNAUTHENTICATED")
+            raise Refused(Error.UNAUTHENTICATED)
         return principal.name
 
     def shows(self, principal: Principal, kind: Kind, name: str = "") -> bool:
@@ -187,7 +188,7 @@ class Authorizer:
         if principal.credential == SYSTEM.credential or action is Action.JOIN:
             return None
         if not self._is_valid(principal):
-            return Refused("UNAUTHENTICATED")
+            return Refused(Error.UNAUTHENTICATED)
         mode = self.policy.mode
         if mode is AuthMode.ENFORCING or (mode is AuthMode.AUDIT_ONLY and action is Action.MANAGE_ACCESS):
             return self.missing_grant(principal, action, resource)
@@ -200,12 +201,12 @@ class Authorizer:
         if principal.credential == SYSTEM.credential or action is Action.JOIN:
             return None
         if not principal.name:
-            return Refused("UNAUTHENTICATED", "the request has none")
+            return Refused(Error.UNAUTHENTICATED, "the request has none")
         if self.policy.allows(principal.name, action, resource):
             return None
         if action is Action.DECIDE and (topic := topic_of_reserved(resource.name)):
             action, resource = Action.PUBLISH, Resource("topic", topic)
-        return Refused("PERMISSION_DENIED", f"{principal.name} lacks {PERMISSIONS[action][0]} on {_text(resource)}")
+        return Refused(Error.PERMISSION_DENIED, f"{principal.name} lacks {PERMISSIONS[action][0]} on {_text(resource)}")
 
     def _is_valid(self, principal: Principal) -> bool:
         """Return whether the credential that a front accepted has neither expired nor been deleted since."""
@@ -219,10 +220,10 @@ class Authorizer:
     def _not_an_operator(self, principal: Principal, action: Action) -> Refused | None:
         if self.operators and principal.name not in self.operators:
             caller = principal.name or "a client without a certificate"
-            return Refused("NOT_AN_OPERATOR", f"{caller} is not in `operators`")
+            return Refused(Error.NOT_AN_OPERATOR, f"{caller} is not in `operators`")
         needs_name = self.nodes_need_name or (self.has_peer_certificates and principal.is_public)
         if action is not Action.FORCE_DECISION and needs_name and not principal.name:
-            return Refused("NOT_AN_OPERATOR", "a client without a certificate, and no `operators` are set")
+            return Refused(Error.NOT_AN_OPERATOR, "a client without a certificate, and no `operators` are set")
         return None
 
     def _would_deny(self, principal: Principal, action: Action, resource: Resource, error: Refused) -> None:

@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
 
-from tallymq.proto.api.broadcast import ReadOptions, ShardPage
-from tallymq.proto.api.filters import Filter
-from tallymq.proto.api.model import Ranges, Route
+from tallymq.proto.broker_logic.broadcast import ReadOptions, ShardPage
+from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.model import Ranges, Route
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.administration import Administration
 from tallymq.service.core.cluster import Cluster
@@ -160,7 +161,7 @@ class Broker:
     def _session(self, principal: Principal, owner: str, options: SessionOptions) -> Iterator[Session]:
         def authorize() -> None:
             if self._authorize_decisions(principal, options.producer_group) != owner:
-                raise Refused("METADATA_BEHIND", message="The caller's access has changed; open the session again.")
+                raise Refused(Error.METADATA_BEHIND, message="The caller's access has changed; open the session again.")
 
         with (
             self._checks.session(owner, options) as session,

@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Protocol, TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
-from tallymq.proto.api.model import NodeAddress
+from tallymq.proto.broker_logic.model import NodeAddress
+from tallymq.proto.refusals import Error
 from tallymq.raftlog import errors as raftlog_errors
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.proposal_future import outcome_of
@@ -221,7 +222,7 @@ class Cluster:
         """Raise Refused UPGRADE_UNFINISHED unless all members of a shard support the command's version."""
         version = machine_version([command])
         if not self.members_support(shard, version):
-            raise Refused("UPGRADE_UNFINISHED", ", ".join(sorted(self.members_without_version(shard, version))))
+            raise Refused(Error.UPGRADE_UNFINISHED, ", ".join(sorted(self.members_without_version(shard, version))))
 
     def members_without_version(self, shard: Shard, version: int) -> set[str]:
         """Return the members of a shard that have not reported support for a version since this node started.
@@ -259,7 +260,7 @@ class Cluster:
             if not self.metadata.is_leader and not self.metadata.is_following:
                 # The shard may have been added while this node was down or cut off.
                 raise self.not_leader(self.metadata)
-            raise Refused("WRONG_HANDLE", f"there is no shard {number}")
+            raise Refused(Error.WRONG_HANDLE, f"there is no shard {number}")
         return shard
 
     def not_leader(self, shard: Shard) -> Refused:
@@ -267,8 +268,8 @@ class Cluster:
         leader = shard.leader
         detail = f"shard {shard.number}"
         if leader == self.node:
-            return Refused("NOT_LEADER", detail)
-        return Refused("NOT_LEADER", detail, self._client_addresses.get(leader, ""), leader=leader)
+            return Refused(Error.NOT_LEADER, detail)
+        return Refused(Error.NOT_LEADER, detail, self._client_addresses.get(leader, ""), leader=leader)
 
     def client_address(self, node: str) -> str:
         """Return where clients reach `node`, "" if unknown."""
@@ -356,7 +357,7 @@ class Cluster:
         """Return a topic; raises Refused UNKNOWN_TOPIC."""
         found = self.find_topic(name)
         if found is None:
-            raise Refused("UNKNOWN_TOPIC", name)
+            raise Refused(Error.UNKNOWN_TOPIC, name)
         return found
 
     def may_be_behind(self, name: str) -> bool:
@@ -380,5 +381,5 @@ class Cluster:
     def shard_of_queue(self, topic: TopicInfo, queue: int) -> Shard:
         """Return the shard that owns a queue; raises Refused UNKNOWN_QUEUE."""
         if queue >= len(topic.queue_shards):
-            raise Refused("UNKNOWN_QUEUE", f"{topic.name} has {len(topic.queue_shards)} queues")
+            raise Refused(Error.UNKNOWN_QUEUE, f"{topic.name} has {len(topic.queue_shards)} queues")
         return self.host.shards[topic.queue_shards[queue]]

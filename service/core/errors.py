@@ -5,7 +5,7 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Collection
 
-from tallymq.proto.api.errors import DETAIL_BYTES_MAX, Refused, clipped, from_outcome
+from tallymq.proto.broker_logic.errors import DETAIL_BYTES_MAX, Error, Refused, clipped, from_outcome
 from tallymq.proto.refusals import CLIENT, REFUSALS, Refusal
 from tallymq.raftlog import errors as raftlog_errors
 
@@ -29,17 +29,17 @@ def from_exception(error: BaseException) -> Refused:
     for kind, name in _RAFTLOG:
         if isinstance(error, kind):
             return Refused(name)
-    return Refused("INTERNAL_ERROR", type(error).__name__)
+    return Refused(Error.INTERNAL_ERROR, type(error).__name__)
 
 
-_RAFTLOG: tuple[tuple[type[BaseException], str], ...] = (
-    (raftlog_errors.NotLeader, "NOT_LEADER"),
-    (raftlog_errors.Overloaded, "OVERLOADED"),
-    (raftlog_errors.OutcomeUnknown, "OUTCOME_UNKNOWN"),
-    (raftlog_errors.ShardStopped, "SHARD_STOPPED"),
-    (raftlog_errors.DiskFull, "DISK_FULL"),
-    (raftlog_errors.BodyDamaged, "BODY_DAMAGED"),
-    (TimeoutError, "TIMED_OUT"),
+_RAFTLOG: tuple[tuple[type[BaseException], Error], ...] = (
+    (raftlog_errors.NotLeader, Error.NOT_LEADER),
+    (raftlog_errors.Overloaded, Error.OVERLOADED),
+    (raftlog_errors.OutcomeUnknown, Error.OUTCOME_UNKNOWN),
+    (raftlog_errors.ShardStopped, Error.SHARD_STOPPED),
+    (raftlog_errors.DiskFull, Error.DISK_FULL),
+    (raftlog_errors.BodyDamaged, Error.BODY_DAMAGED),
+    (TimeoutError, Error.TIMED_OUT),
 )
 
 

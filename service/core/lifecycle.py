@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 
 _deadline: ContextVar[float | None] = ContextVar("deadline", default=None)
@@ -68,4 +69,4 @@ class Draining:
     def check(self) -> None:
         """Raise Refused SHUTTING_DOWN once draining has begun."""
         if self.begun.is_set():
-            raise Refused("SHUTTING_DOWN")
+            raise Refused(Error.SHUTTING_DOWN)

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
-from tallymq.proto.api.reserved_groups import topic_of_reserved
-from tallymq.proto.api.validation import NAME_BYTES_MAX
+from tallymq.proto.broker_logic.reserved_groups import topic_of_reserved
+from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.txn.metadata import access
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 
 RECHECK_S = 2.0
@@ -24,7 +25,7 @@ async def until_denied(check: Callable[[], Awaitable[None]], is_due: Callable[[]
             if is_due():
                 await check()
         except Refused as refused:
-            if refused.name in ("UNAUTHENTICATED", "PERMISSION_DENIED"):
+            if refused.name in (Error.UNAUTHENTICATED, Error.PERMISSION_DENIED):
                 return refused
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tallymq.proto.api.model import Route, ShardLeader
-from tallymq.proto.api.validation import check_items, check_name
+from tallymq.proto.broker_logic.model import Route, ShardLeader
+from tallymq.proto.broker_logic.validation import check_items, check_name
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.txn.queries.epoch import epoch_of
@@ -17,7 +18,7 @@ async def find_route(cluster: Cluster, topics: Sequence[str]) -> Route:
     """Return the route to `topics`. Raises Refused."""
     if cluster.host.is_removed:
         # A removed node no longer learns of members or leaders, so its clients must move to another one.
-        raise Refused("NOT_LEADER", f"{cluster.node} was removed from its cluster")
+        raise Refused(Error.NOT_LEADER, f"{cluster.node} was removed from its cluster")
     check_items(len(topics), 0, ROUTE_TOPICS_MAX, "topics")
     for name in topics:
         check_name(name, "topics")
@@ -48,4 +49,4 @@ async def _confirm_unknown(cluster: Cluster, unknown: Sequence[str]) -> None:
         await cluster.wait_for_topic(unknown[0])
         if not metadata.is_following and any(cluster.may_be_behind(name) for name in unknown):
             # This node's replica is still catching up.
-            raise Refused("METADATA_BEHIND", unknown[0])
+            raise Refused(Error.METADATA_BEHIND, unknown[0])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.proto.api.topics import HOLDERS_MAX, RetentionHolder, holders_of
+from tallymq.proto.broker_logic.topics import HOLDERS_MAX, RetentionHolder, holders_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import group_backlogs, retention_holders, shards_of, topic_groups

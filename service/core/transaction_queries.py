@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -50,7 +51,7 @@ def totals(shard: Shard) -> tuple[int, int]:
 def halves(shard: Shard, listed: str, index: int, batch: int) -> list[tuple[HalfInfo, bytes, bytes, bytes]]:
     """Return half batches, each with its records in doubt, committed and rolled back; `listed` names a `Listed`."""
     if listed not in Listed.__members__:
-        raise Refused("MALFORMED_REQUEST", "unknown half batch filter")
+        raise Refused(Error.MALFORMED_REQUEST, "unknown half batch filter")
     return [
         (
             replace(half, in_doubt=0, committed=0, rolled_back=0),

@@ -7,6 +7,7 @@ the shard's members. Once committed, it holds while a node is down, too.
 
 from __future__ import annotations
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -60,7 +61,7 @@ def require_support(cluster: Cluster, shard: Shard) -> None:
 
 
 def _unfinished(cluster: Cluster, shard: Shard) -> Refused:
-    return Refused("UPGRADE_UNFINISHED", ", ".join(sorted(_outdated(cluster, shard))))
+    return Refused(Error.UPGRADE_UNFINISHED, ", ".join(sorted(_outdated(cluster, shard))))
 
 
 def _outdated(cluster: Cluster, shard: Shard) -> set[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -61,7 +62,7 @@ async def wait_until(condition: Callable[[], Awaitable[bool]]) -> None:
             return False
 
     if not await poll_until(holds, WAIT_S_MAX):
-        raise Refused("TIMED_OUT")
+        raise Refused(Error.TIMED_OUT)
 
 
 async def poll_until(condition: Callable[[], Awaitable[bool]], seconds_max: float = APPLY_S_MAX) -> bool:

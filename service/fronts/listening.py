@@ -8,7 +8,8 @@ import socket
 import ssl
 from typing import Any
 
-from tallymq.proto.api.validation import PRINCIPAL_BYTES_MAX, check_text
+from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
+from tallymq.proto.refusals import Error
 from tallymq.service.auth.revocation import issue_time_ms
 from tallymq.service.config.loading import SettingsError, is_ip, listening_keys
 from tallymq.service.config.settings import Address, ServerSettings
@@ -89,7 +90,7 @@ def certified_caller(source: str, tls: ssl.SSLObject | None) -> Caller:
     certificate: Any = tls and tls.getpeercert()
     if tls is None or not certificate:
         raise Refused(
-            "CERTIFICATE_REQUIRED",
+            Error.CERTIFICATE_REQUIRED,
             message="This server requires a client certificate, and the client presented none.",
             hint="Present a certificate of `client_ca`, as in `curl --cert FILE --key FILE`.",
         )

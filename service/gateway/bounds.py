@@ -14,7 +14,8 @@ from google.protobuf.descriptor import FieldDescriptor
 from msgspec import inspect
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.proto.api.validation import BITS_BYTES_MAX
+from tallymq.proto.broker_logic.validation import BITS_BYTES_MAX
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import Signature
 
@@ -71,7 +72,7 @@ def _in_range(name: str) -> _Check:
 
     def check(value: int) -> None:
         if not low <= value <= high:
-            raise Refused("OUT_OF_RANGE", f"{name} is negative or too large")
+            raise Refused(Error.OUT_OF_RANGE, f"{name} is negative or too large")
 
     return check
 

@@ -11,7 +11,8 @@ from itertools import count
 import xxhash
 from msgspec import Struct, field
 
-from tallymq.proto.api.model import Route
+from tallymq.proto.broker_logic.model import Route
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.revocation import Revocations
 from tallymq.service.core.cluster import Cluster
@@ -50,7 +51,7 @@ class RouteSource:
     async def poll(self, versions: dict[str, int], wait: bool) -> RouteUpdate:
         """Return the route. With `wait`, first wait for a change, unless a topic is stale already."""
         if len(versions) > TOPICS_MAX:
-            raise Refused("OUT_OF_RANGE", f"{len(versions)} topics, at most {TOPICS_MAX} are allowed")
+            raise Refused(Error.OUT_OF_RANGE, f"{len(versions)} topics, at most {TOPICS_MAX} are allowed")
         if wait and not self._stale(versions):
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_S):

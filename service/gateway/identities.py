@@ -6,6 +6,7 @@ import hashlib
 import time
 from collections import OrderedDict
 
+from tallymq.proto.refusals import Error
 from tallymq.service.auth.certificates import MAKE_CERTIFICATE
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
@@ -35,7 +36,7 @@ class RemoteVerifier:
         if not self._has_certificate:
             if is_access_key(credential) or Signature.of(credential):
                 message = "This gateway cannot identify clients, because it has no certificate."
-                raise Refused("UNAUTHENTICATED", message=message, hint=f"Connect to a node, or {MAKE_CERTIFICATE}.")
+                raise Refused(Error.UNAUTHENTICATED, message=message, hint=f"Connect to a node, or {MAKE_CERTIFICATE}.")
             return None
         key = (hashlib.sha256(credential.encode()).digest(), source, is_protected, is_only)
         until_s, principal = self._cache.get(key, (0.0, None))
@@ -44,7 +45,7 @@ class RemoteVerifier:
                 principal = await self._router.call(None, VERIFY, (credential, source, is_protected, is_only), {})
             except Refused as error:
                 # The client's request has not begun, whatever became of this one.
-                raise error if error.row.definite else Refused("NOT_READY", "no node has answered") from None
+                raise error if error.row.definite else Refused(Error.NOT_READY, "no node has answered") from None
             self._cache.pop(key, None)
             self._cache[key] = time.monotonic() + CACHED_S, principal
             if len(self._cache) > CACHED_MAX:

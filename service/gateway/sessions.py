@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Refused
@@ -39,14 +40,14 @@ class HeldSessions:
     async def hold(self, principal: Principal, hold: int, options: SessionOptions) -> None:
         """Hold a session under the number `hold` until cancelled. Raises Refused, also when the node drains."""
         if len(self._sessions) >= self._sessions_max or hold in self._sessions:
-            raise Refused("TOO_MANY_STREAMS", f"{len(self._sessions)} sessions of this gateway")
+            raise Refused(Error.TOO_MANY_STREAMS, f"{len(self._sessions)} sessions of this gateway")
         draining = self._broker.draining
         with draining.call(), self._broker.check_session(principal, options) as session, Tasks() as tasks:
             self._sessions[hold] = session
             try:
                 send = partial(self._rpc.call, self._peer, CHECK, CHECK_SIGNATURE, hold)
                 await tasks.until_first(draining, tasks.start(session.send_checks(send)))
-                raise Refused("SHUTTING_DOWN")
+                raise Refused(Error.SHUTTING_DOWN)
             finally:
                 del self._sessions[hold]
 
@@ -120,7 +121,7 @@ class ClientSessions:
             finally:
                 del self._holds[node, hold]
             await asyncio.sleep(MOVE_PAUSE_S)
-        raise Refused("NOT_LEADER", "this gateway has no link to any node")
+        raise Refused(Error.NOT_LEADER, "this gateway has no link to any node")
 
     async def _on_check(self, node: str, /, hold: int, check: Check) -> None:
         def reply(method: str, signature: Signature, *bits: int) -> asyncio.Future[None]:

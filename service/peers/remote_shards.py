@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from tallymq.proto import relay_pb2
-from tallymq.proto.refusals import BY_NAME
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, from_exception
@@ -51,14 +51,14 @@ class QueryCodec:
         try:
             return cast("tuple[object, ...]", self.arguments.decode(encoded))
         except msgspec.MsgspecError as error:
-            raise Refused("MALFORMED_REQUEST", str(error)) from None
+            raise Refused(Error.MALFORMED_REQUEST, str(error)) from None
 
     def decode_answer(self, node: str, encoded: bytes) -> object:
         """Decode the result that `node` sent. Raises Refused INTERNAL_ERROR."""
         try:
             return self.answer.decode(encoded)
         except msgspec.MsgspecError as error:
-            raise Refused("INTERNAL_ERROR", f"{node} sent a malformed query result: {error}") from None
+            raise Refused(Error.INTERNAL_ERROR, f"{node} sent a malformed query result: {error}") from None
 
 
 class RemoteShards:
@@ -151,7 +151,7 @@ class RemoteShards:
         # An unhealthy local replica does not know its leader, but the leader's announcement still names it.
         leader = shard.leader or shard.leader_hint.leader
         if not leader or leader == self._cluster.node:
-            raise Refused("NOT_LEADER", f"shard {shard.number} has no known leader")
+            raise Refused(Error.NOT_LEADER, f"shard {shard.number} has no known leader")
         name = self._wire_names[function]
 
         def send(number: int) -> bool:
@@ -164,9 +164,9 @@ class RemoteShards:
 
         reply = await self._rpc.ask(leader, send)
         if reply is None:
-            raise Refused("NOT_LEADER", f"no answer about shard {shard.number} from {leader}")
+            raise Refused(Error.NOT_LEADER, f"no answer about shard {shard.number} from {leader}")
         if reply.error:
-            raise Refused(reply.error if reply.error in BY_NAME else "INTERNAL_ERROR", reply.detail)
+            raise Refused(Error.__members__.get(reply.error, Error.INTERNAL_ERROR), reply.detail)
         return cast("Answer", self._queries[name].decode_answer(leader, reply.answer))
 
     # Incoming messages
@@ -199,7 +199,7 @@ class RemoteShards:
         if not self._cluster.host.send_to_service(node, relay_pb2.Relay(query_reply=reply).SerializeToString()):
             # The peer is waiting, and a short error may still fit into the send buffer.
             reply.error, reply.detail = (
-                "NOT_LEADER",
+                Error.NOT_LEADER,
                 f"a reply of {reply.ByteSize()} bytes does not fit the send buffer",
             )
             self._cluster.host.send_to_service(node, relay_pb2.Relay(query_reply=reply).SerializeToString())
@@ -207,10 +207,10 @@ class RemoteShards:
     async def _answer(self, query: relay_pb2.Query) -> bytes:
         shard, codec = self._cluster.shards.get(query.shard), self._queries.get(query.question)
         if shard is None:
-            raise Refused("MALFORMED_REQUEST", f"there is no shard {query.shard}")
+            raise Refused(Error.MALFORMED_REQUEST, f"there is no shard {query.shard}")
         if codec is None:
             # A newer node sent it during a rolling upgrade. It can retry once this node is upgraded.
-            raise Refused("NOT_LEADER", f"{self._cluster.node} does not support the query {query.question}")
+            raise Refused(Error.NOT_LEADER, f"{self._cluster.node} does not support the query {query.question}")
         arguments = codec.decode_arguments(query.arguments)
         await self._cluster.catch_up(shard)
         # One heartbeat round releases many waiting queries, and some take milliseconds, so yield between them.
@@ -224,7 +224,7 @@ class RemoteShards:
         except (OverflowError, struct.error) as error:
             # JSON numbers can have any size and sign, but numbers in storage keys cannot.
             log.warning("a number is out of range", question=query.question, shard=shard.number, error=str(error))
-            raise Refused("MALFORMED_REQUEST", f"a number is out of range: {error}") from None
+            raise Refused(Error.MALFORMED_REQUEST, f"a number is out of range: {error}") from None
         except Exception as error:
             log.exception("peer query failed", question=query.question, shard=shard.number)
             raise from_exception(error) from error

@@ -11,7 +11,7 @@ from importlib.metadata import version
 from random import SystemRandom
 from typing import Any
 
-from tallymq.proto.api.model import NodeAddress
+from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.raftlog.node.host import Host, HostListener
 from tallymq.raftlog.settings import HostSettings, Member
 from tallymq.raftlog.transport.tls import accepting_context, check_own, dialling_context

@@ -18,7 +18,7 @@ from tallymq._backup.manifest import Chunk, Manifest, encode_manifest
 from tallymq._backup.repository import Repository
 from tallymq._backup.storage import open_storage
 from tallymq.cli.backup.progress import Progress
-from tallymq.proto.refusals import BY_NAME
+from tallymq.proto.refusals import BY_NAME, Error
 from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX
 from tallymq.raftlog.errors import DirectoryFull
 from tallymq.raftlog.node.opening import close, open_node
@@ -62,7 +62,7 @@ def run(given: argparse.Namespace, settings: ServerSettings) -> int:
         remarks = _restore(repository, manifest, settings, epoch)
     except BackupError as error:
         complain(f"{error} {BY_NAME[error.name].hint}")
-        return USAGE if error.name == "BACKUP_URL_INVALID" else FAILURE
+        return USAGE if error.name == Error.BACKUP_URL_INVALID else FAILURE
     except (DirectoryUnusable, OSError) as error:
         complain(str(error))
         return FAILURE
@@ -132,7 +132,9 @@ def _restore_processes(
 
 def _check_backup(manifest: Manifest, settings: ServerSettings) -> None:
     if max(shard.state_format for shard in manifest.shards) > STATE_FORMAT_MAX:
-        raise BackupError("BACKUP_TOO_NEW", f"Backup {manifest.id} has the state format of version {manifest.version}.")
+        raise BackupError(
+            Error.BACKUP_TOO_NEW, f"Backup {manifest.id} has the state format of version {manifest.version}."
+        )
     if (count := len(manifest.shards)) != settings.shards:
         raise SettingsError(
             f"backup {manifest.id} has {count} shards, but the settings say {settings.shards}: set `shards = {count}` "
@@ -179,7 +181,7 @@ def _fill(repository: Repository, manifest: Manifest, settings: HostSettings, ep
                 if holds(settings, number):
                     load_bodies(opened, number, read(shard.bodies))
             except ValueError as error:
-                raise BackupError("BACKUP_DAMAGED", f"Shard {number} of the backup is damaged: {error}.") from None
+                raise BackupError(Error.BACKUP_DAMAGED, f"Shard {number} of the backup is damaged: {error}.") from None
         return begin_epoch(opened, settings, epoch).lines()
     finally:
         close(opened)

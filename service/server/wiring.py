@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 
 from tallymq.proto import relay_pb2
-from tallymq.proto.api.topics import TopicChanges
+from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.authority import Authority
 from tallymq.service.config.settings import ServerSettings

@@ -1,6 +1,7 @@
 """The console on an unprotected connection, during a rolling upgrade, and while a shard has no leader."""
 
 from tallymq.proto import admin_pb2
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.fronts.admin.handlers import Admin
@@ -18,7 +19,7 @@ async def test_the_sign_in_form_is_not_offered_where_the_key_would_travel_in_pla
 
 async def test_a_node_of_the_first_release_is_not_reported_as_down(tmp_path, monkeypatch):
     async def outdated(*_):
-        raise Refused("UPGRADE_UNFINISHED")
+        raise Refused(Error.UPGRADE_UNFINISHED)
 
     async with http_node(tmp_path) as http:
         monkeypatch.setattr(Admin, "get_node", outdated)

@@ -13,10 +13,10 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from tallymq.proto import admin_pb2, broker_pb2, frames_pb2, messaging_pb2
-from tallymq.proto.api.batches import check_frame, describe_batch, hashes_of_keys
-from tallymq.proto.api.decoding import batches_of
-from tallymq.proto.api.layout import _priorities_of
-from tallymq.proto.api.model import Handle
+from tallymq.proto.broker_logic.batches import check_frame, describe_batch, hashes_of_keys
+from tallymq.proto.broker_logic.decoding import batches_of
+from tallymq.proto.broker_logic.layout import _priorities_of
+from tallymq.proto.broker_logic.model import Handle
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.tokens import CHECKSUM_BYTES, Tokens
 from tallymq.service.fronts.grpc import fields

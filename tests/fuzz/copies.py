@@ -2,8 +2,8 @@
 
 from contextlib import suppress
 
-from tallymq.proto.api.batches import check_batch
 from tallymq.proto.backup_records import Body, decode_bodies, decode_pairs, encode_body, encode_pair
+from tallymq.proto.broker_logic.batches import check_batch
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.service.core.errors import Refused
 from tallymq.service.features.mirrors.copier import decode_batch

@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallymq.proto import admin_pb2, certificates
+from tallymq.proto.refusals import Error
 from tallymq.service.auth import tokens
 from tallymq.service.auth.authority import RequestUnusable, SigningRequest, fingerprint_of
 from tallymq.service.bootstrap import joining
@@ -94,5 +95,5 @@ def read_details(data: bytes) -> None:
 
 def details_seeds() -> list[bytes]:
     """Return errors with and without a leader address."""
-    refusals = Refused("NOT_LEADER", "shard 0", "10.0.0.1:7070"), Refused("TOKEN_UNKNOWN")
+    refusals = Refused(Error.NOT_LEADER, "shard 0", "10.0.0.1:7070"), Refused(Error.TOKEN_UNKNOWN)
     return [to_status(each).SerializeToString() for each in refusals]

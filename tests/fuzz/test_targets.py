@@ -19,9 +19,9 @@ NAMED_SO = re.compile(r"_?decode(_|$)")
 PARSERS = {"FromString", "MergeFromString", "ParseFromString"}
 WITHOUT = {
     # These read only records that the node stored after `check_frame` validated them.
-    "tallymq.proto.api.dead_letters.letter_message",
-    "tallymq.proto.api.scanning.Batches.matching",
-    "tallymq.proto.api.search._matches",
+    "tallymq.proto.broker_logic.dead_letters.letter_message",
+    "tallymq.proto.broker_logic.scanning.Batches.matching",
+    "tallymq.proto.broker_logic.search._matches",
     "tallymq.service.core.admin.key_search._matches",
     "tallymq.service.core.simple.records.received_messages",
     "tallymq.service.core.simple.transactions.TransactionReader._whole",

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-from tallymq.proto.api.model import NodeAddress
+from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.raftlog.node import group_commit, shard_builder, snapshots
 from tallymq.raftlog.node import host as host_module
 from tallymq.raftlog.node.host import Host

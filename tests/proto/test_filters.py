@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.filters import Filter, filter_of, is_same, matcher_of
+from tallymq.proto.broker_logic.errors import Refused
+from tallymq.proto.broker_logic.filters import Filter, filter_of, is_same, matcher_of
 from tallymq.proto.messaging_pb2 import Header, Record
 
 HEADERS = {
@@ -113,6 +113,7 @@ def test_spacing_case_of_keywords_and_order_of_tags_do_not_make_filters_differ()
 
 @pytest.mark.long
 def test_tags_alone_do_not_import_the_parser():
-    code = "import sys, tallymq.memory.core, tallymq.proto.api.filters as f; f.filter_of('a', ''); print(*sys.modules)"
+    code = "import sys, tallymq.memory.core, tallymq.proto.broker_logic.filters as f\n"
+    code += "f.filter_of('a', ''); print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-P", "-c", code], capture_output=True, check=True, text=True).stdout
     assert "lark" not in modules.split()

@@ -11,7 +11,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 
 from tallymq.proto import admin_pb2, messaging_pb2, request_ids
 from tallymq.proto.access_keys import generate_key
-from tallymq.proto.api import (
+from tallymq.proto.broker_logic import (
     batches,
     broadcast,
     dead_letters,
@@ -25,8 +25,8 @@ from tallymq.proto.api import (
     topics,
     validation,
 )
-from tallymq.proto.api.encoding import to_message
-from tallymq.proto.api.limits import RATE_MAX
+from tallymq.proto.broker_logic.encoding import to_message
+from tallymq.proto.broker_logic.limits import RATE_MAX
 from tallymq.proto.credentials import CREDENTIAL_BYTES_MAX
 from tallymq.proto.refusals import BY_NAME
 from tallymq.raftlog.membership import VOTERS_MAX
@@ -406,7 +406,7 @@ def test_the_tables_of_limits_name_fields_of_requests() -> None:
 
 def test_error_texts_keep_their_limits() -> None:
     for row in BY_NAME.values():
-        said = to_message(errors.Refused(row.name, "é" * 5_000, "h" * 200))
+        said = to_message(errors.Refused(errors.Error[row.name], "é" * 5_000, "h" * 200))
         for name in ("code", "name", "message", "hint", "leader_address"):
             each = FIELDS[f"Refusal.{name}"].each()
             assert each.low <= len(getattr(said, name).encode()) <= each.high, (row.name, name)

@@ -8,8 +8,8 @@ from google.protobuf.json_format import ParseDict
 
 from tallymq._base import records as sdk
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api import batches as service_batches
-from tallymq.proto.api import validation
+from tallymq.proto.broker_logic import batches as service_batches
+from tallymq.proto.broker_logic import validation
 from tallymq.service.core.produce.model import EncodedBatch
 from tests.proto import vectors
 

@@ -3,8 +3,8 @@
 from collections.abc import Generator
 from functools import partial
 
-from tallymq.proto.api.filters import Filter
-from tallymq.proto.api.scanning import GroupScan, filter_update, group_filter
+from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.scanning import GroupScan, filter_update, group_filter
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.raftlog.errors import BodyDamaged
 from tallymq.txn.model.commands import Lease

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import xxhash
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.proto.api.model import ConsumerOptions, Delivered, EncodedBatch, Frame, HalfFrame, Handle
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered, EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from tallymq._base.dead_letters import Walk
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.proto.api.dead_letters import PLACE, Place
-from tallymq.proto.api.model import ConsumerOptions, Delivered
+from tallymq.proto.broker_logic.dead_letters import PLACE, Place
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.commands import Acknowledge, LeasedRange, NegativeAcknowledge

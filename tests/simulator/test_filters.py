@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tallymq.proto.api import scanning
+from tallymq.proto.broker_logic import scanning
 from tallymq.txn.consumption import lease
 from tests.simulator import filters
 from tests.simulator.run import run_with

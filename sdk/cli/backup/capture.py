@@ -13,6 +13,7 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here
 from tallymq.cli.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
+from tallymq.proto.refusals import Error
 
 PAGE_TIMEOUT_MS_MIN = 60_000
 """A busy node reads slowly on purpose."""
@@ -65,8 +66,8 @@ class NodeSession:
             try:
                 return self._connection.read(lambda stubs: stubs.admin.GetBackupPage, request)
             except Failure as failure:
-                may_pass = failure.exit is Exit.UNAVAILABLE or failure.name == "BODY_DAMAGED"
-                if not pauses_s or not may_pass or failure.name == "BACKUP_INTERRUPTED":
+                may_pass = failure.exit is Exit.UNAVAILABLE or failure.name == Error.BODY_DAMAGED
+                if not pauses_s or not may_pass or failure.name == Error.BACKUP_INTERRUPTED:
                     raise
             time.sleep(pauses_s.pop(0))
 
@@ -99,4 +100,4 @@ def capture(run: Run, cluster: Survey, pause_ms: int) -> Iterator[list[NodeSessi
 
 def _check_complete(numbers: list[int], shard_count: int) -> None:
     if missing := set(range(max(shard_count, 1))).difference(numbers):
-        raise refused_here("BACKUP_INTERRUPTED", f"Shard {min(missing)} has no leader that answers.", writes=False)
+        raise refused_here(Error.BACKUP_INTERRUPTED, f"Shard {min(missing)} has no leader that answers.", writes=False)

@@ -16,6 +16,7 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.survey import survey
 from tallymq.cli.values import plain_text
+from tallymq.proto.refusals import Error
 
 PAUSES_MS = (250, 500, 1_000, 2_000, 4_000, 4_000)
 """For each attempt, how long the nodes may pause writes at most. Twice as much time passes before the next one."""
@@ -28,7 +29,7 @@ def create_backup(run: Run, repository: Repository, *, bytes_per_s: int, full: b
         previous = _latest_readable(run, repository)
         if previous and previous.cluster != cluster:
             message = f"{repository.storage.url} holds backups of cluster {previous.cluster}, not of {cluster}."
-            raise BackupError("BACKUP_OF_OTHER_CLUSTER", message)
+            raise BackupError(Error.BACKUP_OF_OTHER_CLUSTER, message)
         progress = Progress(run.printer.say, "Read")
         copier = Copier(repository, lock, previous, progress, bytes_per_s=bytes_per_s, full=full)
         manifest = _copy_with_retries(run, copier)
@@ -44,7 +45,7 @@ def _latest_readable(run: Run, repository: Repository) -> Manifest | None:
         try:
             return repository.read_manifest(backup_id)
         except BackupError as error:
-            if error.name != "BACKUP_DAMAGED":
+            if error.name != Error.BACKUP_DAMAGED:
                 raise
             run.printer.say(plain_text(str(error)))
     return None

@@ -12,7 +12,8 @@ from typing import cast
 from msgspec.structs import replace
 
 from tallymq.proto.access_keys import KEY_ID, digest_of
-from tallymq.proto.api.validation import NAME_BYTES_MAX, check_items, check_name, check_range, check_text
+from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX, check_items, check_name, check_range, check_text
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -108,7 +109,7 @@ class AccessAdmin:
         _check_principal(name)
         await self._cluster.catch_up(self._cluster.metadata)
         if name not in self._authorizer.policy.users:
-            raise Refused("UNKNOWN_USER", name)
+            raise Refused(Error.UNKNOWN_USER, name)
         return self._user(name)
 
     async def list_users(self, principal: Principal, after: str = "", limit: int = 0) -> list[User]:
@@ -151,7 +152,7 @@ class AccessAdmin:
             return
         await self._cluster.catch_up(self._cluster.metadata)
         if mode != AuthMode.OFF and not self._authorizer.policy.allows(principal.name, Action.MANAGE_ACCESS, CLUSTER):
-            raise Refused("MISSING_FIELD", "administrator and key, because the caller is not an administrator")
+            raise Refused(Error.MISSING_FIELD, "administrator and key, because the caller is not an administrator")
         await self._change(SetAuthMode(mode))
 
     async def recover_administrator(self, principal: Principal, name: str, key: AccessKey) -> None:
@@ -236,11 +237,11 @@ def _check_principal(name: str) -> None:
     check_text(name, 1, NAME_BYTES_MAX, "name")
     if not name.isprintable() or name != name.strip() or "*" in name or name == UNRESOLVED:
         hint = "Name one user, certificate or jwt:SUBJECT, without wildcards or spaces around it."
-        raise Refused("ILLEGAL_NAME", "name", message="The principal's name is not valid.", hint=hint)
+        raise Refused(Error.ILLEGAL_NAME, "name", message="The principal's name is not valid.", hint=hint)
 
 
 def _invalid(message: str) -> Refused:
-    return Refused("OUT_OF_RANGE", message=message, hint="docs/security.md describes users, keys and grants.")
+    return Refused(Error.OUT_OF_RANGE, message=message, hint="docs/security.md describes users, keys and grants.")
 
 
 def _check_key_id(key_id: str) -> None:

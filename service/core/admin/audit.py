@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
     NAME_BYTES_MAX,
@@ -13,6 +13,7 @@ from tallymq.proto.api.validation import (
     check_range,
     check_text,
 )
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -106,4 +107,4 @@ def _check(wanted: AuditFilter, after: bytes, limit: int) -> None:
     for name in ("user", "action", "resource", "tenant"):
         check_text(getattr(wanted, name), 0, NAME_BYTES_MAX, name)
     if len(after) not in (0, audit.PLACE_BYTES):
-        raise Refused("OUT_OF_RANGE", "after is not from an earlier reply")
+        raise Refused(Error.OUT_OF_RANGE, "after is not from an earlier reply")

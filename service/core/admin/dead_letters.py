@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from tallymq.proto.api.dead_letters import Handled, Listed, Page, Selection, check_selection
+from tallymq.proto.broker_logic.dead_letters import Handled, Listed, Page, Selection, check_selection
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -66,4 +67,4 @@ class DeadLetterAdmin:
             shards = [*cluster.shards.values()]
             answers, errors = await ask_each(lambda each: cluster.query_leader(group_record, each, name), shards)
             if not any(record is not None and record.info is not None for record in answers.values()):
-                raise errors[min(errors)] if errors else Refused("UNKNOWN_GROUP", name)
+                raise errors[min(errors)] if errors else Refused(Error.UNKNOWN_GROUP, name)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from tallymq.proto.api.delayed import DelayedPage, check_listing, page_of
-from tallymq.proto.api.validation import LIMIT_MAX, check_id
+from tallymq.proto.broker_logic.delayed import DelayedPage, check_listing, page_of
+from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_id
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -53,7 +54,7 @@ class DelayedAdmin:
         self._authorizer.authorize(principal, Action.PUBLISH, Resource("topic", UNRESOLVED))
         check_id(message_id, "message_id")
         shard, topic = await self._find(message_id)
-        unknown = Refused("UNKNOWN_DELAYED_MESSAGE", message_id.hex())
+        unknown = Refused(Error.UNKNOWN_DELAYED_MESSAGE, message_id.hex())
         self._authorizer.authorize_found(principal, Action.PUBLISH, Resource("topic", topic), unknown)
         await self._complete_index(shard)
         result = await self._cluster.require(shard, CancelDelayed(message_id))
@@ -77,7 +78,7 @@ class DelayedAdmin:
                 raise error
             unindexed = [cluster.shards[number] for number, found in answers.items() if found is None]
             if not unindexed:
-                raise Refused("UNKNOWN_DELAYED_MESSAGE", message_id.hex())
+                raise Refused(Error.UNKNOWN_DELAYED_MESSAGE, message_id.hex())
             await self._complete_index(next((each for each in unindexed if each.is_leader), unindexed[0]))
 
     async def _complete_index(self, shard: Shard) -> None:

@@ -13,7 +13,7 @@ from heapq import nlargest
 
 import structlog
 
-from tallymq.proto.api.lag import DrainEstimator, GroupLag
+from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused

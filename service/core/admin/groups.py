@@ -10,11 +10,19 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
-from tallymq.proto.api.group_options import check_update
-from tallymq.proto.api.groups import Group, GroupSettings, group_of, in_effect, initial_position, merged, with_defaults
-from tallymq.proto.api.lag import GroupLag
-from tallymq.proto.api.scanning import filter_after
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.group_options import check_update
+from tallymq.proto.broker_logic.groups import (
+    Group,
+    GroupSettings,
+    group_of,
+    in_effect,
+    initial_position,
+    merged,
+    with_defaults,
+)
+from tallymq.proto.broker_logic.lag import GroupLag
+from tallymq.proto.broker_logic.scanning import filter_after
+from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
     NAME_BYTES_MAX,
@@ -24,6 +32,7 @@ from tallymq.proto.api.validation import (
     check_range,
     check_text,
 )
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
@@ -138,7 +147,7 @@ class GroupAdmin:
             policy = TopicPolicy(topic, full.attempts_max, given.lease_ms, full.backoff_ms_min, full.backoff_ms_max)
             return await self._put_topic_policy(principal, name, policy, remove=settings is None)
         if topic and settings is None:
-            raise Refused("UPGRADE_UNFINISHED", "settings per topic are not in use yet")
+            raise Refused(Error.UPGRADE_UNFINISHED, "settings per topic are not in use yet")
         await self._cluster.require(metadata, command)
         stored = lookup.group(metadata.view, name)
         info = stored or GroupInfo(name, *values)
@@ -233,7 +242,7 @@ class GroupAdmin:
         if not await self._is_being_deleted(name):
             await find_group(self._cluster, name)
             if count := self._consumers.count(name):
-                raise Refused("GROUP_IN_USE", f"{name} has {count}")
+                raise Refused(Error.GROUP_IN_USE, f"{name} has {count}")
             command = DeleteGroup(name)
             # Every node is a member of the metadata shard, so this also covers shards without a local replica.
             for shard in self._cluster.held():
@@ -287,7 +296,7 @@ class GroupAdmin:
         shard = self._cluster.shard_of_queue(info, queue)
         await self._cluster.catch_up(shard)
         if lookup.group(shard.view, group) is None:
-            raise Refused("UNKNOWN_GROUP", group)
+            raise Refused(Error.UNKNOWN_GROUP, group)
         position = lookup.group_queue(shard.view, group, topic, queue)
         if position is None or not position.dead_letters:
             return DeadLetterDeletion()
@@ -416,4 +425,4 @@ async def find_group(cluster: Cluster, name: str) -> GroupInfo:
             # Another node created it. Adopt it before reporting it, so that every later leader knows it too.
             await cluster.require(metadata, to_command(entry.info, entry.deletion, new_only=True))
             return lookup.group(metadata.view, name) or entry.info
-    raise errors[min(errors)] if errors else Refused("UNKNOWN_GROUP", name)
+    raise errors[min(errors)] if errors else Refused(Error.UNKNOWN_GROUP, name)

@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 
 import structlog
 
-from tallymq.proto.api.validation import check_range, check_text
+from tallymq.proto.broker_logic.validation import check_range, check_text
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, PARTIAL_REPLICATION_FORMAT_VERSION
 from tallymq.service.auth.authority import Authority, RequestUnusable, SigningRequest
 from tallymq.service.auth.join_identity import JoinIdentity
@@ -107,16 +108,22 @@ class JoinAdmin:
         check_range(format_version_max, 0, FORMAT_VERSION_MAX, "format_version_max")
         needed = FORMAT_VERSION if self._cluster.is_fully_replicated else PARTIAL_REPLICATION_FORMAT_VERSION
         if not format_version <= needed <= max(format_version, format_version_max):
-            raise Refused("OUT_OF_RANGE", f"this cluster has format {needed}, which TallyMQ {version} does not support")
+            raise Refused(
+                Error.OUT_OF_RANGE, f"this cluster has format {needed}, which TallyMQ {version} does not support"
+            )
         check_range(machine_version, 0, FORMAT_VERSION_MAX, "machine_version")
         metadata = self._cluster.metadata
         await self._cluster.catch_up(metadata)
         if self._authorizer.policy.revision and machine_version < REFUNDS_VERSION:
-            raise Refused("OUT_OF_RANGE", f"this cluster has users and grants, which TallyMQ {version} would ignore")
+            raise Refused(
+                Error.OUT_OF_RANGE, f"this cluster has users and grants, which TallyMQ {version} would ignore"
+            )
         if epoch_of(metadata.view) and machine_version < REFUNDS_VERSION:
-            raise Refused("OUT_OF_RANGE", f"this cluster was restored or recovered, and TallyMQ {version} is too old")
+            raise Refused(
+                Error.OUT_OF_RANGE, f"this cluster was restored or recovered, and TallyMQ {version} is too old"
+            )
         if self._cluster.layout.version and machine_version < REFUNDS_VERSION:
-            raise Refused("OUT_OF_RANGE", f"this cluster has a stored layout, which TallyMQ {version} cannot read")
+            raise Refused(Error.OUT_OF_RANGE, f"this cluster has a stored layout, which TallyMQ {version} cannot read")
         if has_joined:
             return self._confirm_membership(parsed.node, signing.key_digest)
         command = Join(parsed.node, parsed.digest, signing.key_digest, str(client), peer.host, peer.port)
@@ -126,7 +133,7 @@ class JoinAdmin:
             raise await self._transfer_to_signer()
         self._check_hosts(parsed.node, (client.host, peer.host))
         if is_loopback(peer.host) and not is_loopback(self._settings.listen_peers.host):
-            raise Refused("WRONG_ADDRESS", f"{peer} is on loopback")
+            raise Refused(Error.WRONG_ADDRESS, f"{peer} is on loopback")
         await self._check_predecessor_removed(parsed.node)
         await self._cluster.require(metadata, command)
         return self._admission(signing, [client.host, peer.host])
@@ -141,15 +148,17 @@ class JoinAdmin:
             error = await metadata.transfer(node)
             if error is None:
                 log.info("transferred metadata leadership to a node with the CA key", peer=node)
-                return Refused("NOT_LEADER", f"{node} has the CA key", self._cluster.client_address(node))
+                return Refused(Error.NOT_LEADER, f"{node} has the CA key", self._cluster.client_address(node))
             log.info("could not transfer metadata leadership to a node with the CA key", peer=node, error=error.value)
-        return Refused("NOT_CAUGHT_UP", min(applying)) if applying else Refused("NO_AUTHORITY", self._cluster.node)
+        return (
+            Refused(Error.NOT_CAUGHT_UP, min(applying)) if applying else Refused(Error.NO_AUTHORITY, self._cluster.node)
+        )
 
     def _confirm_membership(self, name: str, key_digest: bytes) -> Admission:
         """Raise Refused MEMBERSHIP_ENDED unless the member of this name joined with this key."""
         node = lookup.node(self._cluster.metadata.view, name)
         if node is None or node.stage not in MEMBERS or node.key_digest != key_digest:
-            raise Refused("MEMBERSHIP_ENDED", name)
+            raise Refused(Error.MEMBERSHIP_ENDED, name)
         return Admission(name, self._settings.shards)
 
     def _check_hosts(self, node: str, hosts: Sequence[str]) -> None:
@@ -160,13 +169,13 @@ class JoinAdmin:
                 taken |= names_of(other)
         for host in hosts:
             if is_wildcard(host):
-                raise Refused("WRONG_ADDRESS", f"others cannot connect to {host}")
+                raise Refused(Error.WRONG_ADDRESS, f"others cannot connect to {host}")
             if is_loopback(host) or is_ip(host):
                 continue
             if not is_host_name(host):
-                raise Refused("WRONG_ADDRESS", f"{host!r} is not a host name")
+                raise Refused(Error.WRONG_ADDRESS, f"{host!r} is not a host name")
             if host.lower().rstrip(".") in taken:
-                raise Refused("WRONG_ADDRESS", f"{host} is another node")
+                raise Refused(Error.WRONG_ADDRESS, f"{host} is another node")
 
     async def _check_predecessor_removed(self, node: str) -> None:
         """Reject a node while an earlier node of its name is a member of any shard: it lacks that node's Raft state.
@@ -179,21 +188,21 @@ class JoinAdmin:
             return
         if node in self._cluster.host.connected_peers():
             # The new replicas would be bound to the earlier node's storage ID, which would lock the new node out.
-            raise Refused("COPIES_LEAVING", f"the former {node} is still connected: stop it, if it runs")
+            raise Refused(Error.COPIES_LEAVING, f"the former {node} is still connected: stop it, if it runs")
         for shard in self._cluster.held():
             if shard.health != HEALTHY:
                 detail = f"this node's replica of shard {shard.number} is unhealthy: {shard.health}"
-                raise Refused("COPIES_LEAVING", detail)
+                raise Refused(Error.COPIES_LEAVING, detail)
             is_behind = not (shard.is_leader or shard.is_following) or shard.applied_index < shard.commit_index
             if is_behind or not shard.is_configuration_applied or shard.configuration.member_on(node):
-                raise Refused("COPIES_LEAVING", f"shard {shard.number}")
+                raise Refused(Error.COPIES_LEAVING, f"shard {shard.number}")
         remote = [shard for shard in self._cluster.shards.values() if not self._cluster.holds(shard)]
         answers, errors = await self._cluster.query_each(members, remote)
         if errors:
-            raise Refused("COPIES_LEAVING", f"cannot query shard {min(errors)}: {errors[min(errors)].detail}")
+            raise Refused(Error.COPIES_LEAVING, f"cannot query shard {min(errors)}: {errors[min(errors)].detail}")
         for number, now in answers.items():
             if not now.applied or node in (*now.voters, *now.learners):
-                raise Refused("COPIES_LEAVING", f"shard {number}")
+                raise Refused(Error.COPIES_LEAVING, f"shard {number}")
 
     def _may_have_predecessor(self, node: str) -> bool:
         """Return whether the name may have been used before. A node only ever leaves through an operation."""
@@ -228,7 +237,7 @@ def _token(text: str) -> Token:
     try:
         return parse(text)
     except TokenUnreadable:
-        raise Refused("TOKEN_UNKNOWN") from None
+        raise Refused(Error.TOKEN_UNKNOWN) from None
 
 
 def _signing_request(text: str, node: str) -> SigningRequest:
@@ -236,9 +245,9 @@ def _signing_request(text: str, node: str) -> SigningRequest:
     try:
         signing = SigningRequest.parse(text.encode())
     except RequestUnusable as error:
-        raise Refused("MALFORMED_REQUEST", f"certificate_request: {error}") from None
+        raise Refused(Error.MALFORMED_REQUEST, f"certificate_request: {error}") from None
     if signing.node != node:
-        raise Refused("MALFORMED_REQUEST", "certificate_request and the token name different nodes")
+        raise Refused(Error.MALFORMED_REQUEST, "certificate_request and the token name different nodes")
     return signing
 
 
@@ -246,5 +255,5 @@ def _address(text: str, name: str) -> Address:
     check_text(text, ADDRESS_BYTES_MIN, ADDRESS_BYTES_MAX, name)
     address = parse_address(text)
     if address is None or not address.port or not text.isascii() or not text.isprintable():
-        raise Refused("MALFORMED_REQUEST", f"{name} is not HOST:PORT")
+        raise Refused(Error.MALFORMED_REQUEST, f"{name} is not HOST:PORT")
     return address

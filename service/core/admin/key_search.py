@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tallymq.proto.api.model import Transaction
+from tallymq.proto.broker_logic.model import Transaction
 from tallymq.proto.messaging_pb2 import RecordBatch
 from tallymq.proto.slices import positions_of
 from tallymq.service.core.cluster import Cluster

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from tallymq.proto.api.validation import check_range
+from tallymq.proto.broker_logic.validation import check_range
 from tallymq.raftlog.storage.disk import total_bytes
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
 

@@ -12,9 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from importlib.metadata import version
 
-from tallymq.proto.api.lag import GroupLag
-from tallymq.proto.api.model import NodeAddress
-from tallymq.proto.api.validation import LIMIT_MAX, check_optional_name, check_range
+from tallymq.proto.broker_logic.lag import GroupLag
+from tallymq.proto.broker_logic.model import NodeAddress
+from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_optional_name, check_range
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.auth.certificates import SHOWN_TO
@@ -202,7 +203,7 @@ class NodeAdmin:
         name = node or self._cluster.node
         found = next((status for status in node_statuses(self._cluster) if status.address.node == name), None)
         if found is None:
-            raise Refused("UNKNOWN_NODE", name)
+            raise Refused(Error.UNKNOWN_NODE, name)
         report = self._node_report() if name == self._cluster.node else None
         if report is not None and not self._authorizer.shows(principal, "cluster"):
             times = report.time_ms, report.uptime_ms
@@ -230,7 +231,7 @@ class NodeAdmin:
         check_range(number, 0, SHARDS_MAX - 1, "shard")
         shard = self._cluster.shards.get(number)
         if shard is None:
-            raise Refused("UNKNOWN_SHARD", f"shard {number}")
+            raise Refused(Error.UNKNOWN_SHARD, f"shard {number}")
         if not self._cluster.holds(shard):
             raise self._cluster.not_leader(shard)
         return self._shard_report(shard)

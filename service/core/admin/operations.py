@@ -13,7 +13,7 @@ import secrets
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
     TOKEN_LIFETIME_MS_MAX,
@@ -24,6 +24,7 @@ from tallymq.proto.api.validation import (
     check_range,
     check_text,
 )
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.membership import ChangeRejection
 from tallymq.raftlog.node.placement import DesiredMembers
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
@@ -64,10 +65,10 @@ TEXT_BYTES_MAX = 1_024
 NO_SIGNER_WARNING = "No node can join after that: none of the remaining reachable voters of shard 0 has `peer_ca_key`."
 
 _TRANSFER_ERRORS = {
-    ChangeRejection.NOT_A_VOTER: "NOT_A_VOTER",
-    ChangeRejection.NOT_A_MEMBER: "NOT_A_VOTER",
-    ChangeRejection.NOT_CAUGHT_UP: "NOT_CAUGHT_UP",
-    ChangeRejection.NOT_IN_TIME: "TRANSFER_FAILED",
+    ChangeRejection.NOT_A_VOTER: Error.NOT_A_VOTER,
+    ChangeRejection.NOT_A_MEMBER: Error.NOT_A_VOTER,
+    ChangeRejection.NOT_CAUGHT_UP: Error.NOT_CAUGHT_UP,
+    ChangeRejection.NOT_IN_TIME: Error.TRANSFER_FAILED,
 }
 
 
@@ -184,20 +185,20 @@ class OperationAdmin:
         check_node_name(node, "node")
         shard = self._cluster.shards.get(number)
         if shard is None:
-            raise Refused("UNKNOWN_SHARD", f"shard {number}")
+            raise Refused(Error.UNKNOWN_SHARD, f"shard {number}")
         if not shard.is_leader:
             raise self._cluster.not_leader(shard)
         if node not in shard.voters:
-            raise Refused("NOT_A_VOTER", f"{node} in shard {number}")
+            raise Refused(Error.NOT_A_VOTER, f"{node} in shard {number}")
         if node not in self._reachable():
-            raise Refused("NODE_UNREACHABLE", node)
+            raise Refused(Error.NODE_UNREACHABLE, node)
         if node in self._cluster.layout.drained:
-            raise Refused("NODE_DRAINED", node)
+            raise Refused(Error.NODE_DRAINED, node)
         for peer in shard.peer_progress():
             if peer.member == node and peer.lacks_space:
-                raise Refused("DISK_FULL", f"{node}, whose disk is full or has just stalled")
+                raise Refused(Error.DISK_FULL, f"{node}, whose disk is full or has just stalled")
             if peer.member == node and peer.has_backlog:
-                raise Refused("NOT_CAUGHT_UP", node)
+                raise Refused(Error.NOT_CAUGHT_UP, node)
         steps = plans.to_transfer(node, replicas_of(shard, members(shard)))
         if steps and not dry_run:
             await about_to_change(shard)
@@ -236,9 +237,9 @@ class OperationAdmin:
         """Raise Refused if a node with replicas is not registered yet, or if the state machine rejects the command."""
         missing = frozenset[str]().union(*(each.nodes for each in replicas)) - self._registered()
         if self._is_standalone and missing == {self._cluster.node}:
-            raise Refused("SINGLE_NODE", self._cluster.node)
+            raise Refused(Error.SINGLE_NODE, self._cluster.node)
         if missing:
-            raise Refused("REGISTRY_NOT_READY", ", ".join(sorted(missing)))
+            raise Refused(Error.REGISTRY_NOT_READY, ", ".join(sorted(missing)))
         check_applies(self._cluster.metadata, command)
 
     def _check_signers(self, without: str = "") -> None:
@@ -252,8 +253,8 @@ class OperationAdmin:
         if unreachable := [node for node in voters if node not in self._reachable()]:
             # A retryable error, because one of them may have the key and be back soon.
             detail = f"{', '.join(unreachable)}; no other voter of the metadata shard has `peer_ca_key`"
-            raise Refused("NODE_UNREACHABLE", detail)
-        raise Refused("NO_AUTHORITY", f"the voters of the metadata shard are {', '.join(voters)}")
+            raise Refused(Error.NODE_UNREACHABLE, detail)
+        raise Refused(Error.NO_AUTHORITY, f"the voters of the metadata shard are {', '.join(voters)}")
 
     def _can_sign(self, nodes: Iterable[str]) -> bool:
         """Return whether one of these nodes is reachable and can sign a new node's certificate."""
@@ -289,7 +290,7 @@ class OperationAdmin:
     def _operation(self, number: int) -> Operation:
         found = lookup.operation(self._cluster.metadata.view, number)
         if found is None:
-            raise Refused("UNKNOWN_OPERATION", str(number))
+            raise Refused(Error.UNKNOWN_OPERATION, str(number))
         return self._with_progress(found)
 
     def _with_progress(self, info: OperationInfo) -> Operation:
@@ -365,7 +366,7 @@ class OperationAdmin:
         if error is ChangeRejection.NOT_LEADER:
             raise self._cluster.not_leader(shard)
         if error is not None:
-            raise Refused(_TRANSFER_ERRORS.get(error, "CHANGE_IN_PROGRESS"), f"shard {shard.number}: {error.value}")
+            raise Refused(_TRANSFER_ERRORS.get(error, Error.CHANGE_IN_PROGRESS), f"shard {shard.number}: {error.value}")
 
     async def _replicas(self, *, removing: str = "", by: str = "") -> list[Replicas]:
         """Return the members of every shard that can be queried.
@@ -380,10 +381,12 @@ class OperationAdmin:
             if number not in leaderless:
                 raise errors[number]
             if self._absences.may_return(removing):
-                raise Refused("LAST_COPY", f"shard {number} has no leader, and {removing} may have its last replica")
+                raise Refused(
+                    Error.LAST_COPY, f"shard {number} has no leader, and {removing} may have its last replica"
+                )
             if removing == by:
                 # A new node of the same name would have lost the old node's votes and acknowledged entries there.
-                raise Refused("WOULD_LOSE_QUORUM", f"shard {number} has no leader: give the new node another name")
+                raise Refused(Error.WOULD_LOSE_QUORUM, f"shard {number} has no leader: give the new node another name")
         return [replicas_of(shards[number], now) for number, now in sorted(answers.items())]
 
     def _reachable(self) -> frozenset[str]:

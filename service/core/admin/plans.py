@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.placement import DesiredMembers
 from tallymq.service.core.errors import SHARDS_NAMED_MAX, Refused
@@ -84,7 +85,9 @@ def to_drain(node: str, shards: Sequence[Replicas], available: frozenset[str]) -
     for each in shards:
         if node in each.voters and 2 * len(each.voters & available) <= len(each.voters):
             detail = f"shard {each.shard} needs a majority of {_named(each.voters)}"
-            raise Refused("WOULD_LOSE_QUORUM", f"{detail}; drained or down would be {_named(each.voters - available)}")
+            raise Refused(
+                Error.WOULD_LOSE_QUORUM, f"{detail}; drained or down would be {_named(each.voters - available)}"
+            )
     return _transfer_away(node, shards)
 
 
@@ -110,10 +113,10 @@ def check_replacement(node: str, by: str, shards: Sequence[Replicas], reachable:
 def _check_voters(shard: int, voters: frozenset[str], reachable: frozenset[str], newcomer: str = "") -> None:
     available = voters & reachable
     if not available - {newcomer}:
-        raise Refused("LAST_COPY", f"shard {shard} would be left with {_named(voters)}")
+        raise Refused(Error.LAST_COPY, f"shard {shard} would be left with {_named(voters)}")
     if len(available) * 2 <= len(voters):
         detail = f"shard {shard} needs a majority of {_named(voters)}, but {_named(voters - available)}"
-        raise Refused("WOULD_LOSE_QUORUM", f"{detail} cannot be reached")
+        raise Refused(Error.WOULD_LOSE_QUORUM, f"{detail} cannot be reached")
 
 
 def _add_learner(node: str, shards: Sequence[Replicas]) -> list[Step]:

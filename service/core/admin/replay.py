@@ -8,8 +8,9 @@ from collections import defaultdict
 import structlog
 from msgspec.structs import asdict
 
-from tallymq.proto.api.resets import ResetRequest, ResetResult, begin_command, check_reset, queues_to_reset
-from tallymq.proto.api.search import Found, Search, check_search, scan
+from tallymq.proto.broker_logic.resets import ResetRequest, ResetResult, begin_command, check_reset, queues_to_reset
+from tallymq.proto.broker_logic.search import Found, Search, check_search, scan
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.groups import find_group
 from tallymq.service.core.cluster import Cluster
@@ -59,7 +60,7 @@ class ReplayAdmin:
         await self._cluster.require(metadata, command)
         reset = self._logged(group, command.reset.request_id)
         if reset is None:
-            raise Refused("UNKNOWN_GROUP", group)
+            raise Refused(Error.UNKNOWN_GROUP, group)
         log.info("group reset", group=group, **asdict(reset))
         return ResetResult(await self._until_finished(group, reset), plans)
 
@@ -95,7 +96,7 @@ class ReplayAdmin:
             raise Refused(errors[min(errors)].name, errors[min(errors)].detail)
         plans = sorted((each for answer in answers.values() for each in answer), key=lambda each: each.queue)
         if len(plans) < len(queues):
-            raise Refused("TOPIC_NOT_READY", topic.name)
+            raise Refused(Error.TOPIC_NOT_READY, topic.name)
         return plans
 
     def _logged(self, group: str, request_id: str) -> Reset | None:

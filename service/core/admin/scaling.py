@@ -10,7 +10,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.validation import check_node_name, check_range
+from tallymq.proto.broker_logic.validation import check_node_name, check_range
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.added_shards import first_entry
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN, NodePlace
@@ -62,9 +63,9 @@ class ScalingAdmin:
         present, places, layout = len(cluster.shards), self._places(), cluster.layout
         shard_count, replication_factor = shard_count or present, replication_factor or cluster.replication_factor
         if shard_count < present:
-            raise Refused("OUT_OF_RANGE", f"the cluster has {present} shards, and shards cannot be removed")
+            raise Refused(Error.OUT_OF_RANGE, f"the cluster has {present} shards, and shards cannot be removed")
         if shard_count > present + ADDED_SHARDS_MAX:
-            raise Refused("OUT_OF_RANGE", f"at most {ADDED_SHARDS_MAX} shards can be added at a time")
+            raise Refused(Error.OUT_OF_RANGE, f"at most {ADDED_SHARDS_MAX} shards can be added at a time")
         new = range(present, shard_count)
         if new or replication_factor != cluster.replication_factor:
             layout = next_layout(cluster, places, shard_count, replication_factor)
@@ -127,9 +128,11 @@ class ScalingAdmin:
         own_directory = cluster.host.directory_of(METADATA_SHARD, cluster.node)
         bound[cluster.node] = replace(bound[cluster.node], directory=own_directory)
         if unknown := sorted(node for node in voters if node not in bound or not bound[node].directory):
-            raise Refused("NODE_UNREACHABLE", f"{', '.join(unknown)} has never connected")
+            raise Refused(Error.NODE_UNREACHABLE, f"{', '.join(unknown)} has never connected")
         if 2 * len(down := voters - self._reachable()) >= len(voters):
-            raise Refused("NODE_UNREACHABLE", f"shard {number} would have no quorum without {', '.join(sorted(down))}")
+            raise Refused(
+                Error.NODE_UNREACHABLE, f"shard {number} would have no quorum without {', '.join(sorted(down))}"
+            )
         return AddedShard(number, first_entry(bound[node] for node in voters))
 
     async def _replicas(self) -> list[Replicas]:
@@ -145,12 +148,12 @@ class ScalingAdmin:
         if self._is_standalone and not nodes:
             return [NodePlace(self._cluster.node)]
         if missing := {*metadata.voters, *metadata.learners} - {node.name for node in nodes}:
-            raise Refused("REGISTRY_NOT_READY", ", ".join(sorted(missing)))
+            raise Refused(Error.REGISTRY_NOT_READY, ", ".join(sorted(missing)))
         return places_of(nodes)
 
     def _check_member(self, node: str) -> None:
         if all(address.node != node for address in self._cluster.nodes):
-            raise Refused("NOT_A_MEMBER", node)
+            raise Refused(Error.NOT_A_MEMBER, node)
 
     def _reachable(self) -> frozenset[str]:
         return self._cluster.host.connected_peers() | {self._cluster.node}

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tallymq.proto.api.quotas import TOPICS_MAX, Account, check_quotas, subject_of_tenant
-from tallymq.proto.api.validation import PRINCIPAL_BYTES_MAX, check_text
+from tallymq.proto.broker_logic.quotas import TOPICS_MAX, Account, check_quotas, subject_of_tenant
+from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, from_outcome
@@ -55,7 +56,7 @@ class TenantAdmin:
         subject = subject_of_tenant(name)
         await self._require_tenant(subject)
         if remnant := self._remnant(subject):
-            raise Refused("TENANT_NOT_EMPTY", remnant)
+            raise Refused(Error.TENANT_NOT_EMPTY, remnant)
         await self._cluster.require(self._cluster.metadata, DeleteTenant(subject))
 
     async def list_tenants(self, principal: Principal) -> list[Account]:
@@ -81,7 +82,7 @@ class TenantAdmin:
         self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         _check_user(name)
         if not tenant_subject(name) and (changes.get("stored_bytes") or changes.get("topics")):
-            raise Refused("OUT_OF_RANGE", "only a tenant's user can have a quota on stored bytes or topics")
+            raise Refused(Error.OUT_OF_RANGE, "only a tenant's user can have a quota on stored bytes or topics")
         return await self._put(name, changes)
 
     async def get_user_quotas(self, principal: Principal, name: str) -> Account:
@@ -109,7 +110,7 @@ class TenantAdmin:
         await self._cluster.catch_up(self._cluster.metadata)
         table = queries.all_quotas(self._cluster.metadata.view)
         if subject not in table:
-            raise Refused("UNKNOWN_TENANT", subject[:-1])
+            raise Refused(Error.UNKNOWN_TENANT, subject[:-1])
         return table
 
     def _remnant(self, subject: str) -> str:
@@ -135,4 +136,4 @@ class TenantAdmin:
 def _check_user(name: str) -> None:
     check_text(name, 1, PRINCIPAL_BYTES_MAX, "name")
     if name.endswith("/"):
-        raise Refused("ILLEGAL_NAME", "name", message="A user's name cannot end with a slash.")
+        raise Refused(Error.ILLEGAL_NAME, "name", message="A user's name cannot end with a slash.")

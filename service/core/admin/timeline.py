@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from tallymq.proto.api.model import Transaction, encode_id
+from tallymq.proto.broker_logic.model import Transaction, encode_id
 from tallymq.service.core.errors import clipped
 from tallymq.txn.model.answers import DecisionInfo, GroupDelivery, MessageDelivery
 from tallymq.txn.model.types import Coordinator, DeliveryStage, Inherited, TransactionState

@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import dataclass, field
 from functools import partial
 
-from tallymq.proto.api.layout import initial_shards
-from tallymq.proto.api.topics import (
+from tallymq.proto.broker_logic.layout import initial_shards
+from tallymq.proto.broker_logic.topics import (
     GROWTH_GROUPS_MAX,
     RETENTION_MS_DEFAULT,
     QueueStatus,
@@ -17,7 +17,7 @@ from tallymq.proto.api.topics import (
     is_in_sync,
     update_command,
 )
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
     NAME_BYTES_MAX,
@@ -26,6 +26,7 @@ from tallymq.proto.api.validation import (
     check_range,
     check_text,
 )
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.shard_loads import ShardLoads
 from tallymq.service.core.cluster import Cluster
@@ -100,7 +101,7 @@ class TopicAdmin:
         created = self._topic(name)
         # The command was committed, so no error from here on may be a definite one.
         if created is None or not isinstance(result, TopicCreated) or created.topic_id != result.topic_id:
-            raise Refused("OUTCOME_UNKNOWN", "the topic was created and then deleted by another call")
+            raise Refused(Error.OUTCOME_UNKNOWN, "the topic was created and then deleted by another call")
         await wait_until(lambda: self._is_ready_or_deleted(created))
         return created
 
@@ -112,7 +113,7 @@ class TopicAdmin:
         check_name(name, "name")
         before = await self._read_topic(name)
         if before.deleting:
-            raise Refused("TOPIC_DELETING", name)
+            raise Refused(Error.TOPIC_DELETING, name)
         command = update_command(before, changes, await self._loads.least_loaded())
         after = updated(before, command)
         if after.options.topic_class != before.options.topic_class:
@@ -121,7 +122,7 @@ class TopicAdmin:
             after.queue_shards != before.queue_shards
             and len(await groups_of(self._cluster, before)) > GROWTH_GROUPS_MAX
         ):
-            raise Refused("OUT_OF_RANGE", f"queues cannot be added to a topic with over {GROWTH_GROUPS_MAX} groups")
+            raise Refused(Error.OUT_OF_RANGE, f"queues cannot be added to a topic with over {GROWTH_GROUPS_MAX} groups")
         if dry_run:
             return after, before
         await require_version(self._cluster, self._cluster.metadata)
@@ -155,7 +156,7 @@ class TopicAdmin:
         topic = await self._read_topic(name)
         # Wait briefly: the local replica may not have applied the last decision yet.
         if not topic.deleting and not await poll_until(lambda: self._has_nothing_in_doubt(topic)):
-            raise Refused("TOPIC_IN_DOUBT", topic.name)
+            raise Refused(Error.TOPIC_IN_DOUBT, topic.name)
         await self._cluster.require(self._cluster.metadata, DeleteTopic(name))
         marked = self._topic(name)
         if marked is not None and marked.deleting:
@@ -164,7 +165,7 @@ class TopicAdmin:
             await wait_until(lambda: self._has_deletion_ended(topic))
         remaining = self._topic(name)
         if remaining is not None and remaining.topic_id == topic.topic_id:
-            raise Refused("TOPIC_IN_DOUBT", topic.name)
+            raise Refused(Error.TOPIC_IN_DOUBT, topic.name)
         self._loads.remove(topic.queue_shards)
 
     async def list_topics(self, principal: Principal, after: str = "", limit: int = 0) -> list[TopicInfo]:
@@ -227,7 +228,7 @@ class TopicAdmin:
         await self._cluster.catch_up(shard)
         info = lookup.queue(shard.view, topic, queue)
         if info is None:
-            raise Refused("TOPIC_NOT_READY", topic)
+            raise Refused(Error.TOPIC_NOT_READY, topic)
         offset = max(await _offset_from_end(shard, info, from_end) if from_end else offset, info.first_offset)
         async with self._authorizer.open_calls.poll(authorize, expires=bool(principal.expires_ms)):
             await self._wait_for_message(shard.number, topic, queue, offset, wait_ms)
@@ -239,7 +240,7 @@ class TopicAdmin:
         await self._cluster.catch_up(self._cluster.metadata)
         topic = self._topic(name)
         if topic is None:
-            raise Refused("UNKNOWN_TOPIC", name)
+            raise Refused(Error.UNKNOWN_TOPIC, name)
         return topic
 
     def _topic(self, name: str) -> TopicInfo | None:

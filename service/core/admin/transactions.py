@@ -13,16 +13,17 @@ from itertools import takewhile
 import structlog
 from msgspec.structs import replace
 
-from tallymq.proto.api.batches import KEY_BYTES_MAX
-from tallymq.proto.api.model import Transaction
-from tallymq.proto.api.reserved_groups import check_producer_group
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
+from tallymq.proto.broker_logic.model import Transaction
+from tallymq.proto.broker_logic.reserved_groups import check_producer_group
+from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
     check_id,
     check_range,
     check_text,
 )
+from tallymq.proto.refusals import Error
 from tallymq.proto.slices import cut, positions_of
 from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.key_search import find_in_doubt
@@ -126,7 +127,7 @@ class TransactionAdmin:
         """Return a message by its ID."""
         self._authorizer.authorize(principal, Action.BROWSE, Resource("topic", UNRESOLVED))
         check_id(message_id, "message_id")
-        unknown = Refused("UNKNOWN_MESSAGE", message_id.hex())
+        unknown = Refused(Error.UNKNOWN_MESSAGE, message_id.hex())
         async for shard in self._shards_to_search(message_id):
             info = lookup.message(shard.view, message_id, with_decisions=False)
             if info is None:
@@ -218,7 +219,7 @@ class TransactionAdmin:
         shard, half, record = await self._find(principal, Action.FORCE_DECISION, transaction_id)
         half, record = cross_shard.decided_by(shard.view, half, record)
         if half.coordinator is not None and half.inherited is not Inherited.INCOMPLETE:
-            raise Refused("NOT_COORDINATOR", f"its transaction is {coordinator_id(half.coordinator).hex()}")
+            raise Refused(Error.NOT_COORDINATOR, f"its transaction is {coordinator_id(half.coordinator).hex()}")
         if principal.name not in ("", operator):
             # The authenticated name comes first, because `operator` is only the client's claim.
             operator = f"{clipped(principal.name, OPERATOR_BYTES_MAX)} ({operator})"
@@ -245,7 +246,7 @@ class TransactionAdmin:
     async def _find(self, principal: Principal, action: Action, transaction_id: bytes) -> tuple[Shard, HalfInfo, int]:
         """Return the shard, half batch (without decisions) and record of a transaction, if the action is allowed."""
         check_id(transaction_id, "transaction_id")
-        unknown = Refused("UNKNOWN_TRANSACTION", transaction_id.hex())
+        unknown = Refused(Error.UNKNOWN_TRANSACTION, transaction_id.hex())
         async for shard in self._shards_to_search(transaction_id):
             found = lookup.transaction(shard.view, transaction_id, with_decisions=False)
             if found is not None:
@@ -361,7 +362,7 @@ class TransactionAdmin:
         if not after:
             return 0, 0, 0, 0
         if len(after) != _CURSOR.size or _CURSOR.unpack(after)[0] not in self._cluster.shards:
-            raise Refused("OUT_OF_RANGE", "after is not from an earlier reply")
+            raise Refused(Error.OUT_OF_RANGE, "after is not from an earlier reply")
         return _CURSOR.unpack(after)
 
     async def _halves(self, shard: Shard, start: tuple[int, int], criteria: TransactionFilter) -> list[HalfInfo]:
@@ -391,6 +392,6 @@ def _raise_unless_applied(outcome: DecisionOutcome) -> None:
     if outcome.refusal is not None:
         raise from_outcome(outcome.refusal)
     if outcome.already_committed:
-        raise Refused("ALREADY_COMMITTED")
+        raise Refused(Error.ALREADY_COMMITTED)
     if outcome.already_rolled_back:
-        raise Refused("ALREADY_ROLLED_BACK")
+        raise Refused(Error.ALREADY_ROLLED_BACK)

@@ -14,6 +14,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core import current_change
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.administration import SUBJECTS
@@ -40,7 +41,7 @@ REPEATABLE = frozenset(
     }
 )
 """Changes that programs repeat at every start. They are recorded only if they change something."""
-BAD_TOKENS = frozenset({"TOKEN_UNKNOWN", "TOKEN_USED", "TOKEN_EXPIRED"})
+BAD_TOKENS = frozenset({Error.TOKEN_UNKNOWN, Error.TOKEN_USED, Error.TOKEN_EXPIRED})
 """Denials that do not come from the authorizer."""
 
 _NO_CHANGE = (RaiseVersion, Barrier)
@@ -67,7 +68,7 @@ def _recording(cluster: Cluster, outbox: Outbox, denials: Denials, subject: str,
         if isinstance(outer, _Change) and not outer.has_ended:
             return await use_case(*positional, **named)
         change = _Change(cluster, outbox, subject, use_case.__name__, signature.bind(*positional, **named).arguments)
-        token, result = current_change.current.set(change), "OUTCOME_UNKNOWN"
+        token, result = current_change.current.set(change), str(Error.OUTCOME_UNKNOWN)
         try:
             reply = await use_case(*positional, **named)
             result = "OK"

@@ -8,7 +8,7 @@ from contextvars import Context
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.validation import NAME_BYTES_MAX
+from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.service.core import current_change
 from tallymq.service.core.access import Principal
 from tallymq.service.core.audit.outbox import Outbox, write_to_log

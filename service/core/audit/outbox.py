@@ -11,7 +11,8 @@ from secrets import randbits
 import structlog
 from msgspec.structs import asdict, replace
 
-from tallymq.proto.api.validation import NAME_BYTES_MAX
+from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
+from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
@@ -35,7 +36,7 @@ ELECTION_S = 3.0
 ANSWER_S = 2.0
 RETRY_S_MIN, RETRY_S_MAX = 0.05, 1.0
 EXPIRY_INTERVAL_S = 600.0
-LASTING_ERRORS = frozenset({"UPGRADE_UNFINISHED", "DISK_FULL"})
+LASTING_ERRORS = frozenset({Error.UPGRADE_UNFINISHED, Error.DISK_FULL})
 """Errors that waiting for a moment does not end."""
 
 log = structlog.get_logger("tallymq.service.core.audit")
@@ -108,7 +109,7 @@ class Outbox:
                 return
             self.dropped += 1
             known = self._overflow or replace(self.new(Principal(), "drop_records", "cluster", ""), count=0)
-            record = replace(known, result="OVERLOADED", count=known.count + 1, last_time_ms=self.now_ms())
+            record = replace(known, result=Error.OVERLOADED, count=known.count + 1, last_time_ms=self.now_ms())
             self._overflow = record
         self._queued[record.denied][record.id] = record
         self._wanted.set()
@@ -130,7 +131,7 @@ class Outbox:
         """On the leader: propose a record, so that no later proposal takes effect without it. Raises Refused."""
         cluster = self._cluster
         if not enable_in_order(cluster, cluster.metadata):
-            raise Refused("UPGRADE_UNFINISHED")
+            raise Refused(Error.UPGRADE_UNFINISHED)
         proposal = cluster.propose(cluster.metadata, RecordAudit((record,), *self._limits))
         proposal.add_done_callback(lambda done: done.cancelled() or done.exception())
 
@@ -139,7 +140,7 @@ class Outbox:
         cluster = self._cluster
         if cluster.host.write_error is not None and any(each.denied for each in records):
             # The last free space is for the operator's changes.
-            raise Refused("DISK_FULL")
+            raise Refused(Error.DISK_FULL)
         await require_version(cluster, cluster.metadata)
         await cluster.require(cluster.metadata, RecordAudit(tuple(records), *self._limits))
 
@@ -185,7 +186,7 @@ class Outbox:
             if metadata.is_leader:
                 await self.store(batch)
             elif NodeDirectory(self._cluster).is_outdated(leader):
-                raise Refused("UPGRADE_UNFINISHED")
+                raise Refused(Error.UPGRADE_UNFINISHED)
             else:
                 await self._rpc.call(leader, METHOD, SIGNATURE, batch)
         for each in batch:

@@ -9,7 +9,7 @@ from functools import partial
 
 import structlog
 
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.validation import (
     FETCH_BYTES_MAX,
     LEASE_MS_MAX,
     LEASE_MS_MIN,
@@ -21,6 +21,7 @@ from tallymq.proto.api.validation import (
     check_present,
     check_range,
 )
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.groups import ensure_in_metadata
@@ -109,7 +110,7 @@ class Consumers:
         check_range(start_at_ms, 0, TIME_MS_MAX, "start_at_time_ms")
         topic = await self._usable_topic(topic_name)
         if shard_number not in topic.queue_shards:
-            raise Refused("UNKNOWN_QUEUE", f"{topic.name} has no queue on shard {shard_number}")
+            raise Refused(Error.UNKNOWN_QUEUE, f"{topic.name} has no queue on shard {shard_number}")
         shard = self._cluster.shards[shard_number]
         await self._cluster.catch_up(shard)
         await join_shard(self._cluster, shard, group, topic, latest=start_at_latest, time_ms=start_at_ms)
@@ -140,7 +141,7 @@ class Consumers:
         self.watches.end_all()
         for subscription in list(self._subscriptions):
             if self._is_gone(subscription.member.topic, subscription.topic_id):
-                subscription.end(Refused("UNKNOWN_TOPIC", subscription.member.topic))
+                subscription.end(Refused(Error.UNKNOWN_TOPIC, subscription.member.topic))
             else:
                 self._join_added_queues(subscription.member)
         for settled, (topic, member) in self._fetches.items():
@@ -187,7 +188,7 @@ class Consumers:
             if not is_answered:
                 await self._undelivered.release(member, topic, lambda: found)
         if not found and self._is_gone(topic.name, topic.topic_id):
-            raise Refused("UNKNOWN_TOPIC", topic.name)
+            raise Refused(Error.UNKNOWN_TOPIC, topic.name)
         return found
 
     async def _wait(
@@ -227,7 +228,7 @@ class Consumers:
             await self._cluster.wait_for_topic(name)
         topic = self._cluster.topic(name)
         if topic.deleting:
-            raise Refused("TOPIC_DELETING", name)
+            raise Refused(Error.TOPIC_DELETING, name)
         return topic
 
     async def _ensure_group(self, name: str) -> None:
@@ -259,6 +260,6 @@ def _check_options(options: ConsumerOptions) -> None:
     if options.start_at_ms:
         check_range(options.start_at_ms, 0, TIME_MS_MAX, "start_at_time_ms")
         if options.start_at_latest:
-            raise Refused("OUT_OF_RANGE", "give start_at_latest or start_at_time_ms, not both")
+            raise Refused(Error.OUT_OF_RANGE, "give start_at_latest or start_at_time_ms, not both")
     check_range(options.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms", zero=True)
     check_range(options.key_records_max, 1, KEY_RECORDS_MAX, "key_records_max", zero=True)

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 
-from tallymq.proto.api.model import Delivered
-from tallymq.proto.api.validation import LEASE_MS_MAX, check_name, check_range, check_ranges
+from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, check_name, check_range, check_ranges
+from tallymq.proto.refusals import Error
 from tallymq.proto.slices import Sliced
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -77,7 +78,7 @@ class DeadLetterReads:
         await self._cluster.catch_up(shard)
         queue = lookup.queue(shard.view, leased.topic, leased.queue)
         if queue is None or _token(queue) != leased.lease:
-            raise Refused("LEASE_LOST", f"{leased.topic} was recreated")
+            raise Refused(Error.LEASE_LOST, f"{leased.topic} was recreated")
         key = (leased.lease, leased.queue, leased.first_offset)
         if not lease_ms:
             await require_version(self._cluster, shard)
@@ -85,7 +86,7 @@ class DeadLetterReads:
             await self._cluster.require(shard, command)
             self._leased.get(group, {}).pop(key, None)
         elif not self._hold(group, key, lease_ms):
-            raise Refused("OVERLOADED", "too many dead letters are leased")
+            raise Refused(Error.OVERLOADED, "too many dead letters are leased")
 
     async def _letters(
         self, shard: Shard, group: str, may_read: Callable[[str], bool]

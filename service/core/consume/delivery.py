@@ -15,7 +15,7 @@ from itertools import islice
 import structlog
 from msgspec.structs import replace
 
-from tallymq.proto.api.translation import delivery_of, lease_command
+from tallymq.proto.broker_logic.translation import delivery_of, lease_command
 from tallymq.proto.slices import Sliced
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.filtering import FilteredLeases

@@ -14,9 +14,9 @@ from weakref import WeakValueDictionary
 
 import structlog
 
-from tallymq.proto.api.filters import Filter, conflict, is_same, matcher_of
-from tallymq.proto.api.scanning import filter_update, group_filter
-from tallymq.proto.api.validation import check_name
+from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of
+from tallymq.proto.broker_logic.scanning import filter_update, group_filter
+from tallymq.proto.broker_logic.validation import check_name
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.service.core.upgrade import require_version

@@ -10,8 +10,9 @@ from typing import Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.filters import Filter
-from tallymq.proto.api.model import ConsumerOptions, Delivered
+from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.lifecycle import deadline
@@ -91,7 +92,7 @@ class FilterHolds:
         key = (principal, options.group, options.topic, options.filter)
         if key not in self._holds:
             if len(self._holds) >= HELD_MAX:
-                raise Refused("OVERLOADED", f"the consumers here already have {HELD_MAX:,} filters")
+                raise Refused(Error.OVERLOADED, f"the consumers here already have {HELD_MAX:,} filters")
             await self.claim(*key)
         hold = self._holds.setdefault(key, _Hold())
         if hold.task is None:

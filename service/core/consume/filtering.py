@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tallymq.proto.api.filters import Filter, is_same
-from tallymq.proto.api.scanning import GroupScan, group_filter
+from tallymq.proto.broker_logic.filters import Filter, is_same
+from tallymq.proto.broker_logic.scanning import GroupScan, group_filter
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_on_shard
 from tallymq.service.core.host import Shard

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.model import Ranges
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.model import Ranges
+from tallymq.proto.broker_logic.validation import (
     DELAY_MS_MAX,
     LEASE_MS_MAX,
     LEASE_MS_MIN,
@@ -15,6 +15,7 @@ from tallymq.proto.api.validation import (
     check_ranges,
     check_text,
 )
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -84,7 +85,7 @@ class Leases:
         cluster = self._cluster
         shards = {cluster.shard_of_queue(cluster.topic(leased.topic), leased.queue).number for leased in ranges}
         if len(shards) != 1:
-            raise Refused("SEVERAL_SHARDS", f"shards {sorted(shards)}")
+            raise Refused(Error.SEVERAL_SHARDS, f"shards {sorted(shards)}")
         return cluster.shards[shards.pop()]
 
     async def _propose(self, shard: Shard, command: LeaseCommand) -> list[bool]:
@@ -95,7 +96,9 @@ class Leases:
             except Refused as refused:
                 if not held:
                     raise
-                raise Refused("OUTCOME_UNKNOWN", f"{len(held)} of {len(command.ranges)} ranges are done") from refused
+                raise Refused(
+                    Error.OUTCOME_UNKNOWN, f"{len(held)} of {len(command.ranges)} ranges are done"
+                ) from refused
             assert isinstance(result, RangesDone), "the result type of these commands"
             held += [rejection is None for rejection in result.results]
         return held

@@ -8,7 +8,7 @@ from typing import Protocol
 
 import structlog
 
-from tallymq.proto.api.validation import LEASE_BYTES_MAX, RECORDS_DEFAULT
+from tallymq.proto.broker_logic.validation import LEASE_BYTES_MAX, RECORDS_DEFAULT
 from tallymq.service.core.consume.model import ConsumerOptions, Delivered
 from tallymq.service.core.consume.unsent import SMALL_LEASE_BYTES, Unsent
 from tallymq.service.core.consume.window import Window

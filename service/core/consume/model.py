@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from tallymq.proto.api.model import ConsumerOptions, Delivered
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 
 __all__ = ["ConsumerOptions", "Delivered", "Sink"]
 

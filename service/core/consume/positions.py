@@ -6,7 +6,7 @@ import asyncio
 
 import structlog
 
-from tallymq.proto.api.validation import LEASE_MS_MIN
+from tallymq.proto.broker_logic.validation import LEASE_MS_MIN
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_on_shard
 from tallymq.service.core.consume.model import ConsumerOptions

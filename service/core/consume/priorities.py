@@ -6,7 +6,7 @@ from functools import lru_cache
 from typing import Protocol
 from weakref import WeakValueDictionary
 
-from tallymq.proto.api.priorities import PriorityScheduler
+from tallymq.proto.broker_logic.priorities import PriorityScheduler
 from tallymq.txn.model.types import PRIORITIES
 
 SCHEDULERS_MAX = 4_096

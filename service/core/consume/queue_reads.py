@@ -4,9 +4,16 @@ from __future__ import annotations
 
 import asyncio
 
-from tallymq.proto.api.broadcast import ReadOptions, ShardPage, ShardReader, check_read, find_queue, start_offsets
-from tallymq.proto.api.filters import matcher_of
-from tallymq.proto.api.validation import WAIT_MS_MAX, check_range
+from tallymq.proto.broker_logic.broadcast import (
+    ReadOptions,
+    ShardPage,
+    ShardReader,
+    check_read,
+    find_queue,
+    start_offsets,
+)
+from tallymq.proto.broker_logic.filters import matcher_of
+from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.watches import Watches
 from tallymq.service.core.host import Shard

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.model import Delivered, Sink
 from tallymq.service.core.consume.unsent import STALLED_S
@@ -22,12 +23,12 @@ OnDelivery = Callable[[list[Delivered]], None]
 def check_credit(records: int, record_bytes: int) -> None:
     """Reject more outstanding credit than a subscription may have."""
     if records > CREDIT_RECORDS_MAX or record_bytes > CREDIT_BYTES_MAX:
-        raise Refused("CREDIT_TOO_LARGE", f"{records} records, {record_bytes} bytes")
+        raise Refused(Error.CREDIT_TOO_LARGE, f"{records} records, {record_bytes} bytes")
 
 
 def stalled_error() -> Refused:
     """Return the error that ends the subscription of a client that has stopped reading."""
-    return Refused("OVERLOADED", f"this consumer has read nothing for {STALLED_S:g} s")
+    return Refused(Error.OVERLOADED, f"this consumer has read nothing for {STALLED_S:g} s")
 
 
 class Subscription:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from tallymq.proto.api.validation import WAIT_MS_MAX, check_range
+from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks

@@ -10,7 +10,8 @@ import asyncio
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.broadcast import Page, Position, ReadOptions, check_read, position_of
+from tallymq.proto.broker_logic.broadcast import Page, Position, ReadOptions, check_read, position_of
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Refused
@@ -88,7 +89,7 @@ class Broadcasts:
             self._forwarding.directory.forget(name)
             topic = await self._forwarding.topic(principal, name)
         if position.is_newer_than(topic):
-            raise Refused("METADATA_BEHIND", name)
+            raise Refused(Error.METADATA_BEHIND, name)
         return topic
 
 
@@ -138,7 +139,7 @@ class _Round:
                 async with asyncio.timeout(wait_s + ANSWER_S):
                     return await self._forwarding.on_leader(shard, Broker.wait_for_offsets, self._principal, *place)
         except TimeoutError:
-            self._failed(Refused("NOT_LEADER", f"shard {shard}"))
+            self._failed(Refused(Error.NOT_LEADER, f"shard {shard}"))
         except Refused as refused:
             self._failed(refused)
         return False

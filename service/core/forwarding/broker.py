@@ -14,10 +14,10 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 import structlog
 from msgspec.structs import replace
 
-from tallymq.proto.api.batches import check_batch_count
-from tallymq.proto.api.layout import has_had
-from tallymq.proto.api.model import Ranges, Route
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.batches import check_batch_count
+from tallymq.proto.broker_logic.layout import has_had
+from tallymq.proto.broker_logic.model import Ranges, Route
+from tallymq.proto.broker_logic.validation import (
     FETCH_BYTES_MAX,
     RANGES_MAX,
     RECORDS_DEFAULT,
@@ -25,6 +25,7 @@ from tallymq.proto.api.validation import (
     check_name,
     check_ranges,
 )
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.administration import SUBJECTS, Administration
@@ -56,7 +57,9 @@ from tallymq.txn.model.types import Identity
 RELEASE_S = 2.0
 """How long a release of undelivered messages is retried. A draining node waits for it."""
 DESCRIBED_MAX = 100_000
-STALE_TOPIC = frozenset({"UNKNOWN_TOPIC", "UNKNOWN_QUEUE", "QUEUE_COUNT_CHANGED", "SEVERAL_SHARDS", "TOPIC_DELETING"})
+STALE_TOPIC = frozenset(
+    {Error.UNKNOWN_TOPIC, Error.UNKNOWN_QUEUE, Error.QUEUE_COUNT_CHANGED, Error.SEVERAL_SHARDS, Error.TOPIC_DELETING}
+)
 """Errors that may mean that the directory has an outdated placement."""
 
 _Arguments = ParamSpec("_Arguments")
@@ -145,9 +148,9 @@ class ForwardingBroker:
             # A node must authorize the caller first, or the errors below would tell it which topics exist.
             await self._route(None, principal, [name])
         if found is None:
-            raise Refused("UNKNOWN_TOPIC", name)
+            raise Refused(Error.UNKNOWN_TOPIC, name)
         if found.deleting:
-            raise Refused("TOPIC_DELETING", name)
+            raise Refused(Error.TOPIC_DELETING, name)
         return found
 
     async def _route(self, shard: int | None, principal: Principal, topics: Sequence[str]) -> Route:
@@ -271,7 +274,7 @@ class ForwardingBroker:
             self.draining.check()
             wanted = replace(options, records_max=records_max)
             if (await self.topic(principal, options.topic)).topic_id != topic.topic_id:
-                raise Refused("UNKNOWN_TOPIC", options.topic)
+                raise Refused(Error.UNKNOWN_TOPIC, options.topic)
             return await self.fetch(principal, wanted, record_bytes_max=record_bytes_max, wait_ms=WAIT_MS_MAX)
 
         async def join(shard: int) -> None:
@@ -408,7 +411,7 @@ class ForwardingBroker:
             queue_shards = topics[leased.topic].queue_shards
             if leased.queue >= len(queue_shards):
                 self.directory.forget(leased.topic)
-                raise Refused("UNKNOWN_QUEUE", f"{leased.topic} has {len(queue_shards)} queues")
+                raise Refused(Error.UNKNOWN_QUEUE, f"{leased.topic} has {len(queue_shards)} queues")
             by_shard[queue_shards[leased.queue]].append(position)
         calls = [
             self.on_leader(shard, function, principal, group, tuple([ranges[each] for each in positions]), **named)
@@ -425,7 +428,7 @@ class ForwardingBroker:
             else:
                 held.update(zip(positions, result, strict=True))
         if errors and (any(held.values()) or not all(isinstance(e, Refused) and e.row.definite for e in errors)):
-            raise Refused("OUTCOME_UNKNOWN", f"{len(held)} of {len(ranges)} ranges are done; {errors[0]}")
+            raise Refused(Error.OUTCOME_UNKNOWN, f"{len(held)} of {len(ranges)} ranges are done; {errors[0]}")
         if errors:
             raise errors[0]
         return [held[position] for position in range(len(ranges))]

@@ -12,6 +12,7 @@ from typing import Any, get_type_hints
 
 import msgspec
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 
 _WIDE_INTEGER = 1
@@ -38,11 +39,11 @@ class Signature:
 
     def decode_arguments(self, encoded: msgspec.Raw) -> dict[str, Any]:
         """Return the arguments by name. Raises Refused MALFORMED_REQUEST."""
-        return msgspec.structs.asdict(_decode(self.arguments, encoded, "MALFORMED_REQUEST"))
+        return msgspec.structs.asdict(_decode(self.arguments, encoded, Error.MALFORMED_REQUEST))
 
     def decode_result(self, encoded: msgspec.Raw) -> object:
         """Return the result. Raises Refused INTERNAL_ERROR."""
-        return _decode(self.result, encoded, "INTERNAL_ERROR")
+        return _decode(self.result, encoded, Error.INTERNAL_ERROR)
 
 
 def encode(value: object) -> bytes:
@@ -63,7 +64,7 @@ def _widen(value: object) -> object:
     return value
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[Any], encoded: msgspec.Raw, error_name: str) -> Any:  # noqa: ANN401
+def _decode(decoder: msgspec.msgpack.Decoder[Any], encoded: msgspec.Raw, error_name: Error) -> Any:  # noqa: ANN401
     try:
         try:
             return decoder.decode(encoded)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from tallymq.proto.api.model import Route
+from tallymq.proto.broker_logic.model import Route
 from tallymq.service.core.cluster import Cluster
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.queries.epoch import epoch_of

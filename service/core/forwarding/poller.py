@@ -17,7 +17,8 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.validation import FETCH_BYTES_MAX, RECORDS_MAX
+from tallymq.proto.broker_logic.validation import FETCH_BYTES_MAX, RECORDS_MAX
+from tallymq.proto.refusals import Error
 from tallymq.proto.slices import Sliced
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
@@ -170,7 +171,7 @@ class Poller:
             if not self._waiters or self._services.draining.begun.is_set():
                 return None
             if not node:
-                errors.append(Refused("NOT_LEADER", f"shard {shards_text(shards)}"))
+                errors.append(Refused(Error.NOT_LEADER, f"shard {shards_text(shards)}"))
             elif node not in self._fetches:
                 fetch = self._fetches[node] = tasks.start(self._fetch(node))
                 await asyncio.wait({fetch}, timeout=SLOW_S)
@@ -179,7 +180,7 @@ class Poller:
                 elif (error := fetch.result()) is not None:
                     if not error.row.retryable:
                         raise error
-                    errors.append(Refused("NOT_LEADER", f"shard {shards_text(shards)}: {error.name}"))
+                    errors.append(Refused(Error.NOT_LEADER, f"shard {shards_text(shards)}: {error.name}"))
         return errors[0] if len(errors) == len(leaders) else None
 
     async def _fetch(self, node: str) -> Refused | None:

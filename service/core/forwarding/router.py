@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import Any
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.directory import Directory
@@ -28,15 +29,28 @@ ANSWER_S_MAX = 120.0
 """The wait for any other call: above the longest that a node holds one."""
 
 TRANSIENT = frozenset(
-    {"NOT_LEADER", "SHUTTING_DOWN", "SHARD_STOPPED", "METADATA_BEHIND", "TOPIC_NOT_READY", "OUTCOME_UNKNOWN"}
+    {
+        Error.NOT_LEADER,
+        Error.SHUTTING_DOWN,
+        Error.SHARD_STOPPED,
+        Error.METADATA_BEHIND,
+        Error.TOPIC_NOT_READY,
+        Error.OUTCOME_UNKNOWN,
+    }
 )
 """Errors that an election or a moment's wait ends. Others, such as OVERLOADED, go to the client at once."""
 _FRAME_METHODS = (Broker.publish, Broker.prepare)
 _CHANGED_MEANWHILE = frozenset(
     {
-        *("UNKNOWN_TOPIC", "TOPIC_DELETING", "UNKNOWN_QUEUE", "QUEUE_COUNT_CHANGED", "SEVERAL_SHARDS"),
-        *("TOPIC_ORDER_CHANGED", "KEY_MISSING", "UPGRADE_UNFINISHED", "JOINT_UNSUPPORTED"),
-        *("UNAUTHENTICATED", "PERMISSION_DENIED"),
+        *(
+            Error.UNKNOWN_TOPIC,
+            Error.TOPIC_DELETING,
+            Error.UNKNOWN_QUEUE,
+            Error.QUEUE_COUNT_CHANGED,
+            Error.SEVERAL_SHARDS,
+        ),
+        *(Error.TOPIC_ORDER_CHANGED, Error.KEY_MISSING, Error.UPGRADE_UNFINISHED, Error.JOINT_UNSUPPORTED),
+        *(Error.UNAUTHENTICATED, Error.PERMISSION_DENIED),
     }
 )
 """Errors that can reject the retry of a frame although an earlier attempt has stored it."""
@@ -96,12 +110,12 @@ class Router:
         if self._local is not None and node == self._local.node:
             return await method.of(self._local)(*positional, **named)
         if self._directory.is_outdated(node):
-            raise Refused("UPGRADE_UNFINISHED", f"{node} does not serve forwarded calls")
+            raise Refused(Error.UPGRADE_UNFINISHED, f"{node} does not serve forwarded calls")
         try:
             async with asyncio.timeout(answer_s):
                 return await self._rpc.call(node, method.name, method.signature, *positional, **named)
         except TimeoutError:
-            raise Refused("OUTCOME_UNKNOWN", f"{node} did not answer within {answer_s:g} s") from None
+            raise Refused(Error.OUTCOME_UNKNOWN, f"{node} did not answer within {answer_s:g} s") from None
 
     def _first_choice(self, shard: int | None) -> str:
         leader = "" if shard is None else self._directory.leader(shard)
@@ -116,11 +130,15 @@ class Router:
 def _final(method: Method, error: Refused, is_uncertain: bool) -> Refused:
     """Return the error for the client. It must not claim that nothing happened if an earlier attempt may have."""
     has_changed = method.function in _FRAME_METHODS and error.name in _CHANGED_MEANWHILE
-    if is_uncertain and error.row.definite and (error.row.retryable or error.name == "DEADLINE_PASSED" or has_changed):
-        return Refused("OUTCOME_UNKNOWN", f"a retry ended with {error.name}", retry_after_ms=error.retry_after_ms)
+    if (
+        is_uncertain
+        and error.row.definite
+        and (error.row.retryable or error.name == Error.DEADLINE_PASSED or has_changed)
+    ):
+        return Refused(Error.OUTCOME_UNKNOWN, f"a retry ended with {error.name}", retry_after_ms=error.retry_after_ms)
     if isinstance(error, Unreachable):
-        return Refused("NOT_LEADER", f"no link to {error.detail}")
-    if error.name == "NOT_LEADER":
+        return Refused(Error.NOT_LEADER, f"no link to {error.detail}")
+    if error.name == Error.NOT_LEADER:
         # The client relies on this address alone, so it gets no other.
-        return Refused("NOT_LEADER", error.detail)
+        return Refused(Error.NOT_LEADER, error.detail)
     return error

@@ -20,7 +20,7 @@ import msgspec
 import structlog
 from msgspec import Raw, Struct
 
-from tallymq.proto.refusals import BY_NAME
+from tallymq.proto.refusals import BY_NAME, Error
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.forwarding.codec import Signature, encode
 
@@ -40,7 +40,7 @@ class Unreachable(Refused):
     """A call was not sent, because there is no link to the peer."""
 
     def __init__(self, peer: str) -> None:
-        super().__init__("NODE_UNREACHABLE", peer, message="The call could not be forwarded to a node.")
+        super().__init__(Error.NODE_UNREACHABLE, peer, message="The call could not be forwarded to a node.")
 
 
 class _Call(Struct, tag=1, array_like=True):
@@ -112,9 +112,9 @@ class Rpc:
             raise Unreachable(peer)
         arguments = signature.encode_arguments(positional, named)
         if len(arguments) > MESSAGE_BYTES_MAX:
-            raise Refused("BATCH_TOO_LARGE")
+            raise Refused(Error.BATCH_TOO_LARGE)
         if link.backlog_bytes > BACKLOG_BYTES_MAX:
-            raise Refused("OVERLOADED", f"the link to {peer} is congested")
+            raise Refused(Error.OVERLOADED, f"the link to {peer} is congested")
         number = next(self._ids)
         reply = link.outgoing[number] = asyncio.get_running_loop().create_future()
         self._queue(peer, link, _Call(number, method, Raw(arguments)))
@@ -142,7 +142,7 @@ class Rpc:
             task.cancel()
         for reply in link.outgoing.values():
             if not reply.done():
-                reply.set_exception(Refused("OUTCOME_UNKNOWN", f"the link to {peer} was lost"))
+                reply.set_exception(Refused(Error.OUTCOME_UNKNOWN, f"the link to {peer} was lost"))
 
     def close(self) -> None:
         """End all calls in both directions."""
@@ -158,7 +158,7 @@ class Rpc:
             # Copied, because the decoded frames refer to it after the transport has reused its buffer.
             frames = _FRAMES.decode(bytes(message))
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
-            raise Refused("MALFORMED_REQUEST", str(error)) from None
+            raise Refused(Error.MALFORMED_REQUEST, str(error)) from None
         for frame in frames:
             if isinstance(frame, _Call):
                 self._start(peer, link, frame)
@@ -175,7 +175,7 @@ class Rpc:
 
     def _start(self, peer: str, link: _Peer, call: _Call) -> None:
         if len(link.incoming) >= CALLS_MAX or call.id in link.incoming:
-            self._queue(peer, link, _failure_of(call.id, Refused("OVERLOADED", f"too many calls from {peer}")))
+            self._queue(peer, link, _failure_of(call.id, Refused(Error.OVERLOADED, f"too many calls from {peer}")))
             return
         task = asyncio.get_running_loop().create_task(self._serve(peer, link, call), context=Context())
         link.incoming[call.id] = task
@@ -184,14 +184,14 @@ class Rpc:
     async def _serve(self, peer: str, link: _Peer, call: _Call) -> None:
         try:
             if call.method not in self._handlers:
-                raise Refused("UPGRADE_UNFINISHED", f"a node does not serve {call.method}")
+                raise Refused(Error.UPGRADE_UNFINISHED, f"a node does not serve {call.method}")
             signature, handler = self._handlers[call.method]
             value = encode(await handler(peer, **signature.decode_arguments(call.arguments)))
             if len(value) > MESSAGE_BYTES_MAX or link.backlog_bytes > BACKLOG_BYTES_MAX:
-                raise Refused("OUTCOME_UNKNOWN", f"a reply of {len(value)} bytes does not fit the link to {peer}")
+                raise Refused(Error.OUTCOME_UNKNOWN, f"a reply of {len(value)} bytes does not fit the link to {peer}")
         except Exception as error:
             refused = from_exception(error)
-            if refused is not error and refused.name == "INTERNAL_ERROR":
+            if refused is not error and refused.name == Error.INTERNAL_ERROR:
                 log.exception("forwarded call failed", method=call.method, peer=peer)
             self._queue(peer, link, _failure_of(call.id, refused))
         else:
@@ -244,9 +244,9 @@ def _failure_of(number: int, error: Refused) -> _Failure:
 
 def _error_of(failure: _Failure) -> Refused:
     if failure.name not in BY_NAME:
-        return Refused("INTERNAL_ERROR", f"a newer node reported {failure.name}: {failure.message}")
+        return Refused(Error.INTERNAL_ERROR, f"a newer node reported {failure.name}: {failure.message}")
     return Refused(
-        failure.name,
+        Error[failure.name],
         failure.detail,
         failure.leader_address,
         failure.time_ms,

@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
-from tallymq.proto.api.validation import FETCH_BYTES_MAX, RECORDS_DEFAULT
+from tallymq.proto.broker_logic.validation import FETCH_BYTES_MAX, RECORDS_DEFAULT
+from tallymq.proto.refusals import Error
 from tallymq.service.core.consume.model import Delivered, Sink
 from tallymq.service.core.consume.subscription import SINK_BYTES_MAX, check_credit, stalled_error
 from tallymq.service.core.consume.unsent import STALLED_S
@@ -72,9 +73,9 @@ class ForwardedSubscription:
                 )
             except Exception as error:  # noqa: BLE001 - every failure is reported to the client as an error code
                 refused = from_exception(error)
-                if refused.name == "TOPIC_DELETING":
-                    self.end(Refused("UNKNOWN_TOPIC", refused.detail))
-                elif refused.name == "OVERLOADED" or not refused.row.retryable:
+                if refused.name == Error.TOPIC_DELETING:
+                    self.end(Refused(Error.UNKNOWN_TOPIC, refused.detail))
+                elif refused.name == Error.OVERLOADED or not refused.row.retryable:
                     self.end(refused)
                 await asyncio.sleep(RETRY_S)
             else:

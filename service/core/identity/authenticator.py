@@ -14,6 +14,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from tallymq.proto.credentials import CREDENTIAL_BYTES_MAX, JWT, KEY_ID
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.failures import FailedLogins
@@ -83,7 +84,7 @@ class Authenticator:
         try:
             return await self._verify(credential, source, is_protected, is_only)
         except Refused as error:
-            if error.name == "UNAUTHENTICATED":
+            if error.name == Error.UNAUTHENTICATED:
                 await self._failures.slow_down(source)
             raise
 
@@ -107,7 +108,7 @@ def check_protected(is_protected: bool) -> None:
     """Raise Refused UNAUTHENTICATED, whether or not a credential is valid, if it has crossed a network in plaintext."""
     if not is_protected:
         hint = "Connect with TLS, and replace the credential: others on the network may have read it."
-        raise Refused("UNAUTHENTICATED", message="Credentials are accepted only over TLS or loopback.", hint=hint)
+        raise Refused(Error.UNAUTHENTICATED, message="Credentials are accepted only over TLS or loopback.", hint=hint)
 
 
 @lru_cache(4_096)

@@ -10,6 +10,7 @@ from contextlib import suppress
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import SettingsError, unreadable
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Refused
@@ -35,7 +36,7 @@ class Secrets:
         """Return a secret in encrypted form. Raises Refused if this node has no key."""
         if not self._ciphers:
             message = "The cluster cannot store this secret, because the leader of shard 0 has no `secrets_key`."
-            raise Refused("MISSING_FIELD", message=message, hint=f"Give every node the same key file; {_ADVICE}.")
+            raise Refused(Error.MISSING_FIELD, message=message, hint=f"Give every node the same key file; {_ADVICE}.")
         nonce = os.urandom(NONCE_BYTES)
         return nonce + self._ciphers[0].encrypt(nonce, secret.encode(), key_id.encode())
 

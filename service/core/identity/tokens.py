@@ -10,7 +10,8 @@ from typing import Any
 
 import jwt
 
-from tallymq.proto.api.validation import PRINCIPAL_BYTES_MAX
+from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX
+from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
@@ -95,7 +96,7 @@ class Tokens:
             claims = self._decode(token, header)
             if claims is None and not is_current:
                 message = "The token cannot be checked, because this node cannot load the issuer's keys."
-                raise Refused("NOT_READY", message=message, hint="Retry. The node's log has the reason.")
+                raise Refused(Error.NOT_READY, message=message, hint="Retry. The node's log has the reason.")
         if claims is None:
             raise _rejected("is not signed with a key of the issuer")
         return claims
@@ -138,4 +139,4 @@ class Tokens:
 
 
 def _rejected(reason: str) -> Refused:
-    return Refused("UNAUTHENTICATED", f"the token {reason}")
+    return Refused(Error.UNAUTHENTICATED, f"the token {reason}")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from tallymq.proto.access_keys import digest_of
+from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
@@ -71,7 +72,7 @@ class Verifier:
         try:
             return await self._verify(credential, source, is_protected, is_only)
         except Refused as error:
-            if error.name == "UNAUTHENTICATED":
+            if error.name == Error.UNAUTHENTICATED:
                 self._note_failure(credential, source)
             raise
 
@@ -82,7 +83,7 @@ class Verifier:
         found = self._authorizer.policy.find_key(credential.partition(":")[0])
         user, key_id = (found[0], found[1].id) if found else ("", "" if is_access_key(credential) else "jwt")
         caller = Principal(source=source, credential=key_id)
-        self._authorizer.on_denial(caller, "login", Resource("user", user), "UNAUTHENTICATED")
+        self._authorizer.on_denial(caller, "login", Resource("user", user), Error.UNAUTHENTICATED)
 
     async def _verify(self, credential: str, source: str, is_protected: bool, is_only: bool) -> Principal | None:
         if signature := Signature.of(credential):
@@ -93,7 +94,7 @@ class Verifier:
         principal = await self._tokens.verify(credential, source, is_protected) if self._tokens else None
         if principal is None and is_only and self._authorizer.policy.mode is AuthMode.ENFORCING:
             # The call would fail as an anonymous one anyway, but without saying why.
-            raise Refused("UNAUTHENTICATED", "the token's `iss` is not this node's `jwt_issuer`")
+            raise Refused(Error.UNAUTHENTICATED, "the token's `iss` is not this node's `jwt_issuer`")
         return principal
 
     async def wait_for_key(self, principal: Principal) -> None:
@@ -113,7 +114,7 @@ class Verifier:
         await self._catch_up()
         if principal := self._user_of(credential, source):
             return principal
-        raise Refused("UNAUTHENTICATED", "the access key is unknown or its secret is wrong")
+        raise Refused(Error.UNAUTHENTICATED, "the access key is unknown or its secret is wrong")
 
     def _signer_of(self, signature: Signature, source: str) -> Principal | None:
         found = self._authorizer.policy.find_key(signature.key_id)
@@ -130,7 +131,7 @@ class Verifier:
         if principal := self._signer_of(signature, source):
             return principal
         detail = "the access key is unknown, was created without --signing, or its secret is wrong"
-        raise Refused("UNAUTHENTICATED", detail)
+        raise Refused(Error.UNAUTHENTICATED, detail)
 
     async def _catch_up(self) -> None:
         """Return once the policy has all changes from before this call. Callers share one query at a time."""
@@ -142,7 +143,7 @@ class Verifier:
         await asyncio.wait([asking])
         if asking.cancelled() or not asking.result():
             message = "The access key cannot be checked until this node has caught up with the metadata shard."
-            raise Refused("METADATA_BEHIND", message=message)
+            raise Refused(Error.METADATA_BEHIND, message=message)
 
     async def _ask_leader(self) -> bool:
         metadata = self._cluster.metadata

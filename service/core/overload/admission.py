@@ -10,8 +10,9 @@ from time import monotonic, thread_time
 
 import structlog
 
-from tallymq.proto.api.limits import TopicLimits
-from tallymq.proto.api.model import EncodedBatch, Frame
+from tallymq.proto.broker_logic.limits import TopicLimits
+from tallymq.proto.broker_logic.model import EncodedBatch, Frame
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -88,11 +89,11 @@ class Admission:
             error = self._limits.error(topic, now_s)
             if error is None and self.policy.sheds(topic_class, now_s):
                 detail = f"{topic.name} is a {topic_class.name.lower()} topic"
-                error = Refused("LOAD_SHED", detail, retry_after_ms=SHED_RETRY_MS, topic=topic.name)
+                error = Refused(Error.LOAD_SHED, detail, retry_after_ms=SHED_RETRY_MS, topic=topic.name)
             if error is not None and self.would_store(frame, batch, topic):
                 messages = sum(len(each.record_lengths) for each in frame.batches if each.topic == topic.name)
                 self._metrics.messages_rejected.labels(error.name, topic_class.name.lower()).inc(messages)
-                self._shed += messages if error.name == "LOAD_SHED" else 0
+                self._shed += messages if error.name == Error.LOAD_SHED else 0
                 raise error
 
     def would_store(self, frame: Frame, batch: EncodedBatch, topic: TopicInfo) -> bool:

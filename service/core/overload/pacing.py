@@ -7,8 +7,8 @@ from collections.abc import Callable
 from time import monotonic
 from typing import NamedTuple
 
-from tallymq.proto.api.limits import GroupLimits, Rates, rates_of
-from tallymq.proto.api.validation import RECORDS_MAX
+from tallymq.proto.broker_logic.limits import GroupLimits, Rates, rates_of
+from tallymq.proto.broker_logic.validation import RECORDS_MAX
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.overload.admission import led_share
 from tallymq.service.core.overload.policy import OverloadPolicy

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.proto.api.limits import Buckets
+from tallymq.proto.broker_logic.limits import Buckets
 
 REJECTIONS_PER_S = 10
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tallymq.proto.api.translation import with_role
-from tallymq.proto.api.validation import PARTICIPANTS_MAX, TIME_MS_MAX, check_items, check_present, check_range
+from tallymq.proto.broker_logic.translation import with_role
+from tallymq.proto.broker_logic.validation import PARTICIPANTS_MAX, TIME_MS_MAX, check_items, check_present, check_range
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -24,7 +25,7 @@ def _check_apply_cost(shard: Shard, participants: Sequence[Participant]) -> None
     for one in own:
         if one.index > shard.applied_index:
             # A producer learns an index from a reply, so this leader or an earlier one has applied any valid index.
-            raise Refused("WRONG_HANDLE", f"index {one.index} is not stored yet")
+            raise Refused(Error.WRONG_HANDLE, f"index {one.index} is not stored yet")
     cost = cost_of_participants(shard.view, own)
     check_items(cost, 0, TRANSACTION_COST_MAX, "participants.halves on the coordinator's shard (counted in records)")
 
@@ -49,5 +50,5 @@ def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain:
     command = with_role(plain, frame)
     if not cluster.members_support(shard, machine_version([command])):
         # A replica of an older version would halt at this command.
-        raise Refused("JOINT_UNSUPPORTED", f"shard {shard.number}")
+        raise Refused(Error.JOINT_UNSUPPORTED, f"shard {shard.number}")
     return command

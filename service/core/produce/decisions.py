@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.errors import OutcomeUnknown
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -53,7 +54,7 @@ def _propose_stored(cluster: Cluster, shard: Shard, command: Decide) -> asyncio.
         return cluster.propose(shard, command)
     if contradicted(command.decisions):
         # The state machine detects contradictions only within one entry.
-        raise Refused("CONTRADICTION")
+        raise Refused(Error.CONTRADICTION)
     begun = cluster.propose(shard, replace(command, decisions=first))
     return asyncio.ensure_future(_propose_rest(cluster, shard, begun, command, chunks))
 

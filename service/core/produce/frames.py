@@ -10,12 +10,12 @@ from time import monotonic
 
 import google_crc32c
 
-from tallymq.proto.api.batches import check_batch_count, check_frame, describe_batch, hashes_of_keys
-from tallymq.proto.api.layout import adapt, first_count
-from tallymq.proto.api.limits import PAUSED_RETRY_MS
-from tallymq.proto.api.requests import check_record_requests, check_request, with_window
-from tallymq.proto.api.reserved_groups import check_producer_group
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.batches import check_batch_count, check_frame, describe_batch, hashes_of_keys
+from tallymq.proto.broker_logic.layout import adapt, first_count
+from tallymq.proto.broker_logic.limits import PAUSED_RETRY_MS
+from tallymq.proto.broker_logic.requests import check_record_requests, check_request, with_window
+from tallymq.proto.broker_logic.reserved_groups import check_producer_group
+from tallymq.proto.broker_logic.validation import (
     CHECK_AFTER_MS_MAX,
     CHECK_AFTER_MS_MIN,
     DECISIONS_MAX,
@@ -26,6 +26,7 @@ from tallymq.proto.api.validation import (
     check_optional_name,
     check_range,
 )
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.host import Shard
@@ -103,9 +104,9 @@ class Frames:
         check_name(first.topic, "topic")
         shard = self._cluster.shard_of_queue(self._usable_topic(first.topic), first.queue)
         if not await enable_refunds(self._cluster, shard):
-            raise Refused("UPGRADE_UNFINISHED", "request_id")
+            raise Refused(Error.UPGRADE_UNFINISHED, "request_id")
         if self._cluster.shard_of_queue(self._usable_topic(first.topic), first.queue) is not shard:
-            raise Refused("QUEUE_COUNT_CHANGED", f"{first.topic} was recreated")
+            raise Refused(Error.QUEUE_COUNT_CHANGED, f"{first.topic} was recreated")
 
     def publish(self, principal: str, frame: Frame) -> Pending[Accepted[StoredBatch]]:
         """Propose messages that become visible at once."""
@@ -160,7 +161,7 @@ class Frames:
         command = Decide(group, principal, "call", tuple([decision for _, decision in decisions]))
         for decision in command.decisions:
             if decision.commit & decision.roll_back:
-                raise Refused("CONTRADICTION")
+                raise Refused(Error.CONTRADICTION)
         check_items(records_of(command), 0, RECORDS_MAX, "decisions (counted in records)")
         return Pending(self._cluster, shard, self._propose_decisions(shard, command), _outcomes)
 
@@ -172,7 +173,7 @@ class Frames:
         bits: dict[tuple[int, int, int, int], int] = {}
         for handle in handles:
             if handle.record >= RECORDS_MAX:
-                raise Refused("WRONG_HANDLE", f"record {handle.record}")
+                raise Refused(Error.WRONG_HANDLE, f"record {handle.record}")
             key = (handle.index, handle.batch, handle.instance, handle.sequence)
             bits[key] = bits.get(key, 0) | 1 << handle.record
         decisions = tuple(
@@ -188,7 +189,7 @@ class Frames:
 
     def _only_shard(self, numbers: set[int]) -> Shard:
         if len(numbers) != 1:
-            raise Refused("SEVERAL_SHARDS", f"shards {sorted(numbers)}")
+            raise Refused(Error.SEVERAL_SHARDS, f"shards {sorted(numbers)}")
         return self._cluster.shard_of_handle(numbers.pop())
 
     def _place(self, frame: Frame) -> tuple[Identity, Shard, tuple[Batch, ...]]:
@@ -243,10 +244,10 @@ class Frames:
     def _usable_topic(self, name: str) -> TopicInfo:
         if self._cluster.may_be_behind(name):
             # The frame has already waited. After a restart this node may still lack even an old topic.
-            raise Refused("METADATA_BEHIND", name)
+            raise Refused(Error.METADATA_BEHIND, name)
         topic = self._cluster.topic(name)
         if topic.deleting:
-            raise Refused("TOPIC_DELETING", topic.name)
+            raise Refused(Error.TOPIC_DELETING, topic.name)
         return topic
 
     def _choose_queue(
@@ -268,7 +269,9 @@ class Frames:
                 raise self._cluster.not_leader(self._cluster.shards[queue_shards[0]])
             free = led
         if not free:
-            raise Refused("SEVERAL_SHARDS", f"no free queue of {topic.name} on the shard of the frame's other batches")
+            raise Refused(
+                Error.SEVERAL_SHARDS, f"no free queue of {topic.name} on the shard of the frame's other batches"
+            )
         mixed = google_crc32c.value(struct.pack(">QI", identity.instance, identity.sequence))
         return free[int(mixed) % len(free)]
 
@@ -307,22 +310,22 @@ class Frames:
     def _frame_error(self, batches: Sequence[Batch], shard: Shard, result: Result) -> Refused:
         """Return the error for a rejected frame. A topic whose queue is not created yet is not ready, not unknown."""
         if not isinstance(result, Rejection):
-            return Refused("INTERNAL_ERROR", type(result).__name__)
+            return Refused(Error.INTERNAL_ERROR, type(result).__name__)
         # Valid batches share a queue only on a topic that has grown, which the shard has yet to learn.
         is_missing = result in (Rejection.UNKNOWN_TOPIC, Rejection.UNKNOWN_QUEUE, Rejection.QUEUE_TWICE)
         if is_missing and all(self._cluster.find_topic(batch.topic) is not None for batch in batches):
-            return Refused("TOPIC_NOT_READY")
+            return Refused(Error.TOPIC_NOT_READY)
         if result is Rejection.TOPIC_PAUSED:
             # The shard has learned of a pause before this node's metadata did, or not yet of its end.
-            return Refused(result.value, retry_after_ms=PAUSED_RETRY_MS)
+            return Refused(Error[result.value], retry_after_ms=PAUSED_RETRY_MS)
         if result in (Rejection.DEADLINE_PASSED, Rejection.DEADLINE_TOO_FAR):
-            return Refused(result.value, time_ms=shard.clock_ms)
+            return Refused(Error[result.value], time_ms=shard.clock_ms)
         return from_outcome(result)
 
 
 def _same_shard(shard: Shard | None, chosen: Shard) -> Shard:
     if shard is not None and shard.number != chosen.number:
-        raise Refused("SEVERAL_SHARDS", f"shards {shard.number} and {chosen.number}")
+        raise Refused(Error.SEVERAL_SHARDS, f"shards {shard.number} and {chosen.number}")
     return chosen
 
 
@@ -330,7 +333,7 @@ def _outcomes(result: Result) -> tuple[DecisionOutcome, ...]:
     if isinstance(result, Rejection):
         raise from_outcome(result)
     if not isinstance(result, Decided):
-        raise Refused("INTERNAL_ERROR", type(result).__name__)
+        raise Refused(Error.INTERNAL_ERROR, type(result).__name__)
     return result.outcomes
 
 
@@ -341,8 +344,8 @@ def _require_all_decided(decisions: Sequence[Decision], result: Result) -> None:
         if outcome.refusal is not None:
             raise from_outcome(outcome.refusal, place)
         for bits, name in (
-            (outcome.already_committed, "ALREADY_COMMITTED"),
-            (outcome.already_rolled_back, "ALREADY_ROLLED_BACK"),
+            (outcome.already_committed, Error.ALREADY_COMMITTED),
+            (outcome.already_rolled_back, Error.ALREADY_ROLLED_BACK),
         ):
             if bits:
                 raise Refused(name, f"{place}, record {first(bits)}")

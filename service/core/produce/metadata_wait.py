@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 
-from tallymq.proto.api.batches import check_frame
-from tallymq.proto.api.validation import NAME_BYTES_MAX
+from tallymq.proto.broker_logic.batches import check_frame
+from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.service.core.cluster import TOPIC_WAIT_S, Cluster
 from tallymq.service.core.produce.model import Frame
 

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from tallymq.proto.api.model import Accepted, EncodedBatch, Frame, HalfFrame, Handle
+from tallymq.proto.broker_logic.model import Accepted, EncodedBatch, Frame, HalfFrame, Handle
 
 __all__ = ["Accepted", "EncodedBatch", "Frame", "HalfFrame", "Handle"]

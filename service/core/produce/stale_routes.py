@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.produce.model import Frame
@@ -29,14 +30,14 @@ class StaleRoutes:
         """Raise Refused if the producer should retry, given a batch's queue and a count that is not the topic's."""
         if queue_count > len(topic.queue_shards):
             if not self._cluster.metadata.is_leader and self._age_s((0, topic.topic_id, queue_count)) < BEHIND_S:
-                raise Refused("METADATA_BEHIND", topic.name)
+                raise Refused(Error.METADATA_BEHIND, topic.name)
         elif (
             queue_count in topic.earlier_counts
             and self._can_remind(frame, topic, queue)
             and self._age_s((frame.identity.instance, topic.topic_id, queue_count)) < 0
         ):
             # The frame is valid, but a producer that never gets an error keeps its route forever.
-            raise Refused("QUEUES_ADDED", f"{topic.name} has {len(topic.queue_shards)} queues")
+            raise Refused(Error.QUEUES_ADDED, f"{topic.name} has {len(topic.queue_shards)} queues")
 
     def _can_remind(self, frame: Frame, topic: TopicInfo, queue: int) -> bool:
         """Return whether this is a native client's new frame, and later frames may overtake it without harm."""

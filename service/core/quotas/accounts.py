@@ -7,7 +7,7 @@ from time import monotonic
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.quotas import TOPICS_MAX, Account
+from tallymq.proto.broker_logic.quotas import TOPICS_MAX, Account
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.quotas.ledger import Ledger
 from tallymq.txn.metadata.tenant import is_tenant, tenant_subject

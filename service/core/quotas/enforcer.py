@@ -6,8 +6,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from time import monotonic
 
-from tallymq.proto.api.limits import RETRY_MS_MAX, RETRY_MS_MIN, Buckets
-from tallymq.proto.api.model import EncodedBatch, Frame, HalfFrame
+from tallymq.proto.broker_logic.limits import RETRY_MS_MAX, RETRY_MS_MIN, Buckets
+from tallymq.proto.broker_logic.model import EncodedBatch, Frame, HalfFrame
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.quotas.errors import RETRY_MS, exceeded
 from tallymq.service.core.quotas.ledger import Allotment, Report

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.txn.metadata.tenant import is_tenant
 
@@ -20,4 +21,6 @@ _UNITS = {
 def exceeded(subject: str, quota: str, limit: int, retry_after_ms: int = RETRY_MS, topic: str = "") -> Refused:
     """Return QUOTA_EXCEEDED. `quota` names a field of `Quotas`, and `topic` is the one that must wait."""
     who = f"tenant {subject[:-1]}" if is_tenant(subject) else f"user {subject}"
-    return Refused("QUOTA_EXCEEDED", f"{who}: {limit:,} {_UNITS[quota]}", retry_after_ms=retry_after_ms, topic=topic)
+    return Refused(
+        Error.QUOTA_EXCEEDED, f"{who}: {limit:,} {_UNITS[quota]}", retry_after_ms=retry_after_ms, topic=topic
+    )

@@ -7,7 +7,7 @@ from heapq import nlargest
 
 from msgspec.structs import asdict, astuple
 
-from tallymq.proto.api.quotas import Account
+from tallymq.proto.broker_logic.quotas import Account
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.observability.metrics import Metrics, Samples
 

@@ -7,12 +7,12 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from random import Random
 
-from tallymq.proto.api.broadcast import ReadOptions
-from tallymq.proto.api.errors import Refused, clipped
-from tallymq.proto.api.filters import filter_of
-from tallymq.proto.api.model import ConsumerOptions, Ranges, SessionOptions
-from tallymq.proto.api.reserved_groups import reserved_group
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.broadcast import ReadOptions
+from tallymq.proto.broker_logic.errors import Error, Refused, clipped
+from tallymq.proto.broker_logic.filters import filter_of
+from tallymq.proto.broker_logic.model import ConsumerOptions, Ranges, SessionOptions
+from tallymq.proto.broker_logic.reserved_groups import reserved_group
+from tallymq.proto.broker_logic.validation import (
     CHECK_AFTER_MS_MAX,
     CHECK_AFTER_MS_MIN,
     WAIT_MS_MAX,
@@ -84,7 +84,7 @@ class SimpleBroker:
         try:
             raw = bytes.fromhex(message_id)
         except ValueError:
-            raise Refused("ILLEGAL_ID", "message_id is not hexadecimal") from None
+            raise Refused(Error.ILLEGAL_ID, "message_id is not hexadecimal") from None
         with hints():
             return (await self._forwarding.admin.delayed.cancel_message(principal, raw)).repeated
 
@@ -251,7 +251,7 @@ class SimpleBroker:
         with hints():
             held, position = await self._acks.submit((principal, group, leased.topic, leased.queue), leased)
         if not held[position]:
-            raise Refused("LEASE_LOST")
+            raise Refused(Error.LEASE_LOST)
 
     async def _ack_shared(self, key: tuple[Principal, str, str, int], ranges: list[LeasedRange]) -> list[bool]:
         return await self._forwarding.acknowledge(key[0], key[1], tuple(ranges))
@@ -309,7 +309,7 @@ class SimpleBroker:
                 held.update(zip(numbers.values(), result, strict=True))
         if lost := sorted([number for number, is_held in held.items() if not is_held]):
             listed = ", ".join(map(str, lost[:LOST_NAMED_MAX])) + (", ..." if len(lost) > LOST_NAMED_MAX else "")
-            errors.append(Refused("LEASE_LOST", f"receipts[{listed}]"))
+            errors.append(Refused(Error.LEASE_LOST, f"receipts[{listed}]"))
         with hints():
             done = sum(held.values())
             if errors and (done or not all(error.row.definite for error in errors)):

@@ -12,8 +12,8 @@ from collections import defaultdict, deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from tallymq.proto.api.model import Check
-from tallymq.proto.api.validation import WAIT_MS_MAX, check_range
+from tallymq.proto.broker_logic.model import Check
+from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.simple.model import MESSAGES_MAX, TransactionCheck
 from tallymq.service.core.simple.transactions import CHECK_BYTES_MAX, Sized, TransactionReader

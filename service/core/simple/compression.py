@@ -7,7 +7,7 @@ from contextlib import suppress
 from tallymq._base.compression import NAMES, plain_body
 from tallymq.exceptions import DecodeError
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.batches import RECORD_BYTES_MAX
+from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tallymq.service.core.simple.model import StoredMessage
 
 _COMPRESSIONS = {name: number for number, name in NAMES.items()}

@@ -9,9 +9,9 @@ from random import Random
 
 import structlog
 
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import Delivered
-from tallymq.proto.api.validation import WAIT_MS_MAX, check_range
+from tallymq.proto.broker_logic.errors import Refused
+from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.forwarding.broker import ForwardingBroker

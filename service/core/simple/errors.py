@@ -7,20 +7,22 @@ from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TypeVar
 
-from tallymq.proto.api.errors import Refused
+from tallymq.proto.broker_logic.errors import Error, Refused
 
 _Result = TypeVar("_Result")
 
 HINTS = {
-    "NOT_LEADER": "The shard has no reachable leader. Retry; if this lasts, check `tallymq cluster health`.",
-    "ALREADY_ROLLED_BACK": "`tallymq transaction show ID` shows who decided it. Prepare again with a new request_id.",
+    Error.NOT_LEADER: "The shard has no reachable leader. Retry; if this lasts, check `tallymq cluster health`.",
+    Error.ALREADY_ROLLED_BACK: (
+        "`tallymq transaction show ID` shows who decided it. Prepare again with a new request_id."
+    ),
 }
 _MAY_DUPLICATE = "A retry may store the messages twice. Set request_id to make retries safe."
-HINTS_WITHOUT_REQUEST_ID = HINTS | {"OUTCOME_UNKNOWN": _MAY_DUPLICATE, "TIMED_OUT": _MAY_DUPLICATE}
+HINTS_WITHOUT_REQUEST_ID = HINTS | {Error.OUTCOME_UNKNOWN: _MAY_DUPLICATE, Error.TIMED_OUT: _MAY_DUPLICATE}
 
 
 @contextmanager
-def hints(by_name: Mapping[str, str] = HINTS) -> Iterator[None]:
+def hints(by_name: Mapping[Error, str] = HINTS) -> Iterator[None]:
     """Replace the hints of the errors that leave the block."""
     try:
         yield

@@ -10,10 +10,10 @@ import xxhash
 from msgspec.structs import replace
 
 from tallymq.proto import frames_pb2
-from tallymq.proto.api.batches import BATCHES_MAX
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.layout import first_count
-from tallymq.proto.api.model import EncodedBatch
+from tallymq.proto.broker_logic.batches import BATCHES_MAX
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.layout import first_count
+from tallymq.proto.broker_logic.model import EncodedBatch
 from tallymq.proto.request_ids import choice_of
 from tallymq.service.core.simple.model import Message
 from tallymq.txn.model.answers import TopicInfo
@@ -100,7 +100,7 @@ def _queues(messages: Sequence[Message], topics: Mapping[str, TopicInfo], spread
             queues.append(queue)
             used.add(topic.queue_shards[queue])
         elif topic.ordered_by_key:
-            raise Refused("KEY_MISSING", f"messages[{index}]: {topic.name}")
+            raise Refused(Error.KEY_MISSING, f"messages[{index}]: {topic.name}")
         else:
             queues.append(None)
             keyless[topic.name] = topic

@@ -12,11 +12,11 @@ from random import Random
 from typing import Any, NamedTuple, TypeVar
 
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import Accepted, EncodedBatch, Frame, HalfFrame, Handle
-from tallymq.proto.api.requests import request_of, with_window
-from tallymq.proto.api.reserved_groups import reserved_group
-from tallymq.proto.api.validation import check_text
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.model import Accepted, EncodedBatch, Frame, HalfFrame, Handle
+from tallymq.proto.broker_logic.requests import request_of, with_window
+from tallymq.proto.broker_logic.reserved_groups import reserved_group
+from tallymq.proto.broker_logic.validation import check_text
 from tallymq.proto.request_ids import REQUEST_ID_BYTES_MAX, fingerprint, spread_of
 from tallymq.service.core.access import Principal
 from tallymq.service.core.forwarding.broker import STALE_TOPIC, ForwardingBroker
@@ -31,7 +31,7 @@ from tallymq.txn.model.outcomes import HalfBatchStored, StoredBatch
 from tallymq.txn.model.types import Coordinator, Identity, Participant, Request
 
 ATTEMPTS_MAX = 4
-RETRIED = STALE_TOPIC | {"FENCED", "DEADLINE_PASSED", "TOPIC_ORDER_CHANGED"}
+RETRIED = STALE_TOPIC | {Error.FENCED, Error.DEADLINE_PASSED, Error.TOPIC_ORDER_CHANGED}
 """Errors after which a call that has stored nothing is placed and sent again, under a new identity."""
 INQUIRY_AFTER_MS = 2_000
 """When a participant first asks for its coordinator. The participants of a failed or repeated prepare are rolled back
@@ -165,7 +165,7 @@ class Producer:
             )
             return await self._forwarding.prepare(target.principal, half)
         except Refused as error:
-            if error.name != "REQUEST_ID_REUSED" or len(calls) == 1:
+            if error.name != Error.REQUEST_ID_REUSED or len(calls) == 1:
                 raise
             return None
 
@@ -276,7 +276,7 @@ class Producer:
             # The topic was recreated elsewhere, so the participants name the wrong shard and will be rolled back.
             if accepted.identity == identity:
                 await self._forwarding.decide(principal, group, [_handle(accepted)], commit=False)
-            raise Refused("QUEUE_COUNT_CHANGED", "a topic of the transaction was recreated")
+            raise Refused(Error.QUEUE_COUNT_CHANGED, "a topic of the transaction was recreated")
         ids = _message_ids(parts, [_nth(accepted.identity, nth) for nth in range(len(parts))])
         transaction_id = self._tokens.transaction_id(group, _handle(accepted))
         return Prepared(transaction_id, ids[0], ids, duplicate=accepted.identity != identity)

@@ -9,10 +9,10 @@ import xxhash
 from msgspec.structs import asdict
 
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.batches import HEADERS_MAX, RECORD_BYTES_MAX, check_record, encoded_size
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import Delivered
-from tallymq.proto.api.validation import check_items, check_name
+from tallymq.proto.broker_logic.batches import HEADERS_MAX, RECORD_BYTES_MAX, check_record, encoded_size
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.validation import check_items, check_name
 from tallymq.proto.headers import RESERVED_HEADERS, inbox_id, outbox_id
 from tallymq.service.core.simple.model import MESSAGES_MAX, Extras, Message, Received, StoredMessage
 from tallymq.service.core.simple.tokens import Tokens
@@ -39,18 +39,20 @@ def encode_records(messages: Sequence[Message], now_ms: int) -> list[bytes]:
             raise Refused(error.name, f"messages[{number}]: {error.detail}") from None
     size = encoded_size(list(map(len, records)))
     if size > RECORD_BYTES_MAX:
-        raise Refused("BATCH_TOO_LARGE", f"the messages have {size} bytes")
+        raise Refused(Error.BATCH_TOO_LARGE, f"the messages have {size} bytes")
     return records
 
 
 def _encode(message: Message, now_ms: int) -> bytes:
     check_name(message.topic, "topic")
     if message.delivery_time_ms < 0:
-        raise Refused("OUT_OF_RANGE", "delivery_time_ms is negative")
+        raise Refused(Error.OUT_OF_RANGE, "delivery_time_ms is negative")
     if message.delivery_time_ms > now_ms + DELIVERY_AHEAD_MS_MAX:
-        raise Refused("DELIVERY_TIME_TOO_FAR", f"delivery_time_ms is {message.delivery_time_ms}, in Unix milliseconds")
+        raise Refused(
+            Error.DELIVERY_TIME_TOO_FAR, f"delivery_time_ms is {message.delivery_time_ms}, in Unix milliseconds"
+        )
     if len(message.headers) > HEADERS_MAX:
-        raise Refused("TOO_MANY_HEADERS", f"{len(message.headers)} headers")
+        raise Refused(Error.TOO_MANY_HEADERS, f"{len(message.headers)} headers")
     try:
         record = messaging_pb2.Record(
             key=message.key.encode(),
@@ -64,7 +66,7 @@ def _encode(message: Message, now_ms: int) -> bytes:
         for name, value in sorted(message.headers.items()):
             record.headers.add(name=name, value=value.encode())
     except ValueError:
-        raise Refused("MALFORMED_REQUEST", "the key, tag or a header is not valid Unicode") from None
+        raise Refused(Error.MALFORMED_REQUEST, "the key, tag or a header is not valid Unicode") from None
     check_record(record)
     return record.SerializeToString()
 

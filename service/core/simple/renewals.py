@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 
 import structlog
 
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.validation import LEASE_MS_MAX, LEASE_MS_MIN, RANGES_MAX
+from tallymq.proto.broker_logic.errors import Refused
+from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, LEASE_MS_MIN, RANGES_MAX
 from tallymq.service.core.access import Principal
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 import xxhash
 
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import Handle
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.model import Handle
 from tallymq.txn.model.commands import LeasedRange
 
 CHECKSUM_BYTES = 8
@@ -25,11 +25,11 @@ class _Format(NamedTuple):
     prefix: bytes
     numbers: Struct
     name_count: int
-    error: str
+    error: Error
 
 
-_TRANSACTION = _Format(b"T1", Struct(">HQIHQI"), 1, "ILLEGAL_TRANSACTION_ID")
-_RECEIPT = _Format(b"R1", Struct(">HQQ"), 2, "ILLEGAL_RECEIPT")
+_TRANSACTION = _Format(b"T1", Struct(">HQIHQI"), 1, Error.ILLEGAL_TRANSACTION_ID)
+_RECEIPT = _Format(b"R1", Struct(">HQQ"), 2, Error.ILLEGAL_RECEIPT)
 
 
 class Tokens:
@@ -67,7 +67,7 @@ class Tokens:
         # Tokens that are pasted, or read from a file, often end in a newline.
         token = token.strip()
         if not token:
-            raise Refused("MISSING_FIELD", field)
+            raise Refused(Error.MISSING_FIELD, field)
         if len(token) > TOKEN_LENGTH_MAX or not token.isascii():
             raise Refused(form.error, field)
         try:

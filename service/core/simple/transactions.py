@@ -9,9 +9,9 @@ from collections.abc import Sequence
 import xxhash
 
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.batches import RECORD_BYTES_MAX
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import Check, Handle
+from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
+from tallymq.proto.broker_logic.errors import Refused
+from tallymq.proto.broker_logic.model import Check, Handle
 from tallymq.proto.slices import positions_of
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker

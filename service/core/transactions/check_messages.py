@@ -5,8 +5,8 @@ from __future__ import annotations
 import structlog
 
 from tallymq.proto import frames_pb2
-from tallymq.proto.api.translation import check_of
-from tallymq.proto.api.validation import bits_of
+from tallymq.proto.broker_logic.translation import check_of
+from tallymq.proto.broker_logic.validation import bits_of
 from tallymq.service.core.host import Shard
 from tallymq.service.core.transactions.model import Check
 from tallymq.service.observability.logs import LogThrottle

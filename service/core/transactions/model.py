@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from tallymq.proto.api.model import Check, SessionOptions
+from tallymq.proto.broker_logic.model import Check, SessionOptions
 
 __all__ = ["Check", "SessionOptions"]

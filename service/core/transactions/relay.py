@@ -16,8 +16,9 @@ from random import Random
 import structlog
 
 from tallymq.proto import relay_pb2
-from tallymq.proto.api.encoding import check_message
-from tallymq.proto.api.validation import bits_of, bits_to_bytes
+from tallymq.proto.broker_logic.encoding import check_message
+from tallymq.proto.broker_logic.validation import bits_of, bits_to_bytes
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.transactions.check_messages import parse_check
 from tallymq.service.core.transactions.model import Check
@@ -278,7 +279,7 @@ class Relay:
             return
         commit, roll_back = bits_of(reply.commit_bits, "commit_bits"), bits_of(reply.roll_back_bits, "roll_back_bits")
         if commit & roll_back or (commit | roll_back) & ~found.asked.bits:
-            raise Refused("UNKNOWN_CHECK", f"question {reply.question}")
+            raise Refused(Error.UNKNOWN_CHECK, f"question {reply.question}")
         if self._take(reply.question) is None:
             del self._late[reply.question]
             # The late answer takes a slot again until it is stored.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tallymq.proto import messaging_pb2, relay_pb2
-from tallymq.proto.api.decoding import coordinator_of, participant_of
-from tallymq.proto.api.validation import PRINCIPAL_BYTES_MAX
+from tallymq.proto.broker_logic.decoding import coordinator_of, participant_of
+from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX
 from tallymq.txn.model.commands import Inquire, Question, Resolution, Resolve
 from tallymq.txn.model.outcomes import Answers, Rejection, Resolved
 from tallymq.txn.model.types import Coordinator, TransactionState

@@ -9,8 +9,9 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.reserved_groups import check_producer_group
-from tallymq.proto.api.validation import check_present, check_range, check_text
+from tallymq.proto.broker_logic.reserved_groups import check_producer_group
+from tallymq.proto.broker_logic.validation import check_present, check_range, check_text
+from tallymq.proto.refusals import Error
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.transactions.model import Check, SessionOptions
@@ -132,15 +133,15 @@ class Session:
         if self._error is not None:
             raise self._error
         if not 0 < number <= self._last:
-            raise Refused("UNKNOWN_CHECK", f"check {number}")
+            raise Refused(Error.UNKNOWN_CHECK, f"check {number}")
         self._answers += 1
         found = self._open.get(number) or self._late.get(number)
         if found is None:
             return
         if commit & roll_back:
-            raise Refused("CONTRADICTION", f"check {number}")
+            raise Refused(Error.CONTRADICTION, f"check {number}")
         if (commit | roll_back) & ~found.bits:
-            raise Refused("UNKNOWN_CHECK", f"check {number} did not ask about all of these")
+            raise Refused(Error.UNKNOWN_CHECK, f"check {number} did not ask about all of these")
         self._open.pop(number, None)
         self._late.pop(number, None)
         _cancel(found)
@@ -258,4 +259,4 @@ async def unless_stalled(write: Awaitable[None]) -> None:
             await write
     except TimeoutError:
         # Queued checks carry records, so they must not pile up.
-        raise Refused("OVERLOADED", f"this producer has read nothing for {STALLED_S:g} s") from None
+        raise Refused(Error.OVERLOADED, f"this producer has read nothing for {STALLED_S:g} s") from None

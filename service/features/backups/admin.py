@@ -15,7 +15,8 @@ import structlog
 from msgspec import Struct
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.validation import check_present, check_range
+from tallymq.proto.broker_logic.validation import check_present, check_range
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.errors import StoreFailed, TooManyTombstones
 from tallymq.service.core import current_change
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
@@ -148,7 +149,7 @@ class BackupAdmin:
         check_range(len(after_key), 0, KEY_BYTES_MAX, "the length of after_key")
         found = self._use(session)
         if not found.is_confirmed or shard not in found.exports:
-            raise Refused("OUT_OF_RANGE", f"the session has not confirmed shard {shard}")
+            raise Refused(Error.OUT_OF_RANGE, f"the session has not confirmed shard {shard}")
         export = found.exports[shard]
         reader = PageReader(export, self._cluster.host.exports.repair)
         try:
@@ -181,7 +182,7 @@ class BackupAdmin:
 
     def _interrupt(self, session: int, reason: str) -> Refused:
         self._end(session)
-        return Refused("BACKUP_INTERRUPTED", f"{self._cluster.node} {reason}")
+        return Refused(Error.BACKUP_INTERRUPTED, f"{self._cluster.node} {reason}")
 
     def _watch(self, session: int) -> None:
         """End a session that is abandoned, or whose pinned segments a full disk needs back."""

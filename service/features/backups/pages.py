@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, TypeVar
 from msgspec import Struct
 
 from tallymq.proto.backup_records import encode_body, encode_pair
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.errors import BodyDamaged
 from tallymq.service.core.errors import Refused
 
@@ -84,7 +85,7 @@ class PageReader:
             return encode_body(self._export.body(index))
         except BodyDamaged as error:
             self._repair(self._export.shard, index)
-            raise Refused("BODY_DAMAGED", str(error)) from None
+            raise Refused(Error.BODY_DAMAGED, str(error)) from None
 
     async def _fill(self, records: Iterator[tuple[Position, bytes]], last: Position) -> tuple[bytes, Position]:
         page, size = list[bytes](), 0

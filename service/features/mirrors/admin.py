@@ -9,8 +9,9 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.layout import set_size
-from tallymq.proto.api.validation import check_name
+from tallymq.proto.broker_logic.layout import set_size
+from tallymq.proto.broker_logic.validation import check_name
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, SYSTEM, Action, Authorizer, Principal
 from tallymq.service.core.admin.topics import TopicAdmin
 from tallymq.service.core.cluster import Cluster
@@ -102,15 +103,15 @@ class MirrorAdmin:
 
     def _check_sources(self, mirror: Mirror, sources: dict[str, SourceTopic]) -> None:
         if mirror.source == self._cluster.name:
-            raise Refused("MIRROR_SAME_NAME", mirror.source)
+            raise Refused(Error.MIRROR_SAME_NAME, mirror.source)
         if reason := conflict(reading(self._cluster.metadata.view), mirror):
-            raise Refused("MIRROR_CONFLICT", reason)
+            raise Refused(Error.MIRROR_CONFLICT, reason)
         if (count := sum(each.stream_count for each in sources.values())) > STREAMS_MAX:
-            raise Refused("OUT_OF_RANGE", f"the topics have {count:,} queues, and a mirror at most {STREAMS_MAX:,}")
+            raise Refused(Error.OUT_OF_RANGE, f"the topics have {count:,} queues, and a mirror at most {STREAMS_MAX:,}")
         for name, source in sources.items():
             if (topic := self._cluster.find_topic(name)) is not None:
                 if topic.deleting:
-                    raise Refused("TOPIC_DELETING", name)
+                    raise Refused(Error.TOPIC_DELETING, name)
                 source.check_target(topic)
 
     async def _create_topic(self, principal: Principal, name: str, source: SourceTopic) -> None:
@@ -134,7 +135,7 @@ class MirrorAdmin:
         for each in await self._all():
             if each.name == name:
                 return each
-        raise Refused("UNKNOWN_MIRROR", name)
+        raise Refused(Error.UNKNOWN_MIRROR, name)
 
     async def _statuses(self, found: Sequence[Mirror]) -> list[MirrorStatus]:
         streams: dict[tuple[str, str, int], Progress] = {}

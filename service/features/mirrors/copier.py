@@ -11,9 +11,10 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from tallymq.proto import frames_pb2
-from tallymq.proto.api.batches import check_batch, describe_batch, hashes_of_keys
-from tallymq.proto.api.layout import first_count, set_size
-from tallymq.proto.api.model import EncodedBatch, Frame
+from tallymq.proto.broker_logic.batches import check_batch, describe_batch, hashes_of_keys
+from tallymq.proto.broker_logic.layout import first_count, set_size
+from tallymq.proto.broker_logic.model import EncodedBatch, Frame
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.node.proposal_future import outcome_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.positions import join_shard
@@ -87,7 +88,7 @@ class Copier:
                 self._error, self._wait_s = str(refused), 0.0
                 if logged != refused.name:
                     stream = {"mirror": self._mirror.name, "topic": self._topic.name, "queue": self._queue}
-                    is_bug = refused.name == "INTERNAL_ERROR"
+                    is_bug = refused.name == Error.INTERNAL_ERROR
                     log.warning("mirroring is delayed", **stream, error=self._error, exc_info=is_bug)
                 logged = refused.name
                 await asyncio.sleep(max(pause_s, refused.retry_after_ms / 1_000))
@@ -121,7 +122,7 @@ class Copier:
         is_tracked = admission.admit(Frame(encoded))
         batches = await self._describe(encoded)
         if [each.crc32c for each in batches] != [each.crc32c for each in page.batches]:
-            raise Refused("MIRROR_SOURCE_FAILED", "a batch was damaged in transit")
+            raise Refused(Error.MIRROR_SOURCE_FAILED, "a batch was damaged in transit")
         await require_version(self._cluster, self._shard)
         stream = topic.name, topic.topic_id, self._queue, self._mirror.source
         copies = tuple(each.copy for each in page.batches)
@@ -158,5 +159,5 @@ def decode_batch(topic: str, records: bytes) -> EncodedBatch:
     try:
         lengths = list(map(len, frames_pb2.RawRecordBatch.FromString(records).records))
     except DecodeError:
-        raise Refused("MIRROR_SOURCE_FAILED", "a batch is malformed") from None
+        raise Refused(Error.MIRROR_SOURCE_FAILED, "a batch is malformed") from None
     return EncodedBatch(topic, records, lengths)

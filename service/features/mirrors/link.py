@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 
 from tallymq.proto import CLUSTER_KEY, FORWARD_KEY, FORWARD_TO_LEADER, admin_pb2, admin_pb2_grpc
 from tallymq.proto.credentials import AUTHORIZATION_KEY
+from tallymq.proto.refusals import Error
 from tallymq.service.bootstrap.calls import CHANNEL_OPTIONS
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.lifecycle import time_left_s
@@ -77,7 +78,7 @@ class GrpcLink:
                 self._current = number
                 return reply
         # A server's own answer says more than another's silence.
-        raise Refused("MIRROR_SOURCE_FAILED", min(failures)[1])
+        raise Refused(Error.MIRROR_SOURCE_FAILED, min(failures)[1])
 
 
 def _reason(error: grpc.aio.AioRpcError) -> str:

@@ -8,7 +8,8 @@ from typing import Protocol
 import msgspec
 from msgspec import Struct
 
-from tallymq.proto.api.layout import first_count
+from tallymq.proto.broker_logic.layout import first_count
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.txn.model.answers import TopicInfo
@@ -43,7 +44,7 @@ class SourceTopic(Struct, frozen=True):
         """Raise Refused unless a local topic puts each key and priority into the same stream."""
         here, there = SourceTopic.of("", topic)._kind(), self._kind()
         if here != there:
-            raise Refused("MIRROR_TOPIC_DIFFERS", f"{topic.name} is {there} at {self.site}, but {here} here")
+            raise Refused(Error.MIRROR_TOPIC_DIFFERS, f"{topic.name} is {there} at {self.site}, but {here} here")
 
     def _kind(self) -> str:
         if self.key_queues:
@@ -117,7 +118,7 @@ class Login(Struct, frozen=True):
             return cls()
         plain = secrets.unseal(f"mirror {mirror.name}", mirror.sealed_secrets)
         if plain is None:
-            raise Refused("MIRROR_SOURCE_FAILED", "this node's `secrets_key` does not decrypt the mirror's secrets")
+            raise Refused(Error.MIRROR_SOURCE_FAILED, "this node's `secrets_key` does not decrypt the mirror's secrets")
         return msgspec.json.decode(plain, type=cls)
 
 

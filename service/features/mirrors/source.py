@@ -6,8 +6,9 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.scanning import SCAN_BYTES_MAX, Batches
-from tallymq.proto.api.validation import QUEUE_COUNT_MAX, WAIT_MS_MAX, check_items, check_name, check_range
+from tallymq.proto.broker_logic.scanning import SCAN_BYTES_MAX, Batches
+from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX, WAIT_MS_MAX, check_items, check_name, check_range
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -31,7 +32,7 @@ def find_stream(shard: Shard, topic: TopicInfo, queue: int) -> Stream:
     """Return the queues of a stream. Raises Refused if the shard does not have them, or no longer."""
     stream = mirror_stream.stream_of(reading(shard.view), topic.name, topic.topic_id, queue)
     if not stream:
-        raise Refused("TOPIC_NOT_READY", topic.name)
+        raise Refused(Error.TOPIC_NOT_READY, topic.name)
     return stream
 
 

@@ -9,8 +9,9 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from msgspec.structs import replace
 
-from tallymq.proto.api.validation import check_items, check_name, check_text
+from tallymq.proto.broker_logic.validation import check_items, check_name, check_text
 from tallymq.proto.credentials import ACCESS_KEY, CREDENTIAL_BYTES_MAX, JWT
+from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import Address
 from tallymq.service.config.values import BadValue, read_address
 from tallymq.service.core.errors import Refused
@@ -84,4 +85,4 @@ def _certificate(text: str, field: str) -> x509.Certificate:
 
 
 def _invalid(detail: str) -> Refused:
-    return Refused("ILLEGAL_MIRROR", detail)
+    return Refused(Error.ILLEGAL_MIRROR, detail)

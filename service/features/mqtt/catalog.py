@@ -7,8 +7,9 @@ from functools import partial
 
 from msgspec import msgpack
 
-from tallymq.proto.api.broadcast import Position, ReadOptions
-from tallymq.proto.api.model import Delivered
+from tallymq.proto.broker_logic.broadcast import Position, ReadOptions
+from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.broker import Broker
@@ -47,7 +48,7 @@ class Catalog:
         """Return the topic that stores the messages of an MQTT topic name."""
         for topic in (await self._topics((principal, first_level(name), True))).ids:
             return topic
-        raise Refused("UNKNOWN_TOPIC", first_level(name))
+        raise Refused(Error.UNKNOWN_TOPIC, first_level(name))
 
     async def topics_for(self, principal: Principal, pattern: str) -> Topics:
         """Return the topics whose messages may match a filter."""
@@ -74,7 +75,7 @@ class Catalog:
             # With one queue, subscribers get the messages of all names in order, as they do from other brokers.
             await self._core.forwarding.admin.topics.create_topic(principal, catch_all, 1)
         except Refused as refused:
-            if refused.name not in ("TOPIC_EXISTS", "PERMISSION_DENIED"):
+            if refused.name not in (Error.TOPIC_EXISTS, Error.PERMISSION_DENIED):
                 raise
         return await on_store(self._core, MqttStore.find_topics, principal, name, catch_all, to_publish)
 
@@ -119,7 +120,7 @@ class Catalog:
             else:
                 found = await retrying(self._core, partial(self._read, principal, place))
         except Refused as refused:
-            if refused.name not in ("UNKNOWN_TOPIC", "TOPIC_DELETING", "PERMISSION_DENIED"):
+            if refused.name not in (Error.UNKNOWN_TOPIC, Error.TOPIC_DELETING, Error.PERMISSION_DENIED):
                 raise
             return None
         return next((each for each in found if each.place == place), None)

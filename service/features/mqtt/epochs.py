@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from tallymq.proto.api.broadcast import ReadOptions
+from tallymq.proto.broker_logic.broadcast import ReadOptions
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
@@ -17,7 +18,7 @@ async def carry_over(core: Core, principal: Principal, progress: Progress) -> No
         try:
             start = await core.broadcasts.start(principal, ReadOptions(topic, start_at_ms=epoch))
         except Refused as refused:
-            if refused.name not in (*GONE, "PERMISSION_DENIED"):
+            if refused.name not in (*GONE, Error.PERMISSION_DENIED):
                 raise
             continue
         for positions in (progress.positions, *[each.starts for each in progress.subscriptions]):

@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from itertools import zip_longest
 from typing import Protocol
 
-from tallymq.proto.api.broadcast import Page, Position, ReadOptions, position_of
+from tallymq.proto.broker_logic.broadcast import Page, Position, ReadOptions, position_of
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused, from_exception
@@ -28,7 +29,7 @@ SCANS_MAX = 8
 """Per topic. Further readers that are behind wait, and then share one."""
 PAGE_RECORDS_MAX, PAGE_BYTES_MAX = 512, 512 << 10
 WAIT_MS = 5_000
-GONE = ("UNKNOWN_TOPIC", "TOPIC_DELETING")
+GONE = (Error.UNKNOWN_TOPIC, Error.TOPIC_DELETING)
 """Errors after which the hub moves the subscribers to another topic."""
 
 
@@ -168,7 +169,7 @@ class Feeds:
             await asyncio.sleep(RETRY_S)
             return
         if after.epoch != feed.epoch:
-            scan.fail(Refused("METADATA_BEHIND", "the cluster was recovered or restored"))
+            scan.fail(Refused(Error.METADATA_BEHIND, "the cluster was recovered or restored"))
             return
         for delivered in page.deliveries:
             for stored in self._catalog.stored_in(delivered, feed.topic_id):

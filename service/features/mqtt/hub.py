@@ -16,6 +16,7 @@ from itertools import count
 
 import structlog
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
@@ -82,13 +83,16 @@ class Hub:
             stack.callback(self._leave, session, closed)
             if previous is not None:
                 # Let it save its last progress, so that nothing is delivered twice.
-                previous[0].end(Refused("SESSION_TAKEN_OVER"))
+                previous[0].end(Refused(Error.SESSION_TAKEN_OVER))
                 with suppress(TimeoutError):
                     async with asyncio.timeout(CLOSE_S):
                         await previous[1].wait()
             await session.open()
             if principal.expires_ms:
-                left_s, expired = principal.expires_ms / 1_000 - time.time(), Refused("UNAUTHENTICATED", "it expired")
+                left_s, expired = (
+                    principal.expires_ms / 1_000 - time.time(),
+                    Refused(Error.UNAUTHENTICATED, "it expired"),
+                )
                 stack.callback(asyncio.get_running_loop().call_later(left_s, session.end, expired).cancel)
             yield session
 
@@ -144,7 +148,7 @@ class Hub:
     def _end_lost_sessions(self, news: News) -> None:
         for number in news.evicted:
             if number in self.sessions:
-                self.sessions[number].end(Refused("SESSION_TAKEN_OVER"))
+                self.sessions[number].end(Refused(Error.SESSION_TAKEN_OVER))
             elif number not in self._closing:
                 self._close(CloseMqttSession(self._services.server, number, 0, False, b""))
         self._end_opened_before(news.valid_from)
@@ -155,7 +159,7 @@ class Hub:
         for session in [
             each for each in self.sessions.values() if each.index and (each.epoch, each.index) < valid_from
         ]:
-            session.end(Refused("NOT_LEADER", "this server was cut off from the cluster"))
+            session.end(Refused(Error.NOT_LEADER, "this server was cut off from the cluster"))
 
     async def _follow_changes(self) -> None:
         while True:

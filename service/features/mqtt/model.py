@@ -6,7 +6,7 @@ from typing import Protocol
 
 from msgspec import Struct, field
 
-from tallymq.proto.api.broadcast import Position
+from tallymq.proto.broker_logic.broadcast import Position
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.compression import decompressed
 from tallymq.service.core.simple.model import StoredMessage

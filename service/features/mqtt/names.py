@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from typing import Generic, TypeVar
 
-from tallymq.proto.api.batches import KEY_BYTES_MAX
+from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 
 LEVELS_MAX = 32
@@ -26,7 +27,7 @@ def check_topic_name(name: str) -> None:
     """Raise Refused ILLEGAL_MQTT_TOPIC unless a client may publish to this name."""
     _check_length(name)
     if "+" in name or "#" in name or name.startswith("$"):
-        raise Refused("ILLEGAL_MQTT_TOPIC", "a name cannot contain + or #, or begin with $")
+        raise Refused(Error.ILLEGAL_MQTT_TOPIC, "a name cannot contain + or #, or begin with $")
 
 
 def parse_filter(text: str) -> tuple[str, str]:
@@ -35,19 +36,19 @@ def parse_filter(text: str) -> tuple[str, str]:
     share = ""
     if first_level(text) == "$share":
         if (found := _SHARE.fullmatch(text)) is None:
-            raise Refused("ILLEGAL_MQTT_TOPIC", "write $share/NAME/FILTER, with letters, digits, . _ or - in NAME")
+            raise Refused(Error.ILLEGAL_MQTT_TOPIC, "write $share/NAME/FILTER, with letters, digits, . _ or - in NAME")
         share, text = found.groups()
     levels = text.split("/")
     if "#" in levels[:-1] or any(len(level) > 1 and ("+" in level or "#" in level) for level in levels):
-        raise Refused("ILLEGAL_MQTT_TOPIC", "a wildcard must be a whole level, and # the last")
+        raise Refused(Error.ILLEGAL_MQTT_TOPIC, "a wildcard must be a whole level, and # the last")
     if len(levels) > LEVELS_MAX:
-        raise Refused("ILLEGAL_MQTT_TOPIC", f"a filter has at most {LEVELS_MAX} levels")
+        raise Refused(Error.ILLEGAL_MQTT_TOPIC, f"a filter has at most {LEVELS_MAX} levels")
     return share, text
 
 
 def _check_length(text: str) -> None:
     if not 1 <= len(text.encode()) <= KEY_BYTES_MAX:
-        raise Refused("ILLEGAL_MQTT_TOPIC", f"it must have 1 to {KEY_BYTES_MAX:,} bytes")
+        raise Refused(Error.ILLEGAL_MQTT_TOPIC, f"it must have 1 to {KEY_BYTES_MAX:,} bytes")
 
 
 def fixed_prefix(pattern: str) -> str:

@@ -13,6 +13,7 @@ from time import monotonic
 
 from msgspec import msgpack
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
@@ -70,7 +71,7 @@ class Publisher:
             await self._throttled(send)
         except Refused as refused:
             # A client's retry may differ from the original, as in its remaining lifetime.
-            if refused.name != "REQUEST_ID_REUSED":
+            if refused.name != Error.REQUEST_ID_REUSED:
                 raise
 
     async def _retain(self, principal: Principal, topic: str, message: Publication) -> None:

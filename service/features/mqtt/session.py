@@ -11,6 +11,7 @@ from itertools import groupby
 import structlog
 from msgspec import msgpack
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.tasks import Tasks
@@ -126,7 +127,7 @@ class Session:
         """Save a request id for each new QoS 2 packet ID, so that a retry on any server uses the same."""
         new = {each: secrets.token_urlsafe(16) for each in packet_ids if each not in self._unreleased}
         if len(self._unreleased) + len(new) > UNRELEASED_MAX:
-            raise Refused("MQTT_LIMIT_REACHED", f"more than {UNRELEASED_MAX:,} messages wait for PUBREL")
+            raise Refused(Error.MQTT_LIMIT_REACHED, f"more than {UNRELEASED_MAX:,} messages wait for PUBREL")
         if new:
             self._unreleased.update(new)
             await self._checkpoints.save()
@@ -198,6 +199,6 @@ class Session:
 
 def _final(refused: Refused) -> Refused:
     """Return an error that the client is told as the outcome of its request. Raise any other."""
-    if refused.row.definite and not refused.row.retryable and refused.name != "UNAUTHENTICATED":
+    if refused.row.definite and not refused.row.retryable and refused.name != Error.UNAUTHENTICATED:
         return refused
     raise refused

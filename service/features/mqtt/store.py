@@ -16,8 +16,9 @@ from weakref import WeakValueDictionary
 import xxhash
 from msgspec import Struct, msgpack
 
-from tallymq.proto.api.batches import KEY_BYTES_MAX
-from tallymq.proto.api.validation import TIME_MS_MAX, check_name, check_present, check_range, check_text
+from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
+from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_present, check_range, check_text
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
@@ -131,7 +132,7 @@ class MqttStore:
             and self._authorizer.allows(principal, action, Resource("topic", each.name))
         }
         if len(ids) > WILDCARD_TOPICS_MAX:
-            raise Refused("MQTT_LIMIT_REACHED", f"the filter covers more than {WILDCARD_TOPICS_MAX} topics")
+            raise Refused(Error.MQTT_LIMIT_REACHED, f"the filter covers more than {WILDCARD_TOPICS_MAX} topics")
         return Topics(ids, id_next)
 
     async def check_client(self, principal: Principal) -> None:
@@ -176,7 +177,7 @@ class MqttStore:
         """Store a session's progress. Raises Refused SESSION_TAKEN_OVER."""
         check_value(command.progress, "the session")
         if not await self._is_known(command.server):
-            raise Refused("SESSION_TAKEN_OVER")
+            raise Refused(Error.SESSION_TAKEN_OVER)
         await self._cluster.require(self._cluster.metadata, command)
 
     async def close_session(self, command: CloseMqttSession) -> None:
@@ -268,4 +269,6 @@ def check_value(value: bytes, what: str, expiry_ms: int = 0) -> None:
     """Raise Refused unless a value may be stored, and for so long."""
     check_range(expiry_ms, 0, TIME_MS_MAX, "expiry_ms")
     if len(value) > VALUE_BYTES_MAX:
-        raise Refused("MQTT_LIMIT_REACHED", f"{what} has {len(value):,} bytes, and the limit is {VALUE_BYTES_MAX:,}")
+        raise Refused(
+            Error.MQTT_LIMIT_REACHED, f"{what} has {len(value):,} bytes, and the limit is {VALUE_BYTES_MAX:,}"
+        )

@@ -10,7 +10,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.broadcast import Position
+from tallymq.proto.broker_logic.broadcast import Position
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
@@ -87,7 +88,7 @@ class Subscriptions:
             try:
                 self.by_filter[each.options.filter] = await self._bound(each)
             except Refused as refused:
-                if refused.name not in ("PERMISSION_DENIED", "MQTT_LIMIT_REACHED"):
+                if refused.name not in (Error.PERMISSION_DENIED, Error.MQTT_LIMIT_REACHED):
                     raise
 
     def start(self) -> None:
@@ -131,7 +132,7 @@ class Subscriptions:
         share, _ = parse_filter(options.filter)
         known = self.by_filter.get(options.filter)
         if known is None and len(self.by_filter) >= SUBSCRIPTIONS_MAX:
-            raise Refused("MQTT_LIMIT_REACHED", f"a session has at most {SUBSCRIPTIONS_MAX} subscriptions")
+            raise Refused(Error.MQTT_LIMIT_REACHED, f"a session has at most {SUBSCRIPTIONS_MAX} subscriptions")
         if share:
             # A lease may pass to another member, so a group cannot deliver exactly once.
             options = replace(options, qos=min(options.qos, 1))

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from tallymq.proto.api.validation import TIME_MS_MAX, check_name, check_range
+from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, from_outcome
@@ -72,7 +73,7 @@ class WebhookAdmin:
         if not checks:
             check_name(topic, "topic")
         elif topic or start_at_latest or start_at_ms:
-            raise Refused("OUT_OF_RANGE", "a webhook for checks has no topic and no start position")
+            raise Refused(Error.OUT_OF_RANGE, "a webhook for checks has no topic and no start position")
         metadata = self._cluster.metadata
         webhook = Webhook(
             name,
@@ -152,14 +153,14 @@ class WebhookAdmin:
     async def _require_allowed(self, url: str) -> None:
         host, port = target_of(url)
         if not await self.assigner.allows(url):
-            raise Refused("TARGET_NOT_ALLOWED", f"{host}, port {port}")
+            raise Refused(Error.TARGET_NOT_ALLOWED, f"{host}, port {port}")
 
     async def _find(self, name: str, checks: bool) -> Webhook:
         check_name(name, "name")
         await self._cluster.catch_up(self._cluster.metadata)
         found = stored.find(reading(self._cluster.metadata.view), webhook_id(name, checks))
         if found is None:
-            raise Refused("UNKNOWN_WEBHOOK", name)
+            raise Refused(Error.UNKNOWN_WEBHOOK, name)
         return found
 
     def _described(self, principal: Principal, webhook: Webhook, status: Status) -> DescribedWebhook:

@@ -10,7 +10,7 @@ import asyncio
 import time
 from contextlib import suppress
 
-from tallymq.proto.api.validation import WAIT_MS_MAX
+from tallymq.proto.broker_logic.validation import WAIT_MS_MAX
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.broker import SimpleBroker
 from tallymq.service.core.simple.model import MESSAGES_MAX, Received

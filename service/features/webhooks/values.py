@@ -8,7 +8,8 @@ from contextlib import suppress
 
 from yarl import URL
 
-from tallymq.proto.api.validation import check_text
+from tallymq.proto.broker_logic.validation import check_text
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.txn.model.webhook import WebhookSecret
@@ -21,16 +22,16 @@ def target_of(url: str) -> tuple[str, int]:
     """Return the host and the port, as the HTTP client's own parser reads them. Raises Refused."""
     check_text(url, 1, URL_BYTES_MAX, "url")
     if not url.isprintable() or " " in url or "\\" in url:
-        raise Refused("INVALID_WEBHOOK_URL", "it has a space, a backslash or a control character")
+        raise Refused(Error.INVALID_WEBHOOK_URL, "it has a space, a backslash or a control character")
     with suppress(ValueError):
         parsed = URL(url)
         if parsed.scheme not in ("http", "https"):
-            raise Refused("INVALID_WEBHOOK_URL", "it does not begin with https:// or http://")
+            raise Refused(Error.INVALID_WEBHOOK_URL, "it does not begin with https:// or http://")
         if parsed.raw_user is not None or parsed.raw_password is not None:
-            raise Refused("INVALID_WEBHOOK_URL", "it has a user or a password")
+            raise Refused(Error.INVALID_WEBHOOK_URL, "it has a user or a password")
         if parsed.raw_host and parsed.port and parsed.raw_host.encode("idna"):
             return parsed.raw_host, parsed.port
-    raise Refused("INVALID_WEBHOOK_URL", "its host or port is not valid")
+    raise Refused(Error.INVALID_WEBHOOK_URL, "its host or port is not valid")
 
 
 def origin_of(url: str) -> str:
@@ -57,4 +58,4 @@ def _key(secret: str) -> bytes:
         key = base64.b64decode(secret.strip().removeprefix("whsec_"), validate=True)
         if SECRET_BYTES_MIN <= len(key) <= SECRET_BYTES_MAX:
             return key
-    raise Refused("INVALID_WEBHOOK_SECRET")
+    raise Refused(Error.INVALID_WEBHOOK_SECRET)

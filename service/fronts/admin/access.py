@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.access import User
 from tallymq.service.core.admin.administration import Administration
@@ -61,7 +62,7 @@ class AccessHandlers:
         """Handle SetAuthMode."""
         mode = next((mode for mode, number in _MODES.items() if number == request.mode), None)
         if mode is None:
-            raise Refused("OUT_OF_RANGE" if request.mode else "MISSING_FIELD", "mode")
+            raise Refused(Error.OUT_OF_RANGE if request.mode else Error.MISSING_FIELD, "mode")
         key = _key(request) if request.key_id or request.secret_sha256 else None
         await self._core.access.set_auth_mode(principal, mode, request.administrator, key)
         return pb.SetAuthModeReply()
@@ -87,7 +88,7 @@ def _key(request: pb.CreateUserRequest | pb.AddUserKeyRequest | pb.SetAuthModeRe
     try:
         return AccessKey(request.key_id, bytes.fromhex(request.secret_sha256))
     except ValueError:
-        raise Refused("OUT_OF_RANGE", "secret_sha256 is not hexadecimal") from None
+        raise Refused(Error.OUT_OF_RANGE, "secret_sha256 is not hexadecimal") from None
 
 
 def _grant(given: pb.Grant | pb.GetPermissionRequest) -> Grant:

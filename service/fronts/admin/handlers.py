@@ -6,13 +6,14 @@ from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import frames_pb2
-from tallymq.proto.api import dead_letters, delayed, quotas, resets
-from tallymq.proto.api.encoding import delivery_message, transaction_message
-from tallymq.proto.api.group_options import update_of
-from tallymq.proto.api.groups import GroupSettings, group_message, settings_message, settings_of
-from tallymq.proto.api.lag import lag_messages
-from tallymq.proto.api.search import found_reply, search_of
-from tallymq.proto.api.topics import changes_of, holder_message, options_of, topic_message
+from tallymq.proto.broker_logic import dead_letters, delayed, quotas, resets
+from tallymq.proto.broker_logic.encoding import delivery_message, transaction_message
+from tallymq.proto.broker_logic.group_options import update_of
+from tallymq.proto.broker_logic.groups import GroupSettings, group_message, settings_message, settings_of
+from tallymq.proto.broker_logic.lag import lag_messages
+from tallymq.proto.broker_logic.search import found_reply, search_of
+from tallymq.proto.broker_logic.topics import changes_of, holder_message, options_of, topic_message
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.administration import Administration
 from tallymq.service.core.admin.transactions import TransactionFilter
@@ -35,7 +36,7 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
         """Handle CreateTopic."""
         settings = request.settings
         if settings.order not in pb.TopicOrder.values():
-            raise Refused("OUT_OF_RANGE", f"order is {settings.order}")
+            raise Refused(Error.OUT_OF_RANGE, f"order is {settings.order}")
         topic = await self._core.topics.create_topic(
             principal,
             request.name,

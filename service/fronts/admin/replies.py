@@ -6,8 +6,8 @@ from typing import Any
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.encoding import transaction_message
-from tallymq.proto.api.lag import lag_messages
+from tallymq.proto.broker_logic.encoding import transaction_message
+from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.service.core.admin.joining import Admission
 from tallymq.service.core.admin.nodes import NodeReport, NodeStatus, ShardReport, ShardStatus
 from tallymq.service.core.admin.operations import MembershipChange, Operation

@@ -15,8 +15,9 @@ import structlog
 from google.protobuf.message import Message
 
 from tallymq.proto import CLUSTER_KEY, FORWARD_KEY, FORWARD_TO_LEADER, FORWARD_TO_NODE
-from tallymq.proto.api.validation import PRINCIPAL_BYTES_MAX, check_node_name, check_text
+from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_node_name, check_text
 from tallymq.proto.credentials import AUTHORIZATION_KEY
+from tallymq.proto.refusals import Error
 from tallymq.service.auth.revocation import issue_time_ms
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused, from_exception
@@ -71,10 +72,10 @@ def check_metadata(context: Context, cluster: str) -> list[str]:
         if key == AUTHORIZATION_KEY:
             headers.append(str(named))
         if key == CLUSTER_KEY and named != cluster:
-            raise Refused("OTHER_CLUSTER", f"this node is in {cluster!r}, the call is for {named!r}")
+            raise Refused(Error.OTHER_CLUSTER, f"this node is in {cluster!r}, the call is for {named!r}")
         if key == FORWARD_KEY and named != FORWARD_TO_LEADER:
             if not str(named).startswith(FORWARD_TO_NODE):
-                raise Refused("OUT_OF_RANGE", f"{FORWARD_KEY} must be {FORWARD_TO_LEADER} or {FORWARD_TO_NODE}NAME")
+                raise Refused(Error.OUT_OF_RANGE, f"{FORWARD_KEY} must be {FORWARD_TO_LEADER} or {FORWARD_TO_NODE}NAME")
             check_node_name(str(named).removeprefix(FORWARD_TO_NODE), FORWARD_KEY)
     return headers
 
@@ -104,9 +105,9 @@ async def read_first(
         async with asyncio.timeout(FIRST_MESSAGE_S):
             raw = await context.read()
     except TimeoutError:
-        raise Refused("STREAM_OUT_OF_ORDER", f"no message within {FIRST_MESSAGE_S:g} s") from None
+        raise Refused(Error.STREAM_OUT_OF_ORDER, f"no message within {FIRST_MESSAGE_S:g} s") from None
     if raw is END:
-        raise Refused("STREAM_OUT_OF_ORDER", "the stream ended before its first message")
+        raise Refused(Error.STREAM_OUT_OF_ORDER, "the stream ended before its first message")
     return decode(request_type, raw, bytes_max=bytes_max)
 
 
@@ -153,7 +154,7 @@ def counted(draining: Draining, service: str, name: str, limits: Mapping[str, in
     # Counted before the first read, because a silent call uses resources too.
     calls, method = draining.by_method, f"{service}/{name}"
     if calls[method] >= limits.get(name, sys.maxsize):
-        raise Refused("TOO_MANY_STREAMS", f"{calls[method]} calls of {name}")
+        raise Refused(Error.TOO_MANY_STREAMS, f"{calls[method]} calls of {name}")
     calls[method] += 1
     try:
         yield
@@ -245,6 +246,6 @@ class Calls:
     async def _fail(self, name: str, context: Context, error: Exception) -> None:
         refused = from_exception(error)
         self._metrics.count_call(self._metric_prefix + name, refused.name)
-        if refused.name == "INTERNAL_ERROR":
+        if refused.name == Error.INTERNAL_ERROR:
             log.error("call failed", rpc=name, exc_info=error)
         await abort(context, refused, full_text=self._full_text)

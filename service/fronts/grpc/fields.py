@@ -13,7 +13,8 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
 from tallymq.proto import frames_pb2
-from tallymq.proto.api.batches import BATCHES_MAX
+from tallymq.proto.broker_logic.batches import BATCHES_MAX
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 
 _Message = TypeVar("_Message", bound=Message)
@@ -58,13 +59,13 @@ def decode(
     and a repeated field adds at least two bytes, so two such lists could defeat the length test.
     """
     if len(raw) > bytes_max:
-        raise Refused("MALFORMED_REQUEST", f"{len(raw)} bytes, at most {bytes_max} are allowed")
+        raise Refused(Error.MALFORMED_REQUEST, f"{len(raw)} bytes, at most {bytes_max} are allowed")
     if len(raw) > PRECOUNT_BYTES:
         _check_item_count(message_type.DESCRIPTOR, raw)
     try:
         message = message_type.FromString(raw)
     except DecodeError:
-        raise Refused("MALFORMED_REQUEST", f"not a {message_type.DESCRIPTOR.name}") from None
+        raise Refused(Error.MALFORMED_REQUEST, f"not a {message_type.DESCRIPTOR.name}") from None
     if message.ByteSize() != len(raw) or singles(message) > 1:
         refuse_repeated(message_type.DESCRIPTOR, raw)
     return message
@@ -98,14 +99,14 @@ def _check_item_count(descriptor: Any, raw: bytes) -> None:  # noqa: ANN401 - tw
     try:
         _count_items(descriptor, memoryview(raw), ITEMS_MAX)
     except IndexError:
-        raise Refused("MALFORMED_REQUEST", f"not a {descriptor.name}") from None
+        raise Refused(Error.MALFORMED_REQUEST, f"not a {descriptor.name}") from None
 
 
 def _count_items(descriptor: Any, raw: memoryview, left: int) -> int:  # noqa: ANN401 - two classes
     """Count the items of `raw` against the budget `left` and return the rest. Raises Refused if it runs out."""
     for number, wire_type, start, end in _walk(raw):
         if left == 0:
-            raise Refused("MALFORMED_REQUEST", f"more than {ITEMS_MAX} items")
+            raise Refused(Error.MALFORMED_REQUEST, f"more than {ITEMS_MAX} items")
         left -= 1
         field = descriptor.fields_by_number.get(number)
         is_one = field is not None and field.message_type is not None and not field.is_repeated
@@ -127,7 +128,7 @@ def _find_repeated(descriptor: Any, raw: bytes, left: int) -> int:  # noqa: ANN4
     seen: set[str] = set()
     for number, wire_type, start, end in _walk(raw):
         if left == 0:
-            raise Refused("MALFORMED_REQUEST", f"more than {FIELDS_MAX} fields")
+            raise Refused(Error.MALFORMED_REQUEST, f"more than {FIELDS_MAX} fields")
         left -= 1
         field = descriptor.fields_by_number.get(number)
         if field is None:
@@ -143,7 +144,7 @@ def _note(field: FieldDescriptor, seen: set[str]) -> None:
     """Record a field as seen. The members of a oneof count as one field."""
     slot = "oneof " + field.containing_oneof.name if field.containing_oneof is not None else field.name
     if slot in seen:
-        raise Refused("REPEATED_FIELD", field.name)
+        raise Refused(Error.REPEATED_FIELD, field.name)
     seen.add(slot)
 
 
@@ -171,7 +172,7 @@ def _walk(raw: bytes | memoryview) -> Iterator[tuple[int, int, int, int]]:
         elif wire_type == _FIXED32:
             position += 4
         else:
-            raise Refused("MALFORMED_REQUEST", "protobuf groups are not supported")
+            raise Refused(Error.MALFORMED_REQUEST, "protobuf groups are not supported")
         yield tag >> 3, wire_type, start, position
 
 
@@ -185,4 +186,4 @@ def _varint(raw: bytes | memoryview, position: int) -> tuple[int, int]:
             return value, position
         shift += 7
         if shift == _VARINT_BITS_MAX:
-            raise Refused("MALFORMED_REQUEST", "unterminated varint")
+            raise Refused(Error.MALFORMED_REQUEST, "unterminated varint")

@@ -20,6 +20,7 @@ from grpc_health.v1 import health, health_pb2
 from grpc_reflection.v1alpha import _async as reflection_aio
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import from_exception
 from tallymq.service.fronts.grpc.calls import Context, GenericHandler, serialize
 from tallymq.service.fronts.grpc.fields import decode
@@ -103,7 +104,7 @@ def _guarded(handle: Callable[[Any, Context], Awaitable[Any]]) -> Callable[[Any,
             raise
         except Exception as error:
             refused = from_exception(error)
-            if refused.name == "INTERNAL_ERROR":
+            if refused.name == Error.INTERNAL_ERROR:
                 log.error("call of a standard service failed", exc_info=error)
             await abort(context, refused)
 

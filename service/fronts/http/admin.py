@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import Struct
 
 from tallymq.proto import admin_pb2, frames_pb2
-from tallymq.proto.api.dead_letters import AnyRequest
+from tallymq.proto.broker_logic.dead_letters import AnyRequest
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.fronts.http import transcoding

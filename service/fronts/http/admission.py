@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.problems import malformed
 from tallymq.service.fronts.http.server import HEAD_BYTES_MAX, WRITE_S_MAX, Connection
@@ -35,7 +36,7 @@ class Admission:
         _check_head(request, body_bytes_max)
         if len(self._buffered) >= self.calls_max:
             raise Refused(
-                "TOO_MANY_STREAMS",
+                Error.TOO_MANY_STREAMS,
                 f"{self.calls_max} requests",
                 message="The server has reached its limit of HTTP requests in progress.",
                 hint="Retry later, use fewer long polls, or raise `http_requests_max`.",
@@ -61,13 +62,13 @@ class Admission:
                 async with asyncio.timeout(min(BODY_PAUSE_S_MAX, end_s - now_s())):
                     chunk = await request.content.readany()
             except TimeoutError:
-                raise Refused("REQUEST_TOO_SLOW", f"{len(body)} bytes of the body arrived") from None
+                raise Refused(Error.REQUEST_TOO_SLOW, f"{len(body)} bytes of the body arrived") from None
             except (web.RequestPayloadError, HttpProcessingError, ConnectionError):
                 raise malformed("the body is cut off, or its chunks are invalid") from None
             body += chunk
             _check_size(len(body), bytes_max)
             self._count(connection, len(chunk))
-        raise Refused("OVERLOADED", "too many HTTP bodies are in transit")
+        raise Refused(Error.OVERLOADED, "too many HTTP bodies are in transit")
 
     def _count(self, connection: Connection, size: int) -> None:
         self._buffered[connection] += size
@@ -77,15 +78,15 @@ class Admission:
 def _check_head(request: web.Request, body_bytes_max: int) -> None:
     # The connection limits only heads that arrive in several parts.
     if sum(len(name) + len(value) for name, value in request.raw_headers) > HEAD_BYTES_MAX:
-        raise Refused("REQUEST_HEAD_TOO_LARGE")
+        raise Refused(Error.REQUEST_HEAD_TOO_LARGE)
     if request.headers.get("Content-Encoding", "identity").lower() != "identity":
-        raise Refused("UNSUPPORTED_MEDIA_TYPE", "Content-Encoding is not supported")
+        raise Refused(Error.UNSUPPORTED_MEDIA_TYPE, "Content-Encoding is not supported")
     _check_size(request.content_length or 0, body_bytes_max)
 
 
 def _check_size(size: int, bytes_max: int) -> None:
     if size > bytes_max:
-        raise Refused("REQUEST_TOO_LARGE", f"this call takes at most {bytes_max:,} bytes")
+        raise Refused(Error.REQUEST_TOO_LARGE, f"this call takes at most {bytes_max:,} bytes")
 
 
 async def _send(request: web.Request, response: web.Response, connection: Connection) -> None:

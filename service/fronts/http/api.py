@@ -10,7 +10,8 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from tallymq.proto.api.validation import WAIT_MS_MAX
+from tallymq.proto.broker_logic.validation import WAIT_MS_MAX
+from tallymq.proto.refusals import Error
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.lifecycle import deadline
@@ -67,7 +68,7 @@ class Api:
 
     async def _serve(self, route: Route, request: web.Request) -> web.Response:
         if (core := self.core) is None:
-            raise Refused("NOT_READY")
+            raise Refused(Error.NOT_READY)
         principal = await core.authenticator.authenticate(request[CALLER], request.headers.getall("Authorization", ()))
         parameters = route.bind_parameters(request)
 
@@ -89,7 +90,7 @@ async def _run(route: Route, call: Call) -> object:
                 return await route.handle(call)
     except Exception as error:
         refused = from_exception(error)
-        if refused.name == "INTERNAL_ERROR":
+        if refused.name == Error.INTERNAL_ERROR:
             log.error("call failed", rpc=route.name, exc_info=error)
         raise refused from None
 

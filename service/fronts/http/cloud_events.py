@@ -14,8 +14,9 @@ from datetime import UTC, datetime
 import msgspec
 from msgspec import Raw
 
-from tallymq.proto.api.batches import HEADERS_MAX
-from tallymq.proto.api.validation import check_items
+from tallymq.proto.broker_logic.batches import HEADERS_MAX
+from tallymq.proto.broker_logic.validation import check_items
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import MESSAGES_MAX, Received
 from tallymq.service.fronts.http.json_text import as_json, is_json_type, media_type, parse_json
@@ -46,14 +47,14 @@ def structured_events(content_type: str, body: bytes) -> list[Event] | None:
         check_items(len(events), 1, MESSAGES_MAX, "the batch")
         return [_event(parse_json(bytes(each), dict[str, Raw])) for each in events]
     if kind.startswith("application/cloudevents"):
-        raise Refused("UNSUPPORTED_MEDIA_TYPE", "the only supported format of CloudEvents is JSON")
+        raise Refused(Error.UNSUPPORTED_MEDIA_TYPE, "the only supported format of CloudEvents is JSON")
     return None
 
 
 def check_attributes(headers: Mapping[str, str]) -> None:
     """Raise Refused INVALID_CLOUD_EVENT unless the `ce-` headers describe a valid event."""
     if fault := _fault(_attributes(headers)):
-        raise Refused("INVALID_CLOUD_EVENT", fault)
+        raise Refused(Error.INVALID_CLOUD_EVENT, fault)
 
 
 def attributes_of(message: Received) -> dict[str, str]:
@@ -119,14 +120,14 @@ def _is_timestamp(text: str) -> bool:
 def _event(members: dict[str, Raw]) -> Event:
     data, encoded = members.pop("data", _NULL), members.pop("data_base64", _NULL)
     if len(members) > HEADERS_MAX:
-        raise Refused("TOO_MANY_HEADERS", f"the event has {len(members)} attributes")
+        raise Refused(Error.TOO_MANY_HEADERS, f"the event has {len(members)} attributes")
     headers = {PREFIX + name: _attribute_text(name, value) for name, value in members.items() if value != _NULL}
     content_type = headers.pop(PREFIX + "datacontenttype", "")
     check_attributes(headers)
     if data == _NULL:
         body = b"" if encoded == _NULL else _from_base64(_string("data_base64", encoded))
     elif encoded != _NULL:
-        raise Refused("INVALID_CLOUD_EVENT", "it has both data and data_base64")
+        raise Refused(Error.INVALID_CLOUD_EVENT, "it has both data and data_base64")
     elif not content_type or is_json_type(content_type):
         body, content_type = bytes(data), content_type or "application/json"
     else:
@@ -145,11 +146,11 @@ def _string(name: str, value: Raw) -> str:
     try:
         return msgspec.json.decode(value, type=str)
     except msgspec.DecodeError:
-        raise Refused("INVALID_CLOUD_EVENT", f"{name} must be a string") from None
+        raise Refused(Error.INVALID_CLOUD_EVENT, f"{name} must be a string") from None
 
 
 def _from_base64(text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except ValueError:
-        raise Refused("INVALID_CLOUD_EVENT", "data_base64 is not base64") from None
+        raise Refused(Error.INVALID_CLOUD_EVENT, "data_base64 is not base64") from None

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.model import encode_id
+from tallymq.proto.broker_logic.model import encode_id
 
 
 class Listed(NamedTuple):

@@ -9,6 +9,7 @@ from functools import partial
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from tallymq.proto.refusals import Error
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.addresses import dialable
 from tallymq.service.config.loading import api_key, http_keys, is_loopback
@@ -120,7 +121,7 @@ class HttpFront:
 async def _pages_only(request: web.Request, handler: Handler) -> web.StreamResponse:
     if request.path not in PAGE_PATHS:
         hint = "This port serves only /metrics and /health. The setting `listen_http` says where the API is served."
-        return problem_response(Refused("UNKNOWN_PATH", hint=hint))
+        return problem_response(Refused(Error.UNKNOWN_PATH, hint=hint))
     try:
         return await _routed(request, handler)
     except Refused as refused:
@@ -132,5 +133,5 @@ async def _routed(request: web.Request, handler: Handler) -> web.StreamResponse:
     if isinstance(error, web.HTTPMethodNotAllowed):
         raise MethodNotAllowed(error.allowed_methods)
     if error is not None:
-        raise Refused("UNKNOWN_PATH")
+        raise Refused(Error.UNKNOWN_PATH)
     return await handler(request)

@@ -8,6 +8,7 @@ from urllib.parse import quote, unquote
 
 from aiohttp import web
 
+from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import is_ip, is_loopback
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Refused
@@ -50,10 +51,10 @@ class Guard:
         self._check_host(request)
         is_link = allows_links and request.method == "GET" and request.headers.get("Sec-Fetch-Dest") == "document"
         if not (is_link or any_origin) and is_cross_origin(request):
-            raise Refused("CROSS_ORIGIN")
+            raise Refused(Error.CROSS_ORIGIN)
         is_tls = request.get_extra_info("sslcontext") is not None
         if self._needs_tls and not is_tls:
-            raise Refused("TLS_REQUIRED")
+            raise Refused(Error.TLS_REQUIRED)
         if not self._needs_certificate:
             return Caller(request.remote or "", is_tls)
         return certified_caller(request.remote or "", request.get_extra_info("ssl_object"))
@@ -62,16 +63,16 @@ class Guard:
         """Raise Refused unless a request for /metrics or /health uses TLS where it must: beyond loopback."""
         is_plain = self._needs_tls and request.get_extra_info("sslcontext") is None
         if is_plain and not is_loopback(request.get_extra_info("sockname", ("",))[0]):
-            raise Refused("TLS_REQUIRED")
+            raise Refused(Error.TLS_REQUIRED)
 
     def _check_host(self, request: web.Request) -> None:
         """Reject DNS rebinding, in which a web page points its own name at this server. An IP address has no DNS."""
         found = _HOST.fullmatch(request.headers.get("Host", "localhost").lower())
         host = (found[1] or found[2]) if found else ""
         if not (is_loopback(host) or (not self._is_local_only and (is_ip(host) or host in self._hosts))):
-            raise Refused("UNKNOWN_HOST", host)
+            raise Refused(Error.UNKNOWN_HOST, host)
         if self._is_local_only and any(name in request.headers for name in _PROXY_HEADERS):
-            raise Refused("UNKNOWN_HOST", "the request came through a proxy")
+            raise Refused(Error.UNKNOWN_HOST, "the request came through a proxy")
 
 
 def supervisor_claim(secret: str, caller: Caller) -> str:

@@ -12,7 +12,8 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from tallymq.proto.api.validation import check_items
+from tallymq.proto.broker_logic.validation import check_items
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Received, StoredMessage, fields_of
 from tallymq.service.fronts.http import cloud_events
@@ -223,7 +224,7 @@ def _given_headers(request: web.Request, pairs: Sequence[str]) -> Iterator[tuple
         if name.startswith(HEADER_PREFIX):
             yield header_text(name.removeprefix(HEADER_PREFIX), name), header_text(value, name)
         elif name == "ce-datacontenttype":
-            raise Refused("INVALID_CLOUD_EVENT", "in binary mode, Content-Type stands for datacontenttype")
+            raise Refused(Error.INVALID_CLOUD_EVENT, "in binary mode, Content-Type stands for datacontenttype")
         elif name.startswith(cloud_events.PREFIX):
             yield name, header_text(_unquoted(value), name)
         elif name.startswith("tallymq-") and name not in _KNOWN_HEADERS:

@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta, Struct
 
-from tallymq.proto.api.validation import TIME_MS_MAX
+from tallymq.proto.broker_logic.validation import TIME_MS_MAX
 from tallymq.service.core.simple.model import Prepared, Received, Sent, TransactionCheck
 from tallymq.service.fronts.http import cloud_events, messages
 from tallymq.service.fronts.http.json_text import media_type

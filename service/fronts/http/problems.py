@@ -8,6 +8,7 @@ from collections.abc import Iterable
 import msgspec
 from aiohttp import web
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 
 PROBLEM_TYPE = "application/problem+json"
@@ -30,15 +31,15 @@ _BY_GRPC_STATUS = {
     "DEADLINE_EXCEEDED": 504,
 }
 _BY_NAME = {
-    "UNAUTHENTICATED": 401,
-    "METHOD_NOT_ALLOWED": 405,
-    "REQUEST_TOO_SLOW": 408,
-    "BATCH_TOO_LARGE": 413,
-    "REQUEST_TOO_LARGE": 413,
-    "UNSUPPORTED_MEDIA_TYPE": 415,
-    "UNKNOWN_HOST": 421,
-    "REQUEST_HEAD_TOO_LARGE": 431,
-    "DISK_FULL": 507,
+    Error.UNAUTHENTICATED: 401,
+    Error.METHOD_NOT_ALLOWED: 405,
+    Error.REQUEST_TOO_SLOW: 408,
+    Error.BATCH_TOO_LARGE: 413,
+    Error.REQUEST_TOO_LARGE: 413,
+    Error.UNSUPPORTED_MEDIA_TYPE: 415,
+    Error.UNKNOWN_HOST: 421,
+    Error.REQUEST_HEAD_TOO_LARGE: 431,
+    Error.DISK_FULL: 507,
 }
 
 
@@ -61,7 +62,7 @@ class MethodNotAllowed(Refused):
 
     def __init__(self, allowed: Iterable[str]) -> None:
         self.allowed = ", ".join(sorted(allowed))
-        super().__init__("METHOD_NOT_ALLOWED", f"allowed: {self.allowed}")
+        super().__init__(Error.METHOD_NOT_ALLOWED, f"allowed: {self.allowed}")
 
 
 def status_of(refused: Refused) -> int:
@@ -90,7 +91,7 @@ def problem_response(refused: Refused) -> web.Response:
     """Return the response to a failed request."""
     retry_after_s = max(RETRY_AFTER_S, math.ceil(refused.retry_after_ms / 1_000))
     headers = {"Retry-After": str(retry_after_s)} if refused.row.retryable else {}
-    if refused.name == "UNAUTHENTICATED":
+    if refused.name == Error.UNAUTHENTICATED:
         # Not Basic: a browser would ask for a key, and then send it along with requests that other sites cause.
         headers["WWW-Authenticate"] = 'Bearer realm="TallyMQ"'
     if isinstance(refused, MethodNotAllowed):
@@ -103,7 +104,7 @@ def problem_response(refused: Refused) -> web.Response:
 def malformed(detail: str) -> Refused:
     """Return MALFORMED_REQUEST with texts for HTTP. The table's texts speak of protobuf."""
     return Refused(
-        "MALFORMED_REQUEST",
+        Error.MALFORMED_REQUEST,
         detail,
         message="The request is not valid for this call.",
         hint="Correct what the message names; /openapi.json describes every call.",

@@ -11,6 +11,7 @@ from aiohttp import web
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
+from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import Address
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.admission import Admission
@@ -82,13 +83,13 @@ class Proxy:
                 continue
             except (aiohttp.ClientError, TimeoutError):
                 raise Refused(
-                    "OUTCOME_UNKNOWN", message="The node stopped before it answered: the request may have happened."
+                    Error.OUTCOME_UNKNOWN, message="The node stopped before it answered: the request may have happened."
                 ) from None
             if not _was_not_served(reply.status, content):
                 answer = _end_to_end(reply.headers)
                 answer.setdefault("Content-Type", NO_CONTENT_TYPE)
                 return web.Response(status=reply.status, headers=answer, body=content)
-        raise Refused("NOT_READY", "no node is serving")
+        raise Refused(Error.NOT_READY, "no node is serving")
 
 
 def _was_not_served(status: int, content: bytes) -> bool:

@@ -13,6 +13,7 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta, Struct
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
@@ -102,7 +103,7 @@ class Route:
             return None
         content_type = request.headers.get("Content-Type", "")
         if not is_json_type(content_type) and media_type(content_type) not in _UNDECLARED_TYPES:
-            raise Refused("UNSUPPORTED_MEDIA_TYPE", "this call takes application/json")
+            raise Refused(Error.UNSUPPORTED_MEDIA_TYPE, "this call takes application/json")
         return parse_json(raw or b"{}", self.body)
 
     def _given(self, request: web.Request) -> Iterator[tuple[str, str]]:

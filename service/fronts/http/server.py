@@ -18,6 +18,7 @@ import structlog
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.transport.acceptor import HANDSHAKES_MAX, Acceptor, address_text, first_of_busiest
 from tallymq.raftlog.transport.tls import why
 from tallymq.service.core.errors import Refused
@@ -167,7 +168,7 @@ class Connection(web.RequestHandler):
             self._head_bytes += len(data)
             self._start_head_timer()
             if self._head_bytes > HEAD_BYTES_MAX:
-                self._reject(Refused("REQUEST_HEAD_TOO_LARGE"))
+                self._reject(Refused(Error.REQUEST_HEAD_TOO_LARGE))
 
     def eof_received(self) -> bool:  # type: ignore[override]  # asyncio allows a result.
         """Still answer a probe that closes its side early, as `nc` does. Any other client has left."""
@@ -197,9 +198,9 @@ class Connection(web.RequestHandler):
         """Answer a request that could not be parsed, or whose handler failed."""
         if status != HTTPStatus.BAD_REQUEST:
             log.error("HTTP request failed", exc_info=exc)
-            refused = Refused("INTERNAL_ERROR", type(exc).__name__)
+            refused = Refused(Error.INTERNAL_ERROR, type(exc).__name__)
         elif isinstance(exc, LineTooLong) or (message or "").startswith("Too many headers"):
-            refused = Refused("REQUEST_HEAD_TOO_LARGE")
+            refused = Refused(Error.REQUEST_HEAD_TOO_LARGE)
         else:
             refused = malformed("not valid HTTP/1.1")
         if request.writer.output_size:
@@ -224,7 +225,7 @@ class Connection(web.RequestHandler):
 
     def _head_timed_out(self) -> None:
         if self._head_bytes:
-            self._reject(Refused("REQUEST_TOO_SLOW", f"no complete head within {HEAD_S_MAX:g} s"))
+            self._reject(Refused(Error.REQUEST_TOO_SLOW, f"no complete head within {HEAD_S_MAX:g} s"))
         else:
             self.force_close()
 

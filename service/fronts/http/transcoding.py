@@ -18,6 +18,7 @@ from google.protobuf.message import Message
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from tallymq.proto import messaging_pb2
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.messages import Content, body_fields
 from tallymq.service.fronts.http.routes import Arguments, UInt32, UInt63
@@ -179,5 +180,5 @@ def _from_hex(name: str, text: str) -> bytes:
     except ValueError:
         if name.endswith("_id"):
             hint = "Use the 32 hexadecimal digits of an `id` or of `message_ids`."
-            raise Refused("ILLEGAL_ID", f"{name} is not hexadecimal", hint=hint) from None
-        raise Refused("OUT_OF_RANGE", f"{name} is not the `next` of a page") from None
+            raise Refused(Error.ILLEGAL_ID, f"{name} is not hexadecimal", hint=hint) from None
+        raise Refused(Error.OUT_OF_RANGE, f"{name} is not the `next` of a page") from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api import broadcast, decoding, encoding
+from tallymq.proto.broker_logic import broadcast, decoding, encoding
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker, Core

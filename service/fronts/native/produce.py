@@ -12,8 +12,9 @@ from typing import Any
 from google.protobuf.message import Message
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.decoding import decisions_of, frame_of, half_frame_of
-from tallymq.proto.api.encoding import decide_reply, prepare_reply, publish_reply, to_message
+from tallymq.proto.broker_logic.decoding import decisions_of, frame_of, half_frame_of
+from tallymq.proto.broker_logic.encoding import decide_reply, prepare_reply, publish_reply, to_message
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker
 from tallymq.service.core.errors import Refused, from_exception
@@ -70,7 +71,7 @@ class ProduceStream:
             if denied.done():
                 raise denied.result()
         if drained:
-            raise Refused("SHUTTING_DOWN")
+            raise Refused(Error.SHUTTING_DOWN)
 
     async def _read(self, context: Context) -> None:
         while True:
@@ -143,7 +144,7 @@ class ProduceStream:
             pending, encode = broker.submit_decisions(*arguments), decide_reply
             call = partial(broker.decide_batches, *arguments)
         else:
-            raise Refused("MISSING_FIELD", "request")
+            raise Refused(Error.MISSING_FIELD, "request")
         kind = reply_field or kind
         if pending is None:
             self._waiting.start(self._call_later(call, encode, request.correlation, kind, size))
@@ -188,9 +189,9 @@ class ProduceStream:
 
     def _refuse(self, correlation: int, error: Exception, size: int) -> None:
         refused = from_exception(error)
-        if refused.name == "INTERNAL_ERROR":
+        if refused.name == Error.INTERNAL_ERROR:
             log.error("frame failed", rpc="Produce", detail=refused.detail)
-        elif refused.name in ("LOAD_SHED", "QUOTA_EXCEEDED"):
+        elif refused.name in (Error.LOAD_SHED, Error.QUOTA_EXCEEDED):
             self._read_pause = self._read_pause or ReadPause()
             self._read_pause.rejected(monotonic())
         self._broker.metrics.count_call("Produce", refused.name)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.decoding import answer_of
-from tallymq.proto.api.encoding import check_message
+from tallymq.proto.broker_logic.decoding import answer_of
+from tallymq.proto.broker_logic.encoding import check_message
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker
 from tallymq.service.core.errors import Refused
@@ -21,7 +22,7 @@ async def serve_session(broker: AnyBroker, context: Context, principal: Principa
     """Return when the client ends the stream. Raises Refused when the server ends it."""
     request = await read_first(context, messaging_pb2.SessionRequest)
     if request.WhichOneof("request") != "hello":
-        raise Refused("STREAM_OUT_OF_ORDER", "hello must come first")
+        raise Refused(Error.STREAM_OUT_OF_ORDER, "hello must come first")
     hello = request.hello
     options = SessionOptions(hello.producer_group, hello.instance, hello.wants_records, hello.client, hello.checks_max)
     # If both tasks fail, the client gets one error, and the other is not worth logging.
@@ -29,7 +30,7 @@ async def serve_session(broker: AnyBroker, context: Context, principal: Principa
         reader, writer = tasks.start(_read(session, context)), tasks.start(_write(broker, session, Writer(context)))
         try:
             if await tasks.until_first(broker.draining, reader, writer):
-                raise Refused("SHUTTING_DOWN")
+                raise Refused(Error.SHUTTING_DOWN)
         finally:
             writer.cancel()
             await asyncio.wait({writer})
@@ -47,5 +48,5 @@ async def _read(session: Session, context: Context) -> None:
     while (raw := await context.read()) is not END:
         request = decode(messaging_pb2.SessionRequest, raw)
         if request.WhichOneof("request") != "answer":
-            raise Refused("STREAM_OUT_OF_ORDER", "only answers may follow hello")
+            raise Refused(Error.STREAM_OUT_OF_ORDER, "only answers may follow hello")
         session.answered(request.answer.check, *answer_of(request.answer))

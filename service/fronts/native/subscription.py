@@ -7,8 +7,9 @@ from collections import deque
 from itertools import islice
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.decoding import options_of
-from tallymq.proto.api.encoding import delivery_message, to_message
+from tallymq.proto.broker_logic.decoding import options_of
+from tallymq.proto.broker_logic.encoding import delivery_message, to_message
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker, AnySubscription
 from tallymq.service.core.consume.model import Delivered
@@ -49,7 +50,7 @@ class SubscribeStream:
         """Return when the client ends the stream. Raises Refused when the server ends it."""
         request = await read_first(self._context, messaging_pb2.SubscribeRequest)
         if request.WhichOneof("request") != "start":
-            raise Refused("STREAM_OUT_OF_ORDER", "start must come first")
+            raise Refused(Error.STREAM_OUT_OF_ORDER, "start must come first")
         self._joins_deliveries = request.start.accepts_more_deliveries
         options = options_of(request.start, request.start.delivery_records_max)
         async with self._broker.subscribe(self._principal, options, self) as subscription:
@@ -65,7 +66,7 @@ class SubscribeStream:
             if subscription.ended.done():
                 raise subscription.ended.result()
             if drained:
-                raise Refused("SHUTTING_DOWN")
+                raise Refused(Error.SHUTTING_DOWN)
 
     def put(self, deliveries: list[Delivered]) -> None:
         """Queue deliveries for the writer."""
@@ -88,10 +89,10 @@ class SubscribeStream:
             request = decode(messaging_pb2.SubscribeRequest, raw)
             kind = request.WhichOneof("request")
             if kind == "start":
-                raise Refused("STREAM_OUT_OF_ORDER", "start was sent twice")
+                raise Refused(Error.STREAM_OUT_OF_ORDER, "start was sent twice")
             try:
                 if kind is None:
-                    raise Refused("MISSING_FIELD", "request")
+                    raise Refused(Error.MISSING_FIELD, "request")
                 if kind == "credit":
                     subscription.add_credit(request.credit.records, request.credit.record_bytes)
                 else:

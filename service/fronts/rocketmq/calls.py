@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.credentials import AUTHORIZATION_KEY, KEY_ID
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused, from_exception
@@ -153,7 +154,7 @@ class Calls:
     def _failure(self, name: str, error: Exception) -> pb.StatusResponse:
         known = error if isinstance(error, Rejected) else from_exception(error)
         self._count(name, known.name)
-        if known.name == "INTERNAL_ERROR":
+        if known.name == Error.INTERNAL_ERROR:
             log.error("call failed", rpc=name, exc_info=error)
         return pb.StatusResponse(status=status_of(known))
 

@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Sequence
 
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.proto.api.filters import ANY_TAG, filter_of
-from tallymq.proto.api.validation import LEASE_MS_MAX, LEASE_MS_MIN, WAIT_MS_MAX, check_items
+from tallymq.proto.broker_logic.filters import ANY_TAG, filter_of
+from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, LEASE_MS_MIN, WAIT_MS_MAX, check_items
+from tallymq.proto.refusals import Error
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.lifecycle import deadline, time_left_s
@@ -104,7 +105,7 @@ class Consuming:
                 await self._simple.nack(call.principal, [receipt], reason="rejected by its consumer", dead_letter=True)
         except Refused as error:
             # Clients repeat this call until it succeeds. The message is a dead letter already, or is delivered again.
-            if error.name not in ("LEASE_LOST", "UNKNOWN_GROUP", "UNKNOWN_TOPIC"):
+            if error.name not in (Error.LEASE_LOST, Error.UNKNOWN_GROUP, Error.UNKNOWN_TOPIC):
                 raise
         return pb.StatusResponse(status=OK)
 

@@ -13,7 +13,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.proto.api.batches import HEADERS_MAX, PRIORITY_MAX, RECORD_BYTES_MAX
+from tallymq.proto.broker_logic.batches import HEADERS_MAX, PRIORITY_MAX, RECORD_BYTES_MAX
 from tallymq.service.core.simple.compression import decompressed
 from tallymq.service.core.simple.model import Message, Received, StoredMessage
 from tallymq.service.fronts.rocketmq.names import resource_of

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 import xxhash
 
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.proto.api.reserved_groups import reserved_group
-from tallymq.proto.api.validation import CHECK_AFTER_MS_MAX, CHECK_AFTER_MS_MIN, check_items
+from tallymq.proto.broker_logic.reserved_groups import reserved_group
+from tallymq.proto.broker_logic.validation import CHECK_AFTER_MS_MAX, CHECK_AFTER_MS_MIN, check_items
 from tallymq.service.core.api import Core
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message
 from tallymq.service.fronts.rocketmq.calls import Call

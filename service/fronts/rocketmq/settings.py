@@ -6,7 +6,8 @@ import asyncio
 from contextlib import suppress
 
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.proto.api.groups import GroupSettings, with_defaults
+from tallymq.proto.broker_logic.groups import GroupSettings, with_defaults
+from tallymq.proto.refusals import Error
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.lifecycle import deadline
@@ -60,7 +61,7 @@ async def _group_settings(core: Core, call: Call, group: str, topics: list[str])
     try:
         found = (await core.forwarding.admin.groups.get_group(call.principal, group)).group
     except Refused as error:
-        if error.name != "UNKNOWN_GROUP":
+        if error.name != Error.UNKNOWN_GROUP:
             raise
         return None
     distinct = {found.topic_settings.get(each, found.default_settings) for each in topics}

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.proto.api.validation import check_items
+from tallymq.proto.broker_logic.validation import check_items
+from tallymq.proto.refusals import Error
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.lifecycle import deadline
@@ -86,7 +87,7 @@ class _Stream:
         reading, writing = self._tasks.start(self._read()), self._tasks.start(self._write())
         try:
             if await self._tasks.until_first(self._core.draining, reading, writing, self._failed):
-                raise Refused("SHUTTING_DOWN")
+                raise Refused(Error.SHUTTING_DOWN)
             if self._failed.done():
                 raise self._failed.result()
         finally:

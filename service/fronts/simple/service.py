@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import asdict
 
 from tallymq.proto import broker_pb2
-from tallymq.proto.api.validation import check_items
+from tallymq.proto.broker_logic.validation import check_items
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core

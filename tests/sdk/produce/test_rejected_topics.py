@@ -19,8 +19,8 @@ from tallymq._produce.dispatch import TOPIC_ERRORS
 from tallymq._transport.routes import Routes
 from tallymq.memory import Broker, produce
 from tallymq.proto import admin_pb2, admin_pb2_grpc, frames_pb2, messaging_pb2
-from tallymq.proto.api import errors
-from tallymq.proto.api.encoding import to_message
+from tallymq.proto.broker_logic import errors
+from tallymq.proto.broker_logic.encoding import to_message
 from tests.sdk.conftest import Bank, balance
 from tests.sdk.cross_shard import WAIT_S, WITHDRAW, runtime_of
 from tests.sdk.transactions.test_transactions import received
@@ -51,7 +51,7 @@ class Refusing:
         topics = set() if kind == "decide" else {each.header.topic for each in getattr(request, str(kind)).batches}
         self.seen.append(topics)
         if "a" in topics and self.names:
-            refusal = to_message(errors.Refused(self.names.pop()))
+            refusal = to_message(errors.Refused(errors.Error[self.names.pop()]))
             reply = messaging_pb2.ProduceReply(correlation=request.correlation, refusal=refusal)
             say = functools.partial(producing._replies.send, reply)
             if self.held is None:

@@ -8,7 +8,7 @@ import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Tally, exceptions
 from tallymq.memory import Broker
-from tallymq.proto.api.priorities import PATIENCE, PriorityScheduler
+from tallymq.proto.broker_logic.priorities import PATIENCE, PriorityScheduler
 from tests.support.waiting import until, wait_for
 
 

@@ -14,8 +14,8 @@ from tallymq._transport.routes import Routes
 from tallymq.exceptions import MemoryFull, OutcomeUnknown, Refused, SimulatedCrash
 from tallymq.memory import Broker, produce
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api import errors
-from tallymq.proto.api.encoding import to_message
+from tallymq.proto.broker_logic import errors
+from tallymq.proto.broker_logic.encoding import to_message
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.cross_shard import WAIT_S, WITHDRAW, bodies, runtime_of, transfer
 from tests.support.waiting import wait_for
@@ -114,7 +114,7 @@ class Produced:
         line, producing._replies = producing._replies, Silence()
         try:
             if self._answer:
-                refusal = to_message(errors.Refused(self._answer))
+                refusal = to_message(errors.Refused(errors.Error[self._answer]))
                 line.send(messaging_pb2.ProduceReply(correlation=request.correlation, refusal=refusal))
             else:
                 self._received(producing, raw)

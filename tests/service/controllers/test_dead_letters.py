@@ -10,6 +10,7 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto.refusals import Error
 from tallymq.service.controllers import dead_letters
 from tallymq.service.core.admin import groups as admin_groups
 from tallymq.service.core.errors import Refused
@@ -131,7 +132,7 @@ async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest
         async def refused_once(seat: GroupPosition, until_ms: int) -> None:
             tried.append(seat.queue)
             if tried == [first, second]:
-                raise Refused("OVERLOADED")
+                raise Refused(Error.OVERLOADED)
             await drop(seat, until_ms)
 
         monkeypatch.setattr(shard, "_drop", refused_once)

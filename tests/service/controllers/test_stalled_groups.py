@@ -2,6 +2,7 @@
 
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.txn.queries import lookup
 from tests.service.core.transactions.test_check_times import Clock
@@ -65,7 +66,7 @@ async def test_a_lagging_group_is_idle_once_its_consumers_have_been_gone_for_a_w
 
 async def test_no_group_is_idle_while_a_node_of_the_first_release_may_have_its_consumers(instant, monkeypatch):
     async def outdated(*_):
-        raise Refused("UPGRADE_UNFINISHED")
+        raise Refused(Error.UPGRADE_UNFINISHED)
 
     clock = Clock(instant)
     await instant.create_topic(queue_count=1)

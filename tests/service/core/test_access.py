@@ -10,10 +10,11 @@ from structlog.testing import capture_logs
 
 from tallymq.proto import admin_pb2
 from tallymq.proto.access_keys import digest_of, generate_key
-from tallymq.proto.api import resets
-from tallymq.proto.api.groups import GroupSettings
-from tallymq.proto.api.model import encode_id
-from tallymq.proto.api.validation import NAME_BYTES_MAX
+from tallymq.proto.broker_logic import resets
+from tallymq.proto.broker_logic.groups import GroupSettings
+from tallymq.proto.broker_logic.model import encode_id
+from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
+from tallymq.proto.refusals import Error
 from tallymq.service.controllers import access as controller
 from tallymq.service.core import revocation
 from tallymq.service.core.access import CLUSTER, SYSTEM, UNRESOLVED, Action, Authorizer, Principal, Resource
@@ -389,7 +390,7 @@ async def test_a_node_is_healthy_only_once_its_policy_has_been_current(first):
 
 
 @pytest.mark.parametrize(
-    ("answers", "expected"), [([None], None), ([None, 0], 0), ([0, 7, Refused("OVERLOADED")], 7), (["released"], 0)]
+    ("answers", "expected"), [([None], None), ([None, 0], 0), ([0, 7, Refused(Error.OVERLOADED)], 7), (["released"], 0)]
 )
 async def test_without_a_metadata_leader_a_starting_node_asks_its_peers(first, monkeypatch, answers, expected):
     parts, peers = first.node.parts, {f"peer-{number}": answer for number, answer in enumerate(answers)}

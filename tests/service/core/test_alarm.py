@@ -7,6 +7,7 @@ import asyncio
 import pytest
 import structlog
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core import alarm as alarm_module
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.errors import Refused
@@ -19,7 +20,7 @@ async def test_work_that_failed_is_tried_again(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(alarm_module, "RETRY_MS", 1)
     alarm = Alarm(lambda: 0)
     # As on a disk that stays full for days. Each reason is logged once.
-    errors: list[Exception] = [*[Refused("DISK_FULL")] * 3, Refused("OVERLOADED"), *[ValueError("a bug")] * 3]
+    errors: list[Exception] = [*[Refused(Error.DISK_FULL)] * 3, Refused(Error.OVERLOADED), *[ValueError("a bug")] * 3]
     done = asyncio.Event()
 
     async def work() -> None:
@@ -59,6 +60,6 @@ async def test_a_wait_reports_whether_end_drain_or_timeout_came_first() -> None:
         assert await tasks.until_first(draining, ended, timeout_s=0.001)
         draining.begun.set()
         assert await tasks.until_first(draining, ended)
-        ended.set_exception(Refused("SHUTTING_DOWN"))
+        ended.set_exception(Refused(Error.SHUTTING_DOWN))
         with pytest.raises(Refused):
             await tasks.until_first(draining, ended)

@@ -5,9 +5,10 @@ from random import Random
 
 import pytest
 
-from tallymq.proto.api.broadcast import ReadOptions
-from tallymq.proto.api.filters import Filter
+from tallymq.proto.broker_logic.broadcast import ReadOptions
+from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
+from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import load
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
@@ -93,7 +94,7 @@ def denied(monkeypatch):
     def authorize(_self, principal, action, resource):
         if resource.kind in ("topic", "producer_group", "user") or resource == Resource("consumer_group"):
             asked.append((principal, action, resource))
-            raise Refused("NOT_AN_OPERATOR")
+            raise Refused(Error.NOT_AN_OPERATOR)
 
     monkeypatch.setattr(Authorizer, "authorize", authorize)
     return asked

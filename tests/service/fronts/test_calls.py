@@ -8,6 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallymq.proto import CLUSTER_KEY, messaging_pb2
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.lifecycle import Draining
@@ -60,7 +61,7 @@ async def test_a_client_that_disconnects_during_shutdown_ends_its_call_normally(
 
     ended: Any = Ended()
     with pytest.raises(ends_with):
-        await abort(ended, Refused("SHUTTING_DOWN"))
+        await abort(ended, Refused(Error.SHUTTING_DOWN))
 
 
 async def test_a_call_for_another_cluster_is_refused(instant: Running) -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tallymq.proto.api.encoding import to_message
-from tallymq.proto.refusals import BY_CODE, BY_NAME, REFUSALS
+from tallymq.proto.broker_logic.encoding import to_message
+from tallymq.proto.refusals import BY_CODE, BY_NAME, REFUSALS, Error
 from tallymq.raftlog import errors as raftlog_errors
 from tallymq.service.core.errors import Refused, errors_page, from_exception, from_outcome
 from tallymq.service.fronts.grpc.status import to_status
@@ -27,6 +27,7 @@ def test_every_state_machine_error_has_a_row_and_is_definite() -> None:
 
 def test_names_and_codes_are_unique_and_codes_ascend_within_a_category() -> None:
     assert len(BY_NAME) == len(BY_CODE) == len(REFUSALS)
+    assert list(Error.__members__) == list(Error) == [row.name for row in REFUSALS]
     numbers: dict[str, int] = {}
     for refusal in REFUSALS:
         _, room, number = refusal.code.split("-")
@@ -39,7 +40,7 @@ def test_names_and_codes_are_unique_and_codes_ascend_within_a_category() -> None
 
 @pytest.mark.parametrize("refusal", REFUSALS, ids=lambda refusal: refusal.name)
 def test_an_error_is_the_same_on_a_stream_and_on_a_unary_call(refusal) -> None:
-    refused = Refused(refusal.name, "a test", "127.0.0.1:1")
+    refused = Refused(Error[refusal.name], "a test", "127.0.0.1:1")
     message, status = to_message(refused), to_status(refused)
     assert (message.name, message.code, message.definite) == (refusal.name, refusal.code, refusal.definite)
     assert message.message == status.message

@@ -8,8 +8,8 @@ import grpc
 import pytest
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.batches import BATCHES_MAX
-from tallymq.proto.api.validation import DECISIONS_MAX, RECORDS_MAX
+from tallymq.proto.broker_logic.batches import BATCHES_MAX
+from tallymq.proto.broker_logic.validation import DECISIONS_MAX, RECORDS_MAX
 from tallymq.service.fronts.grpc import fields
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX
 from tests.service.bad_requests import field

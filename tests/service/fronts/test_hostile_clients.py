@@ -11,9 +11,9 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
-from tallymq.proto.api import batches
-from tallymq.proto.api.batches import FRAME_HEADERS_MAX, HEADERS_MAX, check_frame
-from tallymq.proto.api.decoding import batches_of
+from tallymq.proto.broker_logic import batches
+from tallymq.proto.broker_logic.batches import FRAME_HEADERS_MAX, HEADERS_MAX, check_frame
+from tallymq.proto.broker_logic.decoding import batches_of
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.produce.model import EncodedBatch
 from tallymq.service.core.time_slices import ITERATION_BYTES_MAX, Pace

@@ -4,8 +4,8 @@ import pytest
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from tallymq.proto.api.groups import GroupSettings
-from tallymq.proto.api.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, Handle
+from tallymq.proto.broker_logic.groups import GroupSettings
+from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused

@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2, relay_pb2
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.node.shard import LeaderHint
 from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
 from tallymq.service.core import replica_queries, transaction_queries
@@ -363,7 +364,7 @@ async def test_no_node_is_removed_during_an_election(spread: Running) -> None:
 
 async def test_waiting_survives_a_leader_change_or_an_overload() -> None:
     """A definite error would be wrong, because the operation did start."""
-    refusals = [Refused(name) for name in ("NOT_LEADER", "SHARD_STOPPED", "OVERLOADED")]
+    refusals = [Refused(name) for name in (Error.NOT_LEADER, Error.SHARD_STOPPED, Error.OVERLOADED)]
 
     async def is_so() -> bool:
         if refusals:
@@ -371,7 +372,7 @@ async def test_waiting_survives_a_leader_change_or_an_overload() -> None:
         return True
 
     await wait_until(is_so)
-    refusals.append(Refused("UNKNOWN_TOPIC"))
+    refusals.append(Refused(Error.UNKNOWN_TOPIC))
     with pytest.raises(Refused, match="UNKNOWN_TOPIC"):
         await wait_until(is_so)
 

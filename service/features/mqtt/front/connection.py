@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import structlog
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.identity.authenticator import Caller, is_access_key
@@ -128,7 +129,7 @@ class Connection:
         try:
             principal = await self._hub.core.authenticator.authenticate(self._caller, [f"Bearer {credential}"])
         except Refused as refused:
-            if refused.name == "UNAUTHENTICATED":
+            if refused.name == Error.UNAUTHENTICATED:
                 raise Violation(str(refused), Reason.BAD_USER_NAME_OR_PASSWORD) from None
             raise
         if self._needs_password and principal.credential in ("", "certificate"):

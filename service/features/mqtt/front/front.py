@@ -10,6 +10,7 @@ from contextlib import suppress
 import structlog
 from aiohttp import web
 
+from tallymq.proto.refusals import Error
 from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
 from tallymq.raftlog.transport.tls import why
 from tallymq.service.auth.reloading import FileGroup
@@ -72,7 +73,7 @@ class MqttFront:
         self._is_draining = True
         self._acceptor.close()
         for connection in self._open:
-            connection.end(Refused("SHUTTING_DOWN"))
+            connection.end(Refused(Error.SHUTTING_DOWN))
 
     async def stop(self, grace_s: float, /) -> None:
         """Close what remains within `grace_s`."""
@@ -94,7 +95,7 @@ class MqttFront:
             or "mqtt" not in request.headers.get("Sec-WebSocket-Protocol", "")
             or not response.can_prepare(request)
         ):
-            raise Refused("MALFORMED_REQUEST", "this path takes WebSocket connections with the subprotocol mqtt")
+            raise Refused(Error.MALFORMED_REQUEST, "this path takes WebSocket connections with the subprotocol mqtt")
         await response.prepare(request)
         # aiohttp cancels this handler when the client closes, but the client's last messages must still be stored.
         await asyncio.shield(self._tasks.start(self._serve(WebSocket(response), raw, caller, is_cross_origin)))
@@ -148,11 +149,11 @@ class MqttFront:
         if len(self._open) < self._connections_max and len(self._connecting) < HANDSHAKES_MAX:
             return True
         if not self._connecting:
-            core.metrics.count_call("Mqtt.Connect", "TOO_MANY_STREAMS")
+            core.metrics.count_call("Mqtt.Connect", Error.TOO_MANY_STREAMS)
             return False
         evicted = first_of_busiest(self._connecting)
         del self._connecting[evicted]
-        evicted.end(Refused("TOO_MANY_STREAMS", "MQTT connections"))
+        evicted.end(Refused(Error.TOO_MANY_STREAMS, "MQTT connections"))
         return True
 
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from msgspec import DecodeError, json
 
-from tallymq.proto.api.batches import HEADER_NAME_BYTES_MAX
+from tallymq.proto.broker_logic.batches import HEADER_NAME_BYTES_MAX
 from tallymq.service.features.mqtt.front.packets import Publish
 from tallymq.service.features.mqtt.front.wire import Property, PropertyList
 from tallymq.service.features.mqtt.model import CLIENT_ID, EXPIRY, QOS, RETAIN, Publication

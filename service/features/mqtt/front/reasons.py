@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 
 
@@ -54,14 +55,14 @@ RETURN_CODES = {
 """For the CONNACK of 3.1.1. With any other reason, the connection closes without one."""
 
 _BY_ERROR = {
-    "UNAUTHENTICATED": Reason.NOT_AUTHORIZED,
-    "PERMISSION_DENIED": Reason.NOT_AUTHORIZED,
-    "QUOTA_EXCEEDED": Reason.QUOTA_EXCEEDED,
-    "MQTT_LIMIT_REACHED": Reason.QUOTA_EXCEEDED,
-    "ILLEGAL_MQTT_TOPIC": Reason.TOPIC_NAME_INVALID,
-    "UNKNOWN_TOPIC": Reason.TOPIC_NAME_INVALID,
+    Error.UNAUTHENTICATED: Reason.NOT_AUTHORIZED,
+    Error.PERMISSION_DENIED: Reason.NOT_AUTHORIZED,
+    Error.QUOTA_EXCEEDED: Reason.QUOTA_EXCEEDED,
+    Error.MQTT_LIMIT_REACHED: Reason.QUOTA_EXCEEDED,
+    Error.ILLEGAL_MQTT_TOPIC: Reason.TOPIC_NAME_INVALID,
+    Error.UNKNOWN_TOPIC: Reason.TOPIC_NAME_INVALID,
 }
-_ENDINGS = {"SESSION_TAKEN_OVER": Reason.SESSION_TAKEN_OVER, "SHUTTING_DOWN": Reason.SERVER_SHUTTING_DOWN}
+_ENDINGS = {Error.SESSION_TAKEN_OVER: Reason.SESSION_TAKEN_OVER, Error.SHUTTING_DOWN: Reason.SERVER_SHUTTING_DOWN}
 
 
 def for_publish(error: Refused) -> Reason:

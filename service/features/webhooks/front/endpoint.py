@@ -16,7 +16,7 @@ import aiohttp
 from aiohttp.abc import AbstractResolver
 from msgspec import Struct
 
-from tallymq.proto.api.validation import DELAY_MS_MAX
+from tallymq.proto.broker_logic.validation import DELAY_MS_MAX
 from tallymq.service.config.allow_list import AllowList
 from tallymq.service.core.errors import Refused, clipped
 from tallymq.service.core.simple.model import Received, TransactionCheck

@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl, quote, unquote
 import structlog
 from aiohttp import web
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused, clipped, from_exception
 from tallymq.service.core.identity.authenticator import protects_secrets
@@ -52,7 +53,7 @@ class Site:
         exchange = _Exchange(request, core)
         try:
             if core is None:
-                raise Refused("NOT_READY")
+                raise Refused(Error.NOT_READY)
             exchange.read(body)
             with core.draining.call():
                 return await self._dispatch(core, exchange)
@@ -75,14 +76,14 @@ class Site:
             headers = [f"Bearer {credential}"] if credential else request.headers.getall("Authorization", ())
             visit = exchange.visit = await _bounded(PAGE_S_MAX, lambda: _identify(core, exchange, headers))
         except Refused as refused:
-            if refused.name != "UNAUTHENTICATED":
+            if refused.name != Error.UNAUTHENTICATED:
                 raise
             self._sessions.close(token)
             message = "Your session has ended. Sign in again." if token else ""
             return exchange.redirect(Done(url("login", next=request.rel_url.raw_path_qs), message), session="")
         exchange.has_session = bool(credential)
         if route is None:
-            raise Refused("UNKNOWN_PATH", message="The console has no such page.", hint="Choose one from the menu.")
+            raise Refused(Error.UNKNOWN_PATH, message="The console has no such page.", hint="Choose one from the menu.")
         exchange.section = route.section
         if isinstance(route, Page):
             if exchange.is_post:
@@ -98,13 +99,15 @@ class Site:
             if not protects_secrets(exchange.request[CALLER]):
                 # Rejecting the form would be too late: the key would have crossed the network.
                 hint = "Use an SSH tunnel, or give this server a `server_certificate` and open it with https."
-                raise Refused("TLS_REQUIRED", message="You can sign in only over TLS or loopback.", hint=hint)
+                raise Refused(Error.TLS_REQUIRED, message="You can sign in only over TLS or loopback.", hint=hint)
             return await exchange.show(form)
         credential = exchange.arguments.get("credential", "").strip()
         try:
             visit = await _bounded(PAGE_S_MAX, lambda: _identify(core, exchange, [f"Bearer {credential}"]))
             if visit.principal.credential in ("", "certificate"):
-                raise Refused("UNAUTHENTICATED", "this is neither an access key, ID:SECRET, nor a token of the issuer")
+                raise Refused(
+                    Error.UNAUTHENTICATED, "this is neither an access key, ID:SECRET, nor a token of the issuer"
+                )
         except Refused as refused:
             return await exchange.show(form, refused)
         self._sessions.close(exchange.cookie("session"))
@@ -142,7 +145,7 @@ async def _bounded(seconds: float, work: Callable[[], Awaitable[_Result]]) -> _R
                 return await work()
     except Exception as error:
         refused = from_exception(error)
-        if refused.name == "INTERNAL_ERROR":
+        if refused.name == Error.INTERNAL_ERROR:
             log.error("console request failed", exc_info=error)
         raise refused from None
 
@@ -176,7 +179,7 @@ class _Exchange:
             raise invalid(f"The request is not UTF-8, or has more than {PARAMETERS_MAX} fields.") from None
         if self.is_post and not hmac.compare_digest(self.arguments.get("csrf", "").encode(), self._csrf.encode()):
             hint = "Go back, reload the page and try again. The console needs cookies."
-            raise Refused("CROSS_ORIGIN", message="This form is not from a current page of the console.", hint=hint)
+            raise Refused(Error.CROSS_ORIGIN, message="This form is not from a current page of the console.", hint=hint)
 
     async def respond(self, result: Result) -> web.Response:
         if isinstance(result, Download):

@@ -6,7 +6,8 @@ import asyncio
 
 from tallymq.cli.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.validation import LIMIT_MAX
+from tallymq.proto.broker_logic.validation import LIMIT_MAX
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.rpc import Unreachable
 from tallymq.service.fronts.http.console.visit import Visit
@@ -25,7 +26,7 @@ async def survey(visit: Visit, *, with_dead_letters: bool = False, judges_nodes:
     answers = await asyncio.gather(*(_ask(visit, each, with_dead_letters) for each in members))
     if judges_nodes and (outdated := [each.node for each in answers if each.silent == _OUTDATED]):
         hint = "Until all nodes are upgraded, use `tallymq cluster health` and `tallymq node list`."
-        raise Refused("UPGRADE_UNFINISHED", message=f"{outdated[0]} {_OUTDATED}.", hint=hint)
+        raise Refused(Error.UPGRADE_UNFINISHED, message=f"{outdated[0]} {_OUTDATED}.", hint=hint)
     for answer in answers:
         answer.cluster, answer.nodes = listed.cluster, members
     return Survey(listed.cluster, answers, [], {each.node: each for each in members})
@@ -46,6 +47,6 @@ async def _ask(visit: Visit, status: pb.NodeStatus, with_dead_letters: bool) -> 
     except Unreachable:
         return Answer(status.node, status.client_address, silent=f"{visit.core.node} has no connection to it")
     except Refused as refused:
-        reason = _OUTDATED if refused.name == "UPGRADE_UNFINISHED" else refused.detail or refused.message
+        reason = _OUTDATED if refused.name == Error.UPGRADE_UNFINISHED else refused.detail or refused.message
         return Answer(status.node, status.client_address, silent=reason)
     return Answer(status.node, status.client_address, report=node.report, shards=shards)

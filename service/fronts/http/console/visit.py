@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 
 import click
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core import policy
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.access import AuthStatus
@@ -32,7 +33,7 @@ def url(path: str, /, **query: object) -> str:
 
 def invalid(message: str) -> Refused:
     """Return the error for something that the user has typed."""
-    return Refused("MALFORMED_REQUEST", message=message, hint="Correct it and try again.")
+    return Refused(Error.MALFORMED_REQUEST, message=message, hint="Correct it and try again.")
 
 
 class Visit:

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tallymq.proto import admin_pb2
-from tallymq.proto.api.dead_letters import Selection
-from tallymq.proto.api.resets import ResetRequest
-from tallymq.proto.api.search import Search
-from tallymq.proto.api.topics import TopicChanges
+from tallymq.proto.broker_logic.dead_letters import Selection
+from tallymq.proto.broker_logic.resets import ResetRequest
+from tallymq.proto.broker_logic.search import Search
+from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal
 from tallymq.service.core.admin.audit import AuditFilter
 from tallymq.service.core.admin.transactions import TransactionFilter

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.proto.api.groups import GroupSettings
+from tallymq.proto.broker_logic.groups import GroupSettings
 from tallymq.raftlog.errors import DiskFull
 from tallymq.service.core import replica_queries
 from tallymq.service.core.access import Principal

@@ -5,7 +5,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallymq.proto import FORWARD_KEY, admin_pb2
-from tallymq.proto.api import group_options, search
+from tallymq.proto.broker_logic import group_options, search
 from tallymq.service.controllers import group_expiry
 from tallymq.service.core.consume import presence
 from tallymq.txn.queries import lookup

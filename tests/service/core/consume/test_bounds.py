@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tallymq.proto import messaging_pb2
-from tallymq.proto.api.validation import LEASE_BYTES_MAX
+from tallymq.proto.broker_logic.validation import LEASE_BYTES_MAX
 from tallymq.service.core.access import Principal
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.model import ConsumerOptions

@@ -7,7 +7,7 @@ import pytest
 
 from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.proto import messaging_pb2 as pb
-from tallymq.proto.api import scanning
+from tallymq.proto.broker_logic import scanning
 from tallymq.service.core.consume import filter_claims, filter_holds
 from tallymq.txn.queries import lookup
 from tests.service.core.simple.calls import ack, create_topic, message, receive, receive_all, send

@@ -5,6 +5,7 @@ import inspect
 import pytest
 
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Refused
@@ -42,7 +43,7 @@ async def test_a_frame_whose_reply_is_lost_is_stored_once(core, monkeypatch):
     async def lose_first_reply(*arguments):
         stored.append(await publish(*arguments))
         if len(stored) == 1:
-            raise Refused("OUTCOME_UNKNOWN")
+            raise Refused(Error.OUTCOME_UNKNOWN)
         return stored[-1]
 
     monkeypatch.setattr(core.broker, "publish", lose_first_reply)

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Refused
@@ -35,13 +36,13 @@ def route(method, *answers, outdated="", peers=("a",)):
 
 
 async def test_a_redirect_is_followed_but_never_two_in_a_row():
-    asked, call = route(OTHER, Refused("NOT_LEADER", leader="b"), Refused("NOT_LEADER", leader="c"), "done")
+    asked, call = route(OTHER, Refused(Error.NOT_LEADER, leader="b"), Refused(Error.NOT_LEADER, leader="c"), "done")
     assert (await call, asked) == ("done", ["a", "b", "a"])
 
 
 async def test_an_idempotent_call_is_repeated_when_a_leader_is_silent_or_lost(monkeypatch):
     monkeypatch.setattr("tallymq.service.core.forwarding.router.ANSWER_S_MIN", 0.01)
-    asked, call = route(IDEMPOTENT, None, Refused("OUTCOME_UNKNOWN"), Unreachable("a"), "done")
+    asked, call = route(IDEMPOTENT, None, Refused(Error.OUTCOME_UNKNOWN), Unreachable("a"), "done")
     assert (await call, len(asked)) == ("done", 4)
 
 
@@ -59,13 +60,13 @@ async def test_an_idempotent_call_is_repeated_when_a_leader_is_silent_or_lost(mo
     ],
 )
 async def test_an_error_is_definite_only_if_no_attempt_may_have_had_an_effect(method, errors, reported):
-    asked, call = route(method, *map(Refused, errors), "not reached")
+    asked, call = route(method, *[Refused(Error[name]) for name in errors], "not reached")
     with pytest.raises(Refused, match=reported):
         await call
     assert len(asked) == len(errors)
 
 
-@pytest.mark.parametrize("error", [Unreachable("a"), Refused("NOT_LEADER", "shard 1", "host:1")])
+@pytest.mark.parametrize("error", [Unreachable("a"), Refused(Error.NOT_LEADER, "shard 1", "host:1")])
 async def test_retrying_ends_at_the_deadline_without_naming_another_address(error):
     with deadline(0.1), pytest.raises(Refused, match="NOT_LEADER") as caught:
         await route(IDEMPOTENT, error)[1]

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding import rpc as module
 from tallymq.service.core.forwarding.codec import Signature
@@ -82,7 +83,7 @@ async def test_large_calls_are_split_into_messages_that_the_link_accepts(link):
 
 
 async def test_an_error_keeps_its_name_texts_and_redirect(link):
-    link.error = Refused("NOT_LEADER", "shard 1", "host:1", 5, leader="node-2", hint="Wait.")
+    link.error = Refused(Error.NOT_LEADER, "shard 1", "host:1", 5, leader="node-2", hint="Wait.")
     error = await refusal(link.call())
     assert vars(error) == vars(link.error)
 

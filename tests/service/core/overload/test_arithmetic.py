@@ -2,8 +2,8 @@
 
 import pytest
 
-from tallymq.proto.api import lag, limits
-from tallymq.proto.api.lag import DrainEstimator, GroupLag
+from tallymq.proto.broker_logic import lag, limits
+from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag
 from tallymq.txn.model.answers import GroupInfo, TopicInfo
 from tallymq.txn.model.types import GroupOptions, TopicOptions
 

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.batches import check_batch, encoded_size
-from tallymq.proto.api.decoding import batches_of
+from tallymq.proto.broker_logic.batches import check_batch, encoded_size
+from tallymq.proto.broker_logic.decoding import batches_of
 from tallymq.proto.slices import Sliced, are_consecutive, cut, positions_of, visible
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.grpc.fields import decode, refuse_repeated

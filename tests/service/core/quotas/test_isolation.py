@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.topics import TopicChanges
+from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.admin.transactions import TransactionFilter
 from tallymq.service.core.errors import Refused

@@ -9,7 +9,7 @@ import pytest
 from tallymq import AsyncTally, exceptions
 from tallymq.proto import admin_pb2
 from tallymq.proto import messaging_pb2 as pb
-from tallymq.proto.api.model import EncodedBatch, HalfFrame
+from tallymq.proto.broker_logic.model import EncodedBatch, HalfFrame
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from tallymq.proto import broker_pb2 as pb
-from tallymq.proto.api.batches import RECORD_BYTES_MAX
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import Handle
+from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
+from tallymq.proto.broker_logic.errors import Refused
+from tallymq.proto.broker_logic.model import Handle
 from tallymq.service.core.access import Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.core.simple.tokens import Tokens

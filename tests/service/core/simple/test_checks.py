@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.proto.api.batches import RECORD_BYTES_MAX
+from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.simple import checks as check_streams

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from tallymq.proto.api.errors import Refused
+from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.service.core.access import Principal
 from tallymq.service.core.lifecycle import deadline, time_left_s
 from tallymq.service.core.simple import coalescing
@@ -48,7 +48,7 @@ async def test_calls_wait_for_the_one_in_flight_and_leave_together_with_the_late
     hasty, gone, patient = [await submit(item, deadline_s=s) for item, s in (("b", 1), ("c", None), ("d", 1_000))]
     gone.cancel()
     await asyncio.wait({gone})
-    runs[0].end.set_exception(Refused("OVERLOADED"))
+    runs[0].end.set_exception(Refused(Error.OVERLOADED))
     await until(lambda: len(runs) == 3)
     assert [run.items for run in runs] == [["a"], ["x"], ["b", "d"]]
     assert 1 < runs[2].left_s <= 1_000
@@ -73,7 +73,7 @@ async def test_a_batch_leaves_when_it_is_full_or_old_and_ends_with_its_last_call
     late = await submit("late")
     await until(lambda: len(runs) == 3)
     assert [len(run.items) for run in runs] == [1, BATCH_CALLS_MAX, 1]
-    runs[1].end.set_exception(Refused("OVERLOADED"))
+    runs[1].end.set_exception(Refused(Error.OVERLOADED))
     assert {error.name for error in await asyncio.gather(*calls[1:], return_exceptions=True)} == {"OVERLOADED"}
     for call in (calls[0], late):
         call.cancel()

@@ -7,8 +7,8 @@ import xxhash
 
 from tallymq._base.records import numbered, outgoing
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.proto.api.batches import RECORD_BYTES_MAX
-from tallymq.proto.api.errors import Refused
+from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
+from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.headers import outbox_id
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.simple import produce
@@ -160,7 +160,7 @@ def fail_on_queue(monkeypatch, method, queue, name):
 
     def failing(self, principal, frame):
         if any(each.queue == queue for each in frame.batches):
-            raise Refused(name)
+            raise Refused(Error[name])
         return real(self, principal, frame)
 
     monkeypatch.setattr(Frames, method, failing)
@@ -207,7 +207,7 @@ async def test_a_fenced_prepare_is_tried_again(stub, monkeypatch):
     def fence_once(self, principal, frame):
         if frame.participants and not fenced:
             fenced.append(frame.identity)
-            raise Refused("FENCED")
+            raise Refused(Error.FENCED)
         return real(self, principal, frame)
 
     monkeypatch.setattr(Frames, "prepare", fence_once)

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import relay_pb2
-from tallymq.proto.api.validation import PRINCIPAL_BYTES_MAX
+from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX
 from tallymq.raftlog.errors import Overloaded
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.transactions.resolution_codec import ResolutionRequest, request_message

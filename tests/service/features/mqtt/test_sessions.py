@@ -9,7 +9,8 @@ import aiohttp
 import pytest
 
 from tallymq.proto.access_keys import digest_of, generate_key
-from tallymq.proto.api.topics import TopicChanges
+from tallymq.proto.broker_logic.topics import TopicChanges
+from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import Address
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
@@ -179,7 +180,7 @@ async def test_a_new_epoch_ends_the_connections_of_a_server_that_kept_running(wo
 
 async def test_a_server_that_cannot_reach_the_leader_ends_its_connections(world, monkeypatch):
     async def poll(*_):
-        raise Refused("OVERLOADED")
+        raise Refused(Error.OVERLOADED)
 
     client = await world.connect()
     monkeypatch.setattr(hub, "CUT_OFF_S", 0)

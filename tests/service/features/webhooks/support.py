@@ -4,7 +4,7 @@ import asyncio
 import json
 from contextlib import asynccontextmanager
 
-from tallymq.proto.api.groups import GroupSettings
+from tallymq.proto.broker_logic.groups import GroupSettings
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.webhooks.admin import WebhookSettings

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from tallymq.proto.refusals import REFUSALS
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http import admission, api
 from tallymq.service.fronts.http.problems import status_of
@@ -90,7 +90,7 @@ async def first_answer(port: int, *parts: bytes) -> tuple[int, str]:
 
 
 def test_every_error_has_an_http_status() -> None:
-    assert all(400 <= status_of(Refused(row.name)) < 600 for row in REFUSALS)
+    assert all(400 <= status_of(Refused(error)) < 600 for error in Error)
 
 
 async def test_bad_requests_are_named_change_nothing_and_leave_no_body_in_the_log(

@@ -12,6 +12,7 @@ from tallymq.cli.node_changes import admitting, join_command
 from tallymq.cli.progress import UNENDED, line_of, picture_of
 from tallymq.cli.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.survey import ANSWER_S_MAX, survey
 from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, url
@@ -100,7 +101,7 @@ async def _admit(visit: Visit, *, dry_run: bool) -> tuple[pb.AddNodeReply | pb.R
     try:
         addresses = admitting(await survey(visit))
     except Failure as failure:
-        raise Refused("NO_AUTHORITY", message=failure.message) from None
+        raise Refused(Error.NO_AUTHORITY, message=failure.message) from None
     name, zone, lifetime_ms = visit.text("name"), visit.text("zone"), visit.parsed("token_lifetime", values.duration, 0)
     if old := visit.text("old"):
         replacing = pb.ReplaceNodeRequest(node=old, by=name, zone=zone, token_lifetime_ms=lifetime_ms, dry_run=dry_run)

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.validation import LIMIT_MAX
+from tallymq.proto.broker_logic.validation import LIMIT_MAX
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.formats import counted
 from tallymq.service.fronts.http.console.listing import named_page

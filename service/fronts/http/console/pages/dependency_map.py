@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.validation import LIMIT_MAX
+from tallymq.proto.broker_logic.validation import LIMIT_MAX
 from tallymq.service.fronts.http.console.activity import get_rates
 from tallymq.service.fronts.http.console.dependencies import Graph, diagrams
 from tallymq.service.fronts.http.console.pages import groups, topics

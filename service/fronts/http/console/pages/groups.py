@@ -12,7 +12,7 @@ from tallymq.cli import values
 from tallymq.cli.group_lag import lag_item, with_drain_text
 from tallymq.cli.survey import Survey
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.lag import lag_messages
+from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.service.core.admin.groups import ListedGroup
 from tallymq.service.fronts.http.console.formats import counted, utc_text
 from tallymq.service.fronts.http.console.listing import named_page

@@ -12,7 +12,8 @@ from tallymq._base.compression import plain_body
 from tallymq.cli import values
 from tallymq.exceptions import DecodeError
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.dead_letters import PLACE, Place
+from tallymq.proto.broker_logic.dead_letters import PLACE, Place
+from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
 from tallymq.service.fronts.http.console.pages.topics import get_topic
@@ -102,7 +103,7 @@ async def _find(visit: Visit) -> pb.GetMessageReply:
     try:
         return await get_message(visit)
     except Refused as refused:
-        if refused.name != "UNKNOWN_MESSAGE" or not visit.text("offset"):
+        if refused.name != Error.UNKNOWN_MESSAGE or not visit.text("offset"):
             raise
         topic, queue, offset = visit.text("topic"), visit.number("queue"), visit.number("offset", most=2**63 - 2)
         found: Sequence[Listed | pb.DeadLetter]

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.encoding import transaction_message
+from tallymq.proto.broker_logic.encoding import transaction_message
+from tallymq.proto.refusals import Error
 from tallymq.service.core.admin.transactions import TransactionFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.visit import ROWS, Done, Page, View, Visit, url
@@ -22,7 +23,7 @@ SCAN_S, LATER_SCAN_S = 0.6, 5.0
 FOUND_BYTES_MAX = 8 << 20
 
 _ID = re.compile(r"[0-9A-Fa-f]{32}")
-_NOT_FOUND = ("UNKNOWN_TRANSACTION", "UNKNOWN_MESSAGE", "PERMISSION_DENIED")
+_NOT_FOUND = (Error.UNKNOWN_TRANSACTION, Error.UNKNOWN_MESSAGE, Error.PERMISSION_DENIED)
 
 
 async def _search(visit: Visit) -> View | Done:

@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.validation import check_text
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.validation import check_text
 from tallymq.proto.messaging_pb2 import Record
 
 TAGS_BYTES_MAX = 1_024
@@ -57,7 +57,7 @@ def is_same(first: Filter, second: Filter) -> bool:
 
 def conflict(group: str, topic: str, current: Filter) -> Refused:
     """Return the error for a filter that differs from that of a group's live consumers."""
-    return Refused("FILTER_CONFLICT", f"group {group} on {topic} has {current}")
+    return Refused(Error.FILTER_CONFLICT, f"group {group} on {topic} has {current}")
 
 
 @lru_cache(maxsize=COMPILED_MAX)
@@ -68,7 +68,7 @@ def _compiled(given: Filter) -> _Compiled:
     if not given.where.strip():
         return _Compiled((tags, None), (lambda record: record.tag in tags) if tags else None)
     # Importing the parser and building its tables takes tens of milliseconds.
-    from tallymq.proto.api.sql import compile_condition
+    from tallymq.proto.broker_logic.sql import compile_condition
 
     form, holds = compile_condition(given.where)
     return _Compiled((tags, form), (lambda record: record.tag in tags and holds(record)) if tags else holds)
@@ -81,10 +81,10 @@ def _tags(text: str) -> frozenset[str]:
     position = 1
     for part in text.split("||"):
         if "|" in part:
-            raise Refused("ILLEGAL_FILTER", f"tags, position {position + part.index('|')}: separate tags with ||")
+            raise Refused(Error.ILLEGAL_FILTER, f"tags, position {position + part.index('|')}: separate tags with ||")
         if part.strip() == ANY_TAG:
-            raise Refused("ILLEGAL_FILTER", f"tags, position {position + part.index(ANY_TAG)}: * must stand alone")
+            raise Refused(Error.ILLEGAL_FILTER, f"tags, position {position + part.index(ANY_TAG)}: * must stand alone")
         if not part.strip():
-            raise Refused("ILLEGAL_FILTER", f"tags, position {position}: a tag is missing")
+            raise Refused(Error.ILLEGAL_FILTER, f"tags, position {position}: a tag is missing")
         position += len(part) + 2
     return frozenset(part.strip() for part in text.split("||"))

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import Frame, HalfFrame
-from tallymq.proto.api.validation import check_items, check_range, check_text
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.model import Frame, HalfFrame
+from tallymq.proto.broker_logic.validation import check_items, check_range, check_text
 from tallymq.proto.request_ids import FINGERPRINT_BYTES, REQUEST_ID_BYTES_MAX
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.types import Request
@@ -21,7 +21,7 @@ PART_SUFFIX_BYTES_MAX = 4
 def request_of(request_id: str, fingerprint: bytes) -> Request:
     """Validate a request. Its window is left to `with_window`. Raises Refused."""
     if not request_id.isprintable():
-        raise Refused("MALFORMED_REQUEST", "request_id has a character that is not printable")
+        raise Refused(Error.MALFORMED_REQUEST, "request_id has a character that is not printable")
     check_text(request_id, 1, REQUEST_ID_BYTES_MAX, "request_id")
     request = Request(request_id, fingerprint, 0)
     check_request(request)
@@ -33,7 +33,7 @@ def check_request(request: Request) -> None:
     check_text(request.id, 1, REQUEST_ID_BYTES_MAX + PART_SUFFIX_BYTES_MAX, "request_id")
     check_range(request.window_ms, 0, WINDOW_MS_MAX, "window_ms")
     if (size := len(request.fingerprint)) != FINGERPRINT_BYTES:
-        raise Refused("MALFORMED_REQUEST", f"fingerprint has {size} bytes, not {FINGERPRINT_BYTES}")
+        raise Refused(Error.MALFORMED_REQUEST, f"fingerprint has {size} bytes, not {FINGERPRINT_BYTES}")
 
 
 def check_record_requests(frame: Frame) -> None:
@@ -41,7 +41,9 @@ def check_record_requests(frame: Frame) -> None:
     check_items(len(frame.record_requests), 1, RECORD_REQUESTS_MAX, "record_requests")
     is_alone = frame.request is None and not (isinstance(frame, HalfFrame) and frame.is_cross_shard)
     if not is_alone or [len(each.record_lengths) for each in frame.batches] != [len(frame.record_requests)]:
-        raise Refused("MALFORMED_REQUEST", "record_requests need a plain frame of one batch, with a record for each")
+        raise Refused(
+            Error.MALFORMED_REQUEST, "record_requests need a plain frame of one batch, with a record for each"
+        )
     for request in frame.record_requests:
         check_request(request)
 

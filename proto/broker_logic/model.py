@@ -8,7 +8,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from tallymq.proto.api.filters import Filter
+from tallymq.proto.broker_logic.filters import Filter
 from tallymq.txn.model.answers import DecisionInfo, HalfInfo, TopicInfo
 from tallymq.txn.model.commands import LeasedRange
 from tallymq.txn.model.types import Coordinator, Identity, Participant, Request, TransactionState

@@ -10,8 +10,8 @@ from datetime import UTC, datetime
 from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.validation import TIME_MS_MAX, check_name, check_range, check_text
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range, check_text
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
 from tallymq.txn.model.commands import BeginReset, ResetQueue
 from tallymq.txn.model.keys import NUMBER_MAX
@@ -67,17 +67,17 @@ def check_reset(request: ResetRequest, now_ms: int) -> None:
     check_text(request.request_id, 0, TEXT_BYTES_MAX, "request_id")
     check_range(request.time_ms, 0, TIME_MS_MAX, "time_ms")
     if not request.to:
-        raise Refused("MISSING_FIELD", "to")
+        raise Refused(Error.MISSING_FIELD, "to")
     if request.to not in pb.ResetTo.values():
-        raise Refused("OUT_OF_RANGE", f"to is {request.to}")
+        raise Refused(Error.OUT_OF_RANGE, f"to is {request.to}")
     if (request.to == pb.RESET_TO_TIME) != bool(request.time_ms):
-        raise Refused("OUT_OF_RANGE", "a reset to a time and time_ms go together")
+        raise Refused(Error.OUT_OF_RANGE, "a reset to a time and time_ms go together")
     if request.offset and request.to != pb.RESET_TO_OFFSET:
-        raise Refused("OUT_OF_RANGE", "offset is only for a reset to an offset")
+        raise Refused(Error.OUT_OF_RANGE, "offset is only for a reset to an offset")
     if request.time_ms > now_ms + CLOCK_SKEW_MS:
         hint = "Check the time zone. To skip all stored messages, reset to `latest`."
         raise Refused(
-            "OUT_OF_RANGE", f"it is now {_time_text(now_ms)}", message="The time is in the future.", hint=hint
+            Error.OUT_OF_RANGE, f"it is now {_time_text(now_ms)}", message="The time is in the future.", hint=hint
         )
 
 
@@ -85,14 +85,16 @@ def queues_to_reset(request: ResetRequest, topic: TopicInfo) -> Sequence[int]:
     """Return the queues that a request is for. Raises Refused."""
     count = len(topic.queue_shards)
     if topic.deleting:
-        raise Refused("TOPIC_DELETING", topic.name)
+        raise Refused(Error.TOPIC_DELETING, topic.name)
     if request.queue is None:
         if request.to == pb.RESET_TO_OFFSET and count > 1:
             hint = "Each queue has its own offsets: name the queue, or reset to a time."
-            raise Refused("MISSING_FIELD", f"{topic.name} has {count}", message="An offset needs a queue.", hint=hint)
+            raise Refused(
+                Error.MISSING_FIELD, f"{topic.name} has {count}", message="An offset needs a queue.", hint=hint
+            )
         return range(count)
     if request.queue >= count:
-        raise Refused("UNKNOWN_QUEUE", f"{topic.name} has {count} queues")
+        raise Refused(Error.UNKNOWN_QUEUE, f"{topic.name} has {count} queues")
     return [request.queue]
 
 
@@ -100,7 +102,9 @@ def begin_command(request: ResetRequest, topic: TopicInfo, plans: Sequence[Queue
     """Return the command that carries out a plan. Raises Refused for an offset past the end."""
     if request.offset > plans[0].end_offset:
         hint = "To skip all stored messages, reset to `latest`."
-        raise Refused("OUT_OF_RANGE", f"offset is {request.offset}, the queue ends at {plans[0].end_offset}", hint=hint)
+        raise Refused(
+            Error.OUT_OF_RANGE, f"offset is {request.offset}, the queue ends at {plans[0].end_offset}", hint=hint
+        )
     by = request.operator or principal
     if principal and by != principal:
         by = f"{principal} ({by})"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from tallymq.proto.api.errors import Refused
+from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.txn.model.commands import LeasedRange
 
 NAME_BYTES_MAX = 255
@@ -40,9 +40,9 @@ _NODE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 def check_name(name: str, field: str) -> None:
     """Reject a missing or invalid topic or group name."""
     if not name:
-        raise Refused("MISSING_FIELD", field)
+        raise Refused(Error.MISSING_FIELD, field)
     if len(name) > NAME_BYTES_MAX or _NAME.fullmatch(name) is None:
-        raise Refused("ILLEGAL_NAME", field)
+        raise Refused(Error.ILLEGAL_NAME, field)
 
 
 def check_optional_name(name: str, field: str) -> None:
@@ -54,11 +54,11 @@ def check_optional_name(name: str, field: str) -> None:
 def check_node_name(name: str, field: str) -> None:
     """Reject a missing or invalid node name."""
     if not name:
-        raise Refused("MISSING_FIELD", field)
+        raise Refused(Error.MISSING_FIELD, field)
     if len(name) > NODE_BYTES_MAX or _NODE.fullmatch(name) is None:
         # The table's text describes topic and group names, which allow more.
         raise Refused(
-            "ILLEGAL_NAME",
+            Error.ILLEGAL_NAME,
             field,
             message=f"A node's name is 1 to {NODE_BYTES_MAX} characters with no slash: letters, digits, dot, "
             "underscore and hyphen, the first a letter or a digit.",
@@ -71,34 +71,34 @@ def check_range(value: int, low: int, high: int, field: str, zero: bool = False)
     if zero and value == 0:
         return
     if not low <= value <= high:
-        raise Refused("OUT_OF_RANGE", f"{field} is {value}, allowed are {low} to {high}")
+        raise Refused(Error.OUT_OF_RANGE, f"{field} is {value}, allowed are {low} to {high}")
 
 
 def check_present(value: int, field: str) -> None:
     """Reject 0."""
     if value == 0:
-        raise Refused("MISSING_FIELD", field)
+        raise Refused(Error.MISSING_FIELD, field)
 
 
 def check_items(count: int, low: int, high: int, field: str) -> None:
     """Reject a list with too few or too many items."""
     if not low <= count <= high:
-        raise Refused("TOO_MANY_ITEMS", f"{field} has {count} items, allowed are {low} to {high}")
+        raise Refused(Error.TOO_MANY_ITEMS, f"{field} has {count} items, allowed are {low} to {high}")
 
 
 def check_text(text: str, low: int, high: int, field: str) -> None:
     """Reject a text whose size in UTF-8 is outside [low, high]."""
     size = len(text.encode())
     if size < low:
-        raise Refused("MISSING_FIELD", field)
+        raise Refused(Error.MISSING_FIELD, field)
     if size > high:
-        raise Refused("TEXT_TOO_LONG", f"{field} has {size} bytes, at most {high} are allowed")
+        raise Refused(Error.TEXT_TOO_LONG, f"{field} has {size} bytes, at most {high} are allowed")
 
 
 def check_id(value: bytes, field: str) -> None:
     """Reject an id that is not 16 bytes long."""
     if len(value) != ID_BYTES:
-        raise Refused("ILLEGAL_ID", f"{field} has {len(value)} bytes")
+        raise Refused(Error.ILLEGAL_ID, f"{field} has {len(value)} bytes")
 
 
 def check_ranges(ranges: Sequence[LeasedRange]) -> None:
@@ -109,13 +109,13 @@ def check_ranges(ranges: Sequence[LeasedRange]) -> None:
         check_range(leased.count, 1, RECORDS_MAX, "ranges.count")
         check_present(leased.lease, "ranges.lease")
         if leased.first_offset + leased.count > 1 << 63:
-            raise Refused("OUT_OF_RANGE", "ranges.first_offset")
+            raise Refused(Error.OUT_OF_RANGE, "ranges.first_offset")
 
 
 def bits_of(raw: bytes, field: str) -> int:
     """Decode a little-endian bit set. Reject one that is longer than any batch."""
     if len(raw) > BITS_BYTES_MAX:
-        raise Refused("OUT_OF_RANGE", f"{field} has {len(raw)} bytes, at most {BITS_BYTES_MAX} are allowed")
+        raise Refused(Error.OUT_OF_RANGE, f"{field} has {len(raw)} bytes, at most {BITS_BYTES_MAX} are allowed")
     return int.from_bytes(raw, "little")
 
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.limits import RATE_MAX
-from tallymq.proto.api.validation import check_range
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.limits import RATE_MAX
+from tallymq.proto.broker_logic.validation import check_range
 from tallymq.txn.model.types import Quotas
 
 TENANT_BYTES_MAX = 63
@@ -40,10 +40,10 @@ def subject_of_tenant(name: str) -> str:
     """Return a tenant's subject. Its name may be written with the slash of its prefix. Raises Refused."""
     plain = name.removesuffix("/")
     if not name:
-        raise Refused("MISSING_FIELD", "name")
+        raise Refused(Error.MISSING_FIELD, "name")
     if len(plain) > TENANT_BYTES_MAX or _TENANT.fullmatch(plain) is None:
         message = f"A tenant's name is 1 to {TENANT_BYTES_MAX} letters, digits, dots, underscores and hyphens."
-        raise Refused("ILLEGAL_NAME", "name", message=message, hint="Use a name such as `acme`.")
+        raise Refused(Error.ILLEGAL_NAME, "name", message=message, hint="Use a name such as `acme`.")
     return plain + "/"
 
 
@@ -51,7 +51,7 @@ def check_quotas(changes: Mapping[str, int]) -> None:
     """Reject unknown quotas and those that are out of range."""
     for name, value in changes.items():
         if name not in MAXIMA:
-            raise Refused("OUT_OF_RANGE", f"there is no quota {name}")
+            raise Refused(Error.OUT_OF_RANGE, f"there is no quota {name}")
         check_range(value, 0, MAXIMA[name], name)
 
 

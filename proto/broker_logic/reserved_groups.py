@@ -5,8 +5,8 @@ No valid name contains the suffix, so a client that names its group can neither 
 
 from __future__ import annotations
 
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.validation import NAME_BYTES_MAX, check_name
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX, check_name
 
 SUFFIX = "%rocketmq"
 
@@ -25,6 +25,6 @@ def check_producer_group(group: str, may_be_reserved: bool) -> None:
     """Reject a missing or invalid producer group."""
     if may_be_reserved and group.endswith(SUFFIX):
         if len(group) > NAME_BYTES_MAX:
-            raise Refused("ILLEGAL_NAME", "producer_group")
+            raise Refused(Error.ILLEGAL_NAME, "producer_group")
         group = group.removesuffix(SUFFIX)
     check_name(group, "producer_group")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from tallymq.proto.api.validation import RECORDS_MAX
+from tallymq.proto.broker_logic.validation import RECORDS_MAX
 from tallymq.txn.model.types import PRIORITIES
 
 PATIENCE = 8

@@ -14,10 +14,10 @@ from typing import NamedTuple
 from msgspec import Struct, structs
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.batches import hashes_of_keys
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import encode_id
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.batches import hashes_of_keys
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.model import encode_id
+from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
     REASON_BYTES_MAX,
@@ -103,7 +103,7 @@ def check_selection(selection: Selection) -> Place:
     if not selection.after:
         return Place(secrets.randbits(63) + 1, 0)
     if len(selection.after) != PLACE.size:
-        raise Refused("OUT_OF_RANGE", "after is not the `next` of a page")
+        raise Refused(Error.OUT_OF_RANGE, "after is not the `next` of a page")
     return Place(*PLACE.unpack(selection.after))
 
 
@@ -113,7 +113,7 @@ class Page:
     def __init__(self, view: View, topic: TopicInfo, selection: Selection, place: Place) -> None:
         queue = lookup.queue(view, topic.name, place.queue)
         if queue is None or queue.topic_id != topic.topic_id:
-            raise Refused("TOPIC_NOT_READY", topic.name)
+            raise Refused(Error.TOPIC_NOT_READY, topic.name)
         self._queue: QueueInfo = queue
         self._group, self._queue_count = selection.group, len(topic.queue_shards)
         self._place = place._replace(end=place.end or queue.next_offset)

@@ -8,12 +8,19 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
-from tallymq.proto.api.batches import KEY_BYTES_MAX
-from tallymq.proto.api.encoding import delivery_message
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import Delivered
-from tallymq.proto.api.translation import delivery_of
-from tallymq.proto.api.validation import LIMIT_DEFAULT, LIMIT_MAX, TIME_MS_MAX, check_name, check_range, check_text
+from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
+from tallymq.proto.broker_logic.encoding import delivery_message
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.translation import delivery_of
+from tallymq.proto.broker_logic.validation import (
+    LIMIT_DEFAULT,
+    LIMIT_MAX,
+    TIME_MS_MAX,
+    check_name,
+    check_range,
+    check_text,
+)
 from tallymq.proto.slices import Sliced
 from tallymq.txn.model import bits
 from tallymq.txn.model.outcomes import LeasedRun
@@ -70,7 +77,7 @@ def scan(view: Callable[[], View], read: Callable[[Reference], bytes], search: S
     topic, number = search.topic, search.queue
     queue = lookup.queue(view(), topic, number)
     if queue is None:
-        raise Refused("TOPIC_NOT_READY", topic)
+        raise Refused(Error.TOPIC_NOT_READY, topic)
     since = resets.offset_at(view(), topic, number, search.since_time_ms) if search.since_time_ms else 0
     found.next_offset, found.end_offset = max(search.offset, queue.first_offset, since), queue.next_offset
     until = min(found.end_offset, found.next_offset + SCANNED_MAX)
@@ -79,7 +86,7 @@ def scan(view: Callable[[], View], read: Callable[[Reference], bytes], search: S
     while found.next_offset < until and reads < READS_MAX and read_bytes < SCANNED_BYTES_MAX:
         now = lookup.queue(view(), topic, number)
         if now is None or now.topic_id != queue.topic_id or now.dropping:
-            raise Refused("UNKNOWN_TOPIC", topic)
+            raise Refused(Error.UNKNOWN_TOPIC, topic)
         offset = max(found.next_offset, now.first_offset)
         step_end, step_bytes = min(offset + STEP, until), read_bytes + FOUND_BYTES_MAX
         for run in lookup.browse(view(), topic, number, offset, step_end - offset):

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
-from tallymq.proto.api.errors import Refused, from_outcome
-from tallymq.proto.api.model import Accepted, Check, Delivered, Route, Transaction
-from tallymq.proto.api.validation import bits_to_bytes
+from tallymq.proto.broker_logic.errors import Refused, from_outcome
+from tallymq.proto.broker_logic.model import Accepted, Check, Delivered, Route, Transaction
+from tallymq.proto.broker_logic.validation import bits_to_bytes
 from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
 from tallymq.txn.model.types import Identity, TransactionState
 

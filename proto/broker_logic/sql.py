@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from lark import Lark, Token, Tree, UnexpectedCharacters, UnexpectedToken
 
-from tallymq.proto.api.errors import Refused
+from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.messaging_pb2 import Record
 
 DEPTH_MAX = 32
@@ -92,7 +92,7 @@ def compile_condition(text: str) -> tuple[object, Callable[[Record], bool]]:
 
 
 def _illegal(index: int, problem: str) -> Refused:
-    return Refused("ILLEGAL_FILTER", f"where, position {index + 1}: {problem}")
+    return Refused(Error.ILLEGAL_FILTER, f"where, position {index + 1}: {problem}")
 
 
 def _test(node: _Node, depth: int) -> _Test:

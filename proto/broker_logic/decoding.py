@@ -9,12 +9,12 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.batches import BATCHES_MAX, check_batch_count
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.filters import Filter, filter_of
-from tallymq.proto.api.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, Handle, Ranges
-from tallymq.proto.api.requests import request_of
-from tallymq.proto.api.validation import DECISIONS_MAX, PARTICIPANTS_MAX, RANGES_MAX, bits_of, check_items
+from tallymq.proto.broker_logic.batches import BATCHES_MAX, check_batch_count
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.filters import Filter, filter_of
+from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, Handle, Ranges
+from tallymq.proto.broker_logic.requests import request_of
+from tallymq.proto.broker_logic.validation import DECISIONS_MAX, PARTICIPANTS_MAX, RANGES_MAX, bits_of, check_items
 from tallymq.txn.model.commands import Decision, LeasedRange
 from tallymq.txn.model.types import Coordinator, Identity, Participant
 
@@ -56,9 +56,9 @@ def frame_of(request: frames_pb2.PublishRequest, request_bytes: int) -> Frame:
         return Frame(batches_of(request.batches), request.producer_group, identity, request_bytes)
     once = request.idempotent
     if request.batches:
-        raise Refused("MALFORMED_REQUEST", "batches and idempotent are both set")
+        raise Refused(Error.MALFORMED_REQUEST, "batches and idempotent are both set")
     if not once.batch.header.queue_count:
-        raise Refused("MISSING_FIELD", "idempotent.batch.header.queue_count")
+        raise Refused(Error.MISSING_FIELD, "idempotent.batch.header.queue_count")
     named = request_of(once.request_id, once.fingerprint)
     return Frame(batches_of([once.batch]), request.producer_group, identity, request_bytes, named)
 
@@ -129,21 +129,21 @@ def options_of(request: messaging_pb2.SubscribeStart | messaging_pb2.FetchReques
 def claimed_filter(request: messaging_pb2.ClaimFilterRequest) -> Filter:
     """Return the filter of a claim. Raises Refused."""
     if (wanted := filter_of(request.tags, request.where)) is None:
-        raise Refused("MISSING_FIELD", "tags")
+        raise Refused(Error.MISSING_FIELD, "tags")
     return wanted
 
 
 def starts_at_latest(start_at: int) -> bool:
     """Return whether a StartAt value means the end of a queue. Raises Refused for an unknown value."""
     if start_at not in messaging_pb2.StartAt.values():
-        raise Refused("OUT_OF_RANGE", f"start_at is {start_at}")
+        raise Refused(Error.OUT_OF_RANGE, f"start_at is {start_at}")
     return start_at == messaging_pb2.START_AT_LATEST
 
 
 def start_time_ms(start_at: int, time_ms: int) -> int:
     """Return the time that a new group starts at; 0 if it starts at an end of the queue. Raises Refused."""
     if (start_at == messaging_pb2.START_AT_TIME) != bool(time_ms):
-        raise Refused("OUT_OF_RANGE", "START_AT_TIME and start_at_time_ms go together")
+        raise Refused(Error.OUT_OF_RANGE, "START_AT_TIME and start_at_time_ms go together")
     return time_ms
 
 

@@ -13,8 +13,8 @@ from google.protobuf.message import DecodeError
 from msgspec.structs import replace
 
 from tallymq.proto import frames_pb2
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.validation import QUEUE_COUNT_MAX, check_range
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX, check_range
 from tallymq.txn.messages.placement import queue_of_priority
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.types import PRIORITIES, Batch, TopicOptions
@@ -47,7 +47,7 @@ def initial_shards(
     A priority topic has one set of queues by default, so that one leader sees all its messages.
     """
     if options.priority and ordered_by_key:
-        raise Refused("MALFORMED_REQUEST", "a topic with priorities cannot be ordered by key")
+        raise Refused(Error.MALFORMED_REQUEST, "a topic with priorities cannot be ordered by key")
     size = set_size(options)
     check_range(queue_count, 1, QUEUE_COUNT_MAX // size, "queue_count", zero=True)
     count = queue_count or (1 if options.priority else QUEUE_COUNT_DEFAULT)
@@ -61,11 +61,11 @@ def grown_shards(topic: TopicInfo, queue_count: int, shards: Sequence[int]) -> t
     present = len(placed)
     check_range(queue_count, 1, QUEUE_COUNT_MAX // size, "queue_count")
     if queue_count < present:
-        raise Refused("OUT_OF_RANGE", f"{topic.name} has {present} queues, and queues cannot be removed")
+        raise Refused(Error.OUT_OF_RANGE, f"{topic.name} has {present} queues, and queues cannot be removed")
     if topic.ordered_by_key:
         if queue_count % present:
             raise Refused(
-                "OUT_OF_RANGE", f"{topic.name} is ordered by key, so it grows to a multiple of {present} queues"
+                Error.OUT_OF_RANGE, f"{topic.name} is ordered by key, so it grows to a multiple of {present} queues"
             )
         return topic.queue_shards * (queue_count // present)
     used = Counter(placed)
@@ -90,7 +90,7 @@ def adapt(topic: TopicInfo, batch: Batch, records: bytes) -> Batch:
         return replace(batch, queue=queue_of_priority(batch.queue, priorities[0]), priorities=priorities[:1])
     if batch.delivery_times_ms and batch.count > DELAYED_MIXED_RECORDS_MAX:
         limit = f"at most {DELAYED_MIXED_RECORDS_MAX} may have delivery times and several priorities"
-        raise Refused("WRONG_RECORD_COUNT", f"{batch.count} records in a batch; {limit}")
+        raise Refused(Error.WRONG_RECORD_COUNT, f"{batch.count} records in a batch; {limit}")
     return replace(batch, priorities=priorities)
 
 
@@ -99,7 +99,7 @@ def _priorities_of(records: bytes) -> bytes:
     try:
         found = [record.priority for record in frames_pb2.RareRecordBatch.FromString(records).records]
     except DecodeError:
-        raise Refused("MALFORMED_BATCH", "a record is not an encoded Record") from None
+        raise Refused(Error.MALFORMED_BATCH, "a record is not an encoded Record") from None
     if max(found) >= PRIORITIES:
-        raise Refused("ILLEGAL_RECORD", f"priority is {max(found)}")
+        raise Refused(Error.ILLEGAL_RECORD, f"priority is {max(found)}")
     return bytes(found)

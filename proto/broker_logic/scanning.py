@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from msgspec.structs import asdict, replace
 
-from tallymq.proto.api.filters import Filter, Matcher, matcher_of
+from tallymq.proto.broker_logic.filters import Filter, Matcher, matcher_of
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.slices import Sliced
 from tallymq.txn.consumption.group_options import filter_on

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from tallymq.proto.refusals import BY_NAME, Refusal
+from tallymq.proto.refusals import Error, Refusal
 from tallymq.txn.model import outcomes
+
+__all__ = ["DETAIL_BYTES_MAX", "Error", "Refused", "clipped", "from_outcome"]
 
 DETAIL_BYTES_MAX = 768
 """An error is sent twice in a call's gRPC trailers, of which stock clients accept 8 KiB."""
@@ -16,11 +18,11 @@ def clipped(text: str, bytes_max: int) -> str:
 
 
 class Refused(Exception):
-    """A request failed. `name` is a key of the error table; `detail` is for people and never holds a message body."""
+    """A request failed. `detail` is for people and never holds a message body."""
 
     def __init__(
         self,
-        name: str,
+        error: Error,
         detail: str = "",
         leader_address: str = "",
         time_ms: int = 0,
@@ -35,7 +37,7 @@ class Refused(Exception):
 
         `retry_after_ms` is how long the messages of `topic` should wait before a retry.
         """
-        row = BY_NAME[name]
+        self.name, row = error, error.row
         self.row: Refusal = (
             row._replace(message=message or row.message, hint=hint or row.hint) if message or hint else row
         )
@@ -45,12 +47,7 @@ class Refused(Exception):
         self.time_ms = time_ms
         self.retry_after_ms = retry_after_ms
         self.topic = topic
-        super().__init__(f"{name}: {self.message}")
-
-    @property
-    def name(self) -> str:
-        """The error's stable name."""
-        return self.row.name
+        super().__init__(f"{error}: {self.message}")
 
     @property
     def message(self) -> str:
@@ -60,4 +57,4 @@ class Refused(Exception):
 
 def from_outcome(rejection: outcomes.Rejection, detail: str = "") -> Refused:
     """Return the exception for a rejection by the state machine."""
-    return Refused(rejection.value, detail)
+    return Refused(Error[rejection.value], detail)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from tallymq.proto.api.errors import Refused
+from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.txn.model.answers import GroupInfo, TopicInfo
 
 RATE_MAX = 1_000_000_000
@@ -49,10 +49,10 @@ class TopicLimits:
         """Return why a topic accepts no messages now, if so."""
         name, rate = topic.name, topic.options.max_rate
         if topic.options.paused:
-            return Refused("TOPIC_PAUSED", name, retry_after_ms=PAUSED_RETRY_MS, topic=name)
+            return Refused(Error.TOPIC_PAUSED, name, retry_after_ms=PAUSED_RETRY_MS, topic=name)
         if rate and (credit_s := self._buckets.credit_s(topic.topic_id, rate, now_s)) <= 0:
             wait_ms = min(max(RETRY_MS_MIN, 1 - int(credit_s * 1_000)), RETRY_MS_MAX)
-            return Refused("TOPIC_THROTTLED", f"{name}: {rate:,} messages/s", retry_after_ms=wait_ms, topic=name)
+            return Refused(Error.TOPIC_THROTTLED, f"{name}: {rate:,} messages/s", retry_after_ms=wait_ms, topic=name)
         return None
 
     def count(self, topic: TopicInfo, share: float, messages: int, now_s: float) -> None:

@@ -8,10 +8,10 @@ from typing import Any
 from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.filters import Filter, filter_of
-from tallymq.proto.api.limits import RATE_MAX
-from tallymq.proto.api.validation import check_name, check_optional_name, check_range
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.filters import Filter, filter_of
+from tallymq.proto.broker_logic.limits import RATE_MAX
+from tallymq.proto.broker_logic.validation import check_name, check_optional_name, check_range
 from tallymq.txn.model.commands import UpdateGroup
 from tallymq.txn.model.types import GroupOptions
 
@@ -32,13 +32,13 @@ def check_update(update: UpdateGroup) -> None:
     check_name(update.name, "name")
     check_optional_name(options.topic, "topic")
     if not set(update.changed) <= set(pb.GroupOptions.DESCRIPTOR.fields_by_name):
-        raise Refused("MALFORMED_REQUEST", "unknown group option")
+        raise Refused(Error.MALFORMED_REQUEST, "unknown group option")
     check_range(options.expires_after_ms, EXPIRES_AFTER_MS_MIN, EXPIRES_AFTER_MS_MAX, "expires_after_ms", zero=True)
     check_range(options.max_rate, 0, RATE_MAX, "max_rate")
     if options.topic and "expires_after_ms" in update.changed:
-        raise Refused("OUT_OF_RANGE", "expires_after_ms applies to the whole group, so the topic must be empty")
+        raise Refused(Error.OUT_OF_RANGE, "expires_after_ms applies to the whole group, so the topic must be empty")
     if not options.topic and {"tags", "where"} & {*update.changed}:
-        raise Refused("MISSING_FIELD", "topic: a filter applies to one topic")
+        raise Refused(Error.MISSING_FIELD, "topic: a filter applies to one topic")
     filter_of(options.tags, options.where)
 
 

@@ -12,9 +12,9 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.model import EncodedBatch
-from tallymq.proto.api.validation import QUEUE_COUNT_MAX, RECORDS_MAX, check_name
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.model import EncodedBatch
+from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX, RECORDS_MAX, check_name
 from tallymq.proto.key_hashes import KeyMissingError, key_hashes
 from tallymq.txn.model.types import Batch
 
@@ -39,34 +39,34 @@ _KNOWN_COMPRESSIONS = frozenset(messaging_pb2.Compression.values())
 def check_batch_count(count: int) -> None:
     """Reject a frame with no batches or too many."""
     if not 1 <= count <= BATCHES_MAX:
-        raise Refused("WRONG_BATCH_COUNT", f"{count} batches")
+        raise Refused(Error.WRONG_BATCH_COUNT, f"{count} batches")
 
 
 def check_frame(batches: Sequence[EncodedBatch], validate_records: bool) -> None:
     """Reject a frame with an invalid batch. Whether all batches belong to one shard is checked elsewhere."""
     check_batch_count(len(batches))
     if sum([len(batch.records) for batch in batches]) > RECORD_BYTES_MAX:
-        raise Refused("BATCH_TOO_LARGE")
+        raise Refused(Error.BATCH_TOO_LARGE)
     total = sum([len(batch.record_lengths) for batch in batches])
     if total > RECORDS_MAX:
         # Every replica applies a frame without yielding to its event loop.
-        raise Refused("WRONG_RECORD_COUNT", f"{total} records in {len(batches)} batches")
+        raise Refused(Error.WRONG_RECORD_COUNT, f"{total} records in {len(batches)} batches")
     headers = 0
     for batch in batches:
         headers += check_batch(batch, validate_records)
         _check_header_count(headers)
     chosen = [(batch.topic, batch.queue) for batch in batches if batch.queue_count]
     if len(set(chosen)) != len(chosen):
-        raise Refused("QUEUE_TWICE")
+        raise Refused(Error.QUEUE_TWICE)
 
 
 def check_batch(batch: EncodedBatch, validate_records: bool) -> int:
     """Reject an invalid batch. Return the number of record headers that were checked."""
     check_name(batch.topic, "topic")
     if batch.queue_count > QUEUE_COUNT_MAX:
-        raise Refused("OUT_OF_RANGE", f"queue_count is {batch.queue_count}, at most {QUEUE_COUNT_MAX} are allowed")
+        raise Refused(Error.OUT_OF_RANGE, f"queue_count is {batch.queue_count}, at most {QUEUE_COUNT_MAX} are allowed")
     if batch.queue_count and batch.queue >= batch.queue_count:
-        raise Refused("OUT_OF_RANGE", f"queue {batch.queue} of {batch.queue_count}")
+        raise Refused(Error.OUT_OF_RANGE, f"queue {batch.queue} of {batch.queue_count}")
     _check_delivery_times(batch)
     _check_lengths(batch)
     return _check_records(batch.records, len(batch.record_lengths)) if validate_records else 0
@@ -77,9 +77,9 @@ def hashes_of_keys(topic: str, records: bytes) -> tuple[int, ...]:
     try:
         return key_hashes(records)
     except KeyMissingError:
-        raise Refused("KEY_MISSING", topic) from None
+        raise Refused(Error.KEY_MISSING, topic) from None
     except DecodeError:
-        raise Refused("MALFORMED_BATCH", "a record is not an encoded Record") from None
+        raise Refused(Error.MALFORMED_BATCH, "a record is not an encoded Record") from None
 
 
 def describe_batch(batch: EncodedBatch, queue: int, queue_count: int, hashes: tuple[int, ...] = ()) -> Batch:
@@ -101,28 +101,28 @@ def describe_batch(batch: EncodedBatch, queue: int, queue_count: int, hashes: tu
 def _check_delivery_times(batch: EncodedBatch) -> None:
     times = batch.delivery_times_ms
     if times and (len(times) != len(batch.record_lengths) or min(times) < 0):
-        raise Refused("WRONG_DELIVERY_TIMES", f"{len(times)} times for {len(batch.record_lengths)} records")
+        raise Refused(Error.WRONG_DELIVERY_TIMES, f"{len(times)} times for {len(batch.record_lengths)} records")
 
 
 def _check_lengths(batch: EncodedBatch) -> None:
     """Reject a batch unless it consists of exactly the records of the stated lengths."""
     records, stated = batch.records, list(batch.record_lengths)
     if not 1 <= len(stated) <= RECORDS_MAX:
-        raise Refused("WRONG_RECORD_COUNT", f"{len(stated)} record lengths")
+        raise Refused(Error.WRONG_RECORD_COUNT, f"{len(stated)} record lengths")
     if len(records) > LARGE_BATCH_BYTES and encoded_size(stated) != len(records):
         # Rejected before parsing, because it may hold millions of records.
-        raise Refused("WRONG_RECORD_LENGTHS", batch.topic)
+        raise Refused(Error.WRONG_RECORD_LENGTHS, batch.topic)
     try:
         raw = frames_pb2.RawRecordBatch.FromString(records)
     except DecodeError:
-        raise Refused("MALFORMED_BATCH", batch.topic) from None
+        raise Refused(Error.MALFORMED_BATCH, batch.topic) from None
     if len(raw.records) != len(stated):
-        raise Refused("WRONG_RECORD_COUNT", f"{len(raw.records)} records, {len(stated)} record lengths")
+        raise Refused(Error.WRONG_RECORD_COUNT, f"{len(raw.records)} records, {len(stated)} record lengths")
     lengths = list(map(len, raw.records))
     if lengths != stated:
-        raise Refused("WRONG_RECORD_LENGTHS", batch.topic)
+        raise Refused(Error.WRONG_RECORD_LENGTHS, batch.topic)
     if encoded_size(lengths) != len(records):
-        raise Refused("MALFORMED_BATCH", "a field other than records, or an overlong length prefix")
+        raise Refused(Error.MALFORMED_BATCH, "a field other than records, or an overlong length prefix")
 
 
 def encoded_size(lengths: Sequence[int]) -> int:
@@ -154,7 +154,7 @@ def _check_records(records: bytes, count: int) -> int:
         if len(bodiless) == 2 * count:
             return 0
     except DecodeError:
-        raise Refused("MALFORMED_BATCH", "a record is not an encoded Record") from None
+        raise Refused(Error.MALFORMED_BATCH, "a record is not an encoded Record") from None
     if _uses_rare_fields(bodiless, count):
         for record in typed.records:
             check_record(record)
@@ -169,7 +169,7 @@ def _check_records(records: bytes, count: int) -> int:
 
 def _check_header_count(headers: int) -> None:
     if headers > FRAME_HEADERS_MAX:
-        raise Refused("TOO_MANY_HEADERS", f"{headers} headers in one frame")
+        raise Refused(Error.TOO_MANY_HEADERS, f"{headers} headers in one frame")
 
 
 def _check_counts(bare: frames_pb2.BareRecordBatch) -> None:
@@ -177,7 +177,7 @@ def _check_counts(bare: frames_pb2.BareRecordBatch) -> None:
     _check_header_count(sum([len(record.headers) for record in bare.records]))
     keys = max([len(record.keys) for record in bare.records])
     if keys > SEARCH_KEYS_MAX:
-        raise Refused("ILLEGAL_SEARCH_KEYS", f"{keys} keys")
+        raise Refused(Error.ILLEGAL_SEARCH_KEYS, f"{keys} keys")
 
 
 def _uses_rare_fields(bodiless: bytes, count: int) -> bool:
@@ -189,9 +189,9 @@ def _uses_rare_fields(bodiless: bytes, count: int) -> bool:
 
 def _check_key_and_tag(record: messaging_pb2.Record) -> None:
     if len(record.key) > KEY_BYTES_MAX:
-        raise Refused("KEY_TOO_LONG", f"{len(record.key)} bytes")
+        raise Refused(Error.KEY_TOO_LONG, f"{len(record.key)} bytes")
     if len(record.tag) > TAG_BYTES_MAX // 4 and len(record.tag.encode()) > TAG_BYTES_MAX:
-        raise Refused("TAG_TOO_LONG", f"{len(record.tag.encode())} bytes")
+        raise Refused(Error.TAG_TOO_LONG, f"{len(record.tag.encode())} bytes")
 
 
 def check_record(record: messaging_pb2.Record) -> None:
@@ -200,25 +200,25 @@ def check_record(record: messaging_pb2.Record) -> None:
     if record.keys:
         sizes = [len(key.encode()) for key in record.keys]
         if len(sizes) > SEARCH_KEYS_MAX or min(sizes) == 0 or max(sizes) > SEARCH_KEY_BYTES_MAX:
-            raise Refused("ILLEGAL_SEARCH_KEYS", f"{len(sizes)} keys, the longest has {max(sizes)} bytes")
+            raise Refused(Error.ILLEGAL_SEARCH_KEYS, f"{len(sizes)} keys, the longest has {max(sizes)} bytes")
     if record.headers:
         _check_headers(record)
     if record.priority > PRIORITY_MAX:
-        raise Refused("ILLEGAL_RECORD", f"priority is {record.priority}")
+        raise Refused(Error.ILLEGAL_RECORD, f"priority is {record.priority}")
     if record.compression not in _KNOWN_COMPRESSIONS:
-        raise Refused("ILLEGAL_RECORD", f"compression is {record.compression}")
+        raise Refused(Error.ILLEGAL_RECORD, f"compression is {record.compression}")
     if record.compression and not record.plain_bytes:
-        raise Refused("ILLEGAL_RECORD", "plain_bytes is missing")
+        raise Refused(Error.ILLEGAL_RECORD, "plain_bytes is missing")
 
 
 def _check_headers(record: messaging_pb2.Record) -> None:
     if len(record.headers) > HEADERS_MAX:
-        raise Refused("TOO_MANY_HEADERS", f"{len(record.headers)} headers")
+        raise Refused(Error.TOO_MANY_HEADERS, f"{len(record.headers)} headers")
     total = 0
     for header in record.headers:
         name_bytes = len(header.name.encode())
         if not 1 <= name_bytes <= HEADER_NAME_BYTES_MAX:
-            raise Refused("ILLEGAL_HEADER_NAME", f"{name_bytes} bytes")
+            raise Refused(Error.ILLEGAL_HEADER_NAME, f"{name_bytes} bytes")
         total += name_bytes + len(header.value)
     if total > HEADERS_BYTES_MAX:
-        raise Refused("HEADERS_TOO_LARGE", f"{total} bytes")
+        raise Refused(Error.HEADERS_TOO_LARGE, f"{total} bytes")

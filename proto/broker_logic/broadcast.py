@@ -13,13 +13,13 @@ from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.api.encoding import delivery_message
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.filters import Filter, Matcher, filter_of
-from tallymq.proto.api.model import Delivered
-from tallymq.proto.api.scanning import SCAN_BYTES_MAX, STEP_RECORDS_MAX, Batches, Read, start_offset
-from tallymq.proto.api.translation import delivery_of
-from tallymq.proto.api.validation import (
+from tallymq.proto.broker_logic.encoding import delivery_message
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.filters import Filter, Matcher, filter_of
+from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.scanning import SCAN_BYTES_MAX, STEP_RECORDS_MAX, Batches, Read, start_offset
+from tallymq.proto.broker_logic.translation import delivery_of
+from tallymq.proto.broker_logic.validation import (
     FETCH_BYTES_MAX,
     RECORDS_DEFAULT,
     RECORDS_MAX,
@@ -125,7 +125,7 @@ def position_of(cursor: str, cluster: str, topic: str) -> Position:
                 return msgspec.msgpack.decode(content, type=Position)
     except (binascii.Error, msgspec.DecodeError):
         pass
-    raise Refused("ILLEGAL_CURSOR")
+    raise Refused(Error.ILLEGAL_CURSOR)
 
 
 def _sealed(content: bytes, cluster: str, topic: str) -> str:
@@ -166,7 +166,7 @@ def find_queue(view: View, topic: str, topic_id: int, queue: int) -> QueueInfo:
     """Return a queue. Raises Refused if the shard does not have it, or no longer."""
     info = lookup.queue(view, topic, queue)
     if info is None or info.topic_id != topic_id or info.dropping:
-        raise Refused("TOPIC_NOT_READY", topic)
+        raise Refused(Error.TOPIC_NOT_READY, topic)
     return info
 
 

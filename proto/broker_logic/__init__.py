@@ -1,4 +1,4 @@
-"""The messaging API as plain functions and values, shared by the server and `memory://`. It is internal.
+"""A broker's logic as plain functions and values, shared by the server and `memory://`. It is internal.
 
 A request passes through `decoding` (protobuf to the values of `model`), `validation` and `batches` (limits, which raise
 `errors.Refused`), `translation` (values to state machine commands, and results to values) and `encoding` (values to

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.validation import LIMIT_DEFAULT, LIMIT_MAX, TIME_MS_MAX, check_name, check_range
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.validation import LIMIT_DEFAULT, LIMIT_MAX, TIME_MS_MAX, check_name, check_range
 from tallymq.txn.model.answers import DelayedInfo
 from tallymq.txn.model.outcomes import Cancelled
 
@@ -30,7 +30,7 @@ def check_listing(topic: str, after: bytes, limit: int) -> tuple[DelayedInfo, in
     check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
     after = after or bytes(PLACE.size)
     if len(after) != PLACE.size or PLACE.unpack(after)[0] > TIME_MS_MAX:
-        raise Refused("OUT_OF_RANGE", "after is not the `next` of a page")
+        raise Refused(Error.OUT_OF_RANGE, "after is not the `next` of a page")
     return DelayedInfo(*PLACE.unpack(after)), limit or LIMIT_DEFAULT
 
 

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from msgspec import Struct, structs
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api import requests
-from tallymq.proto.api.layout import first_count, grown_shards
-from tallymq.proto.api.limits import RATE_MAX
-from tallymq.proto.api.validation import QUEUE_COUNT_MAX, check_name, check_range
+from tallymq.proto.broker_logic import requests
+from tallymq.proto.broker_logic.layout import first_count, grown_shards
+from tallymq.proto.broker_logic.limits import RATE_MAX
+from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX, check_name, check_range
 from tallymq.txn.model.answers import QueueInfo, TopicInfo
 from tallymq.txn.model.commands import EnsureQueue, UpdateTopic
 from tallymq.txn.model.types import TopicClass, TopicOptions

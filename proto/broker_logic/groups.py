@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from dataclasses import astuple, dataclass
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.api.errors import Refused
-from tallymq.proto.api.group_options import options_fields
-from tallymq.proto.api.lag import GroupLag, lag_messages
-from tallymq.proto.api.validation import DELAY_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, check_range
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.group_options import options_fields
+from tallymq.proto.broker_logic.lag import GroupLag, lag_messages
+from tallymq.proto.broker_logic.validation import DELAY_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, check_range
 from tallymq.txn.consumption.group import default_group, on_topic
 from tallymq.txn.model.answers import GroupInfo, GroupQueueInfo, QueueInfo
 from tallymq.txn.model.commands import PutGroup
@@ -52,7 +52,7 @@ def with_defaults(name: str, given: GroupSettings) -> GroupSettings:
     defaults = astuple(_settings(default_group(name)))
     full = GroupSettings(*(value or default for value, default in zip(astuple(given), defaults, strict=True)))
     if full.backoff_ms_max < full.backoff_ms_min:
-        raise Refused("OUT_OF_RANGE", "backoff_ms_max is less than backoff_ms_min")
+        raise Refused(Error.OUT_OF_RANGE, "backoff_ms_max is less than backoff_ms_min")
     return full
 
 

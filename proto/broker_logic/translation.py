@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.proto.api.model import Check, ConsumerOptions, Delivered, HalfFrame
+from tallymq.proto.broker_logic.model import Check, ConsumerOptions, Delivered, HalfFrame
 from tallymq.proto.slices import Sliced, are_consecutive, positions_of, visible
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.bits import first
