@@ -4,4 +4,5 @@
 - `manifest` describes one backup.
 - `repository` holds the manifests, and the chunks that they share.
 - `lock` keeps a prune and a backup apart.
+- `progress` reports how far the work has come.
 """

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from tallymq._cluster.survey import Survey
 from tallymq.cli.command import Run
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Item
-from tallymq.cli.survey import Survey, survey
+from tallymq.cli.survey import survey
 
 UNKNOWN: Item = {"nodes": None, "replicas": None, "server_cpu_us": None, "busiest_node_cores": None}
 

@@ -8,13 +8,15 @@ from concurrent.futures import ThreadPoolExecutor
 
 import click
 
+from tallymq._base.formats import plain_text, time_text
+from tallymq._cluster.health import CHECKS, PROBLEM, Finding, Health, examine
+from tallymq._cluster.survey import Answer, Survey
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
-from tallymq.cli.health import CHECKS, PROBLEM, Finding, Health, examine
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.survey import ASK_MS_MAX, ASKED_AT_ONCE_MAX, Answer, Survey, survey
-from tallymq.cli.values import plain_text, show_duration, time_text
+from tallymq.cli.survey import ASK_MS_MAX, ASKED_AT_ONCE_MAX, survey
+from tallymq.cli.values import show_duration
 from tallymq.proto import admin_pb2 as admin
 
 

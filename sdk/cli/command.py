@@ -13,13 +13,14 @@ import click
 from click.core import ParameterSource
 
 from tallymq._base.credential import FILE_VARIABLE, CredentialSource, check_local, credential_source
+from tallymq._base.formats import plain_text
 from tallymq._base.settings import FORWARDING_MODES, TIMEOUT_S_MAX, Forwarding
 from tallymq.cli.connection import Choose, Connection, Reply, Request, TlsSettings
 from tallymq.cli.context_file import read_contexts
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone, usage_errors
 from tallymq.cli.printer import Column, Item, Printer
-from tallymq.cli.values import CLIENT_PORT, cluster, plain_text, servers, timeout
+from tallymq.cli.values import CLIENT_PORT, cluster, servers, timeout
 from tallymq.types import Tls
 
 if TYPE_CHECKING:

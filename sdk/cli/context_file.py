@@ -16,6 +16,7 @@ from typing import Any, BinaryIO
 import click
 import msgspec
 
+from tallymq._base.formats import size_text
 from tallymq._base.settings import Forwarding
 from tallymq.cli import values
 from tallymq.cli.exits import Exit
@@ -98,7 +99,7 @@ def read_contexts() -> Contexts:
 
 def _parse(content: bytes) -> Contexts:
     if len(content) > FILE_BYTES_MAX:
-        raise ValueError(f"it is larger than {values.size_text(FILE_BYTES_MAX)}")
+        raise ValueError(f"it is larger than {size_text(FILE_BYTES_MAX)}")
     # Unlike msgspec, json detects UTF-16 and a byte order mark, and reports line numbers.
     parsed = json.loads(content, object_pairs_hook=_without_duplicates)
     entries = msgspec.convert(parsed, dict[str, Any]).get("contexts", {})

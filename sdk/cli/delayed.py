@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import click
 
+from tallymq._base.formats import time_text
 from tallymq.cli.command import PAGE, Command, Run, for_each, pass_run
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import identity, place, time_text, valid_text
+from tallymq.cli.values import identity, place, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 LISTED_MAX = 100_000

@@ -7,14 +7,15 @@ from typing import Any
 
 import click
 
+from tallymq._base.formats import size_text, time_text
+from tallymq._cluster.lag import in_seconds, lag_item, with_drain_text
 from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, every_page, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone
-from tallymq.cli.group_lag import LAG_COLUMNS, lag_item, with_drain_text
 from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flags, options_item, update_request
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import show_duration, time_text, valid_text
+from tallymq.cli.values import show_duration, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 
@@ -69,6 +70,12 @@ GROUP_COLUMNS = (
     Column("BACK-OFF TO", "backoff_ms_max", show_duration, right=True),
 )
 TOPIC_SETTINGS_COLUMNS = (Column("SETTINGS FOR", "topic"), *GROUP_COLUMNS[1:])
+LAG_COLUMNS = (
+    Column("LAG", "lag", right=True),
+    Column("LAG SIZE", "lag_bytes", lambda size: size_text(size) if isinstance(size, int) else "-", right=True),
+    Column("OLDEST", "lag_ms", lambda age_ms: in_seconds(age_ms) if isinstance(age_ms, int) else "-", right=True),
+    Column("DRAINS IN", "drain_text", right=True),
+)
 GROUP_QUEUE_COLUMNS = (
     Column("TOPIC", "topic"),
     Column("QUEUE", "queue", right=True),

@@ -7,8 +7,9 @@ from typing import Any, TypeVar
 
 import click
 
+from tallymq._base.formats import duration_text, show_rate
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration, duration_text, rate, show_rate, valid_text
+from tallymq.cli.values import duration, rate, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 Function = TypeVar("Function", bound=Callable[..., Any])

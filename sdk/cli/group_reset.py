@@ -9,9 +9,10 @@ from contextlib import suppress
 
 import click
 
+from tallymq._base.formats import time_text
 from tallymq.cli.command import Command, Run, confirm, pass_run
 from tallymq.cli.printer import Column, Item, Printer
-from tallymq.cli.values import moment, time_text, valid_text
+from tallymq.cli.values import moment, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 OPERATOR_BYTES_MAX = 64

@@ -7,10 +7,11 @@ from pathlib import Path
 import click
 
 from tallymq._base.credential import credential_source
+from tallymq._base.formats import duration_text
 from tallymq.cli.command import Group, Run, confirm, delete_each, pass_run
 from tallymq.cli.failure import usage_errors
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration_text, servers, valid_text
+from tallymq.cli.values import servers, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 PEM_BYTES_MAX = 32 << 10

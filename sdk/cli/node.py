@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import click
 
+from tallymq._base.formats import size_text, time_text
+from tallymq._cluster.survey import Answer, Survey
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.survey import Answer, Survey, one_node, survey
-from tallymq.cli.values import show_duration, size_text, time_text, valid_text
+from tallymq.cli.survey import one_node, survey
+from tallymq.cli.values import show_duration, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 STAGES = {

@@ -7,6 +7,9 @@ from typing import TypeVar
 
 import click
 
+from tallymq._cluster.joining import PLACE, admitting, join_command
+from tallymq._cluster.progress import UNENDED
+from tallymq._cluster.survey import Survey
 from tallymq.cli.command import Run, confirm, pass_run
 from tallymq.cli.connection import Choose
 from tallymq.cli.failure import refused_here
@@ -14,17 +17,13 @@ from tallymq.cli.node import node
 from tallymq.cli.operation import SHOW_COLUMNS, operation_item
 from tallymq.cli.plan import print_plan, say_plan, step_items
 from tallymq.cli.printer import Item
-from tallymq.cli.progress import UNENDED, VOTERS_MAX, come_back, ended_well, follow
-from tallymq.cli.survey import Survey, survey
+from tallymq.cli.progress import come_back, ended_well, follow
+from tallymq.cli.survey import survey
 from tallymq.cli.values import duration, valid_text
+from tallymq.exceptions import Refused
 from tallymq.proto import admin_pb2 as admin
-from tallymq.proto.refusals import Error
 
 LIFETIME_MS_MIN, LIFETIME_MS_MAX = 1_000, 604_800_000
-JOIN_ADDRESSES_MAX = VOTERS_MAX
-"""Addresses in the join command: as many as a shard has voters."""
-PLACE = "ADDRESS"
-"""Stands for the new machine's own address in the join command."""
 
 Function = TypeVar("Function", bound=Callable[..., object])
 Request = TypeVar("Request", admin.AddNodeRequest, admin.ReplaceNodeRequest)
@@ -138,28 +137,6 @@ def remove(run: Run, name: str, dry_run: bool, yes: bool, waits: bool) -> None:
         run.printer.say(f"{name} is no longer a member: stop it. The other nodes hold all its data.")
 
 
-def admitting(cluster_view: Survey) -> str:
-    """Return the comma-separated addresses of nodes that can admit a new machine. Raises Failure if there is none.
-
-    There are several so that the command still works if one of them dies.
-    """
-    admitters = [answer for answer in cluster_view.responding if answer.report.admits]
-    if not admitters:
-        raise refused_here(Error.NO_AUTHORITY, "No node that answers has the key of the cluster's authority.")
-    admitters.sort(key=lambda answer: (not any(replica.leads for replica in answer.shards), answer.node))
-    known = [cluster_view.addresses.get(answer.node) for answer in admitters]
-    return ",".join(
-        status.client_address if status and status.client_address else answer.address
-        for answer, status in list(zip(admitters, known, strict=True))[:JOIN_ADDRESSES_MAX]
-    )
-
-
-def join_command(addresses: str) -> str:
-    """Return the command for the new machine, which reads the token from its input."""
-    # On the command line, every user of that machine could read the token.
-    return f"tallymqd --join {addresses} --token - --listen {PLACE}:7070 --listen-peers {PLACE}:7071"
-
-
 def _item(operation: admin.Operation | None, token: str, command: str) -> Item:
     return {
         "operation": operation_item(operation) if operation is not None else None,
@@ -180,7 +157,10 @@ def _admit(
 ) -> None:
     """Show the plan, ask for confirmation, start the operation, and print how the new machine joins."""
     cluster_view = survey(run)
-    join_addresses = admitting(cluster_view)
+    try:
+        join_addresses = admitting(cluster_view)
+    except Refused as error:
+        raise refused_here(error.name, error.message) from None
     request.dry_run = True
     planned = run.read(choose, request)
     if dry_run:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import click
 
+from tallymq._base.formats import time_text
+from tallymq._cluster.progress import UNENDED
 from tallymq.cli.command import Group, Run, confirm, pass_run
 from tallymq.cli.plan import print_plan, say_plan, step_items
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.progress import UNENDED, ended_well, follow
-from tallymq.cli.values import time_text
+from tallymq.cli.progress import ended_well, follow
 from tallymq.proto import admin_pb2 as admin
 
 KINDS = {

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from tallymq._base.formats import plain_text
 from tallymq.cli.command import Run
 from tallymq.cli.printer import Item, Printer
-from tallymq.cli.values import plain_text
 from tallymq.proto import admin_pb2 as admin
 
 KINDS = {

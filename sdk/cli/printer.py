@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TextIO
 
+from tallymq._base.formats import plain_text
 from tallymq.cli.failure import Failure
-from tallymq.cli.values import plain_text
 
 if TYPE_CHECKING:
     from rich.console import Console

@@ -6,9 +6,9 @@ import base64
 from datetime import datetime
 
 from tallymq._base.compression import NAMES, plain_body
+from tallymq._base.formats import plain_text, time_text
 from tallymq._base.records import message_id
 from tallymq.cli.printer import Item
-from tallymq.cli.values import plain_text, time_text
 from tallymq.exceptions import DecodeError
 from tallymq.proto import messaging_pb2 as messaging
 from tallymq.types import Message

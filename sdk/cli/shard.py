@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import click
 
+from tallymq._base.formats import time_text
+from tallymq._cluster.survey import Survey
 from tallymq.cli.command import Group, Run, confirm, pass_run
 from tallymq.cli.failure import refused_here
 from tallymq.cli.plan import print_plan, say_plan, step_items
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.survey import Survey, survey
-from tallymq.cli.values import time_text, valid_text
+from tallymq.cli.survey import survey
+from tallymq.cli.values import valid_text
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import Error
 

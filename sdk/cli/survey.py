@@ -10,9 +10,10 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
+from dataclasses import replace
+from functools import partial
 
+from tallymq._cluster.survey import Answer, Survey
 from tallymq._transport.dial import ADVERTISE_HINT, FORWARD_AFTER_S, without_wildcard
 from tallymq._transport.identity import is_same_process
 from tallymq.cli.command import PAGE, Run
@@ -28,88 +29,6 @@ ASK_MS_MAX = 5_000
 ASKED_AT_ONCE_MAX = 64
 RESOLVE_S = 2.0
 """How long to wait for a name that is resolved only to compare two addresses."""
-
-
-@dataclass
-class Answer:
-    """What one node said of itself, or why it said nothing (`silent`).
-
-    `clock_ahead_ms` is how far its clock is ahead of this machine's, give or take `clock_error_ms`. `forwards`
-    says that `address` can forward to other nodes, and `forwarded_because` why this node was asked that way.
-    """
-
-    node: str
-    address: str
-    silent: str = ""
-    cluster: str = ""
-    report: admin.NodeReport = field(default_factory=admin.NodeReport)
-    nodes: Sequence[admin.NodeStatus] = ()
-    shards: Sequence[admin.ShardReport] = ()
-    clock_ahead_ms: float = 0
-    clock_error_ms: float = 0
-    forwards: bool = False
-    forwarded_because: str = ""
-    failure: Failure | None = None
-
-    def shard(self, number: int) -> admin.ShardReport | None:
-        """Return the node's replica of a shard."""
-        return self._by_number.get(number)
-
-    @cached_property
-    def _by_number(self) -> dict[int, admin.ShardReport]:
-        """Indexed, because there may be 4,096 shards and each is looked up many times."""
-        return {each.status.shard: each for each in self.shards}
-
-
-@dataclass
-class Survey:
-    """All nodes of a cluster by name, those that say nothing too, and `foreign`: of other clusters, or nobody's.
-
-    `addresses`: where clients and peers reach each node, as the nodes that answer say. `removed`: those that run though
-    they are no members any more.
-    """
-
-    cluster: str
-    answers: list[Answer]
-    foreign: list[Answer]
-    addresses: dict[str, admin.NodeStatus]
-    removed: Sequence[Answer] = ()
-
-    @property
-    def responding(self) -> list[Answer]:
-        """Those that answered."""
-        return [answer for answer in self.answers if not answer.silent]
-
-    @property
-    def shard_numbers(self) -> list[int]:
-        """The shards of which an answering node has a replica."""
-        return sorted({each.status.shard for answer in self.responding for each in answer.shards})
-
-    @property
-    def shard_count(self) -> int:
-        """The number of shards, including those whose replicas are all on silent nodes."""
-        return max([len(self.shard_numbers), *(answer.report.shards for answer in self.responding)])
-
-    @property
-    def shards_led(self) -> int:
-        """How many of them are led by a node that answers."""
-        return sum(self.leader(number) is not None for number in self.shard_numbers)
-
-    @property
-    def replicas_per_shard(self) -> int:
-        """The most voters of a shard other than shard 0, which may have more."""
-        voters = [len(each.voters) for answer in self.responding for each in answer.shards if each.status.shard]
-        return max(voters, default=len(self.answers))
-
-    def replicas(self, number: int) -> list[tuple[Answer, admin.ShardReport]]:
-        """Return each answering node that has a replica of a shard, with the replica."""
-        found = [(answer, answer.shard(number)) for answer in self.responding]
-        return [(answer, replica) for answer, replica in found if replica is not None]
-
-    def leader(self, number: int) -> tuple[Answer, admin.ShardReport] | None:
-        """Return the node that claims to lead a shard; of several, the one with the latest term."""
-        leading = [(answer, replica) for answer, replica in self.replicas(number) if replica.leads]
-        return max(leading, key=lambda pair: pair[1].status.term, default=None)
 
 
 def survey(run: Run, servers: Sequence[str] = ()) -> Survey:
@@ -277,7 +196,10 @@ def _missing(name: str, address: str, at_address: Answer | None, is_mapped: bool
 
 def _no_answer_failure(answers: Collection[Answer]) -> Failure:
     for answer in answers:
-        if answer.failure is not None and answer.failure.name in (Error.UNAUTHENTICATED, Error.PERMISSION_DENIED):
+        if isinstance(answer.failure, Failure) and answer.failure.name in (
+            Error.UNAUTHENTICATED,
+            Error.PERMISSION_DENIED,
+        ):
             return answer.failure
     return Failure(
         exit=Exit.UNAVAILABLE,

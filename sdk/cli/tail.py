@@ -8,13 +8,13 @@ from itertools import islice
 
 import click
 
+from tallymq._base.formats import plain_text
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Item
 from tallymq.cli.record import delivery_items, show_body
 from tallymq.cli.search import scan
-from tallymq.cli.values import plain_text
 from tallymq.proto import admin_pb2 as admin
 
 PAGE = 200

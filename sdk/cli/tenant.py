@@ -8,9 +8,10 @@ from typing import NamedTuple, TypeVar
 
 import click
 
+from tallymq._base.formats import size_text
 from tallymq.cli.command import Command, Group, Run, confirm, delete_each, pass_run
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import rate, size, size_text, valid_text
+from tallymq.cli.values import rate, size, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 _Function = TypeVar("_Function", bound=Callable[..., None])

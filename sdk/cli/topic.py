@@ -9,13 +9,14 @@ from typing import Any, cast
 
 import click
 
+from tallymq._base.formats import show_rate, size_text
 from tallymq._base.records import PRIORITY_MAX
 from tallymq.admin.results import queue_count_of
 from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, every_page, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration, rate, show_duration, show_rate, size, size_text, valid_text
+from tallymq.cli.values import duration, rate, show_duration, size, valid_text
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import Error
 

@@ -8,9 +8,10 @@ from typing import TypeVar
 
 import click
 
+from tallymq._base.formats import time_text
 from tallymq.cli.command import PAGE, Group, Run, confirm, for_each, pass_run
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration, identity, time_text, valid_text
+from tallymq.cli.values import duration, identity, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 REASON_BYTES_MAX = 255

@@ -8,9 +8,10 @@ from typing import TypedDict
 
 import click
 
+from tallymq._base.formats import time_text
 from tallymq.cli.command import Group, Run, confirm, delete_each, pass_run
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import time_text, valid_text
+from tallymq.cli.values import valid_text
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.access_keys import digest_of, generate_key
 

@@ -1,4 +1,4 @@
-"""How values are written on the command line, and shown: durations, sizes, ids, headers, addresses, times."""
+"""How values are written on the command line: durations, sizes, ids, headers, addresses, times."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from datetime import datetime
 import click
 
 from tallymq._base import times
+from tallymq._base.formats import duration_text
 from tallymq._base.settings import _trimmed, check_cluster
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import utc_time
@@ -29,15 +30,7 @@ _UNITS_BYTES = {
 }
 _SIZE = re.compile(r"(\d+)\s*([a-z]*)\Z", re.IGNORECASE)
 _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::(\d{1,5}))?\Z")
-# Lists what to escape. str.isprintable() also rejects joiners, wide spaces and emoji newer than the interpreter.
 RATE_MAX = 1_000_000_000
-_CONTROLS = re.compile(
-    r"(?P<flag>\U0001f3f4[\U000e0030-\U000e007a]{3,7}\U000e007f)"  # kept: a flag such as Scotland's is made of tags
-    r"|[\x00-\x1f\x7f-\x9f\u2028\u2029]"  # C0 and C1 controls, line and paragraph separators
-    r"|[\u202a-\u202e\u2066-\u206f]"  # bidirectional embeddings, overrides and isolates; deprecated controls
-    r"|[\ud800-\udfff\ufeff\ufff9-\ufffb\ufffe\uffff\u2061-\u2064\U000e0000-\U000e007f]"  # never visible writing
-    r"|(?<![^\x00-\x7f])\u200b"  # a zero-width space, except after non-ASCII text: Thai and Khmer separate words by it
-)
 CLIENT_PORT = 7070
 DURATION_MS_MAX = 36_525 * 86_400_000
 SIZE_BYTES_MAX = 2**63 - 1
@@ -140,25 +133,6 @@ def valid_text(text: str) -> str:
     return text
 
 
-def time_text(time_ms: int) -> str | None:
-    """Return a Unix time in milliseconds as RFC 3339 in UTC, or None for 0 (no time)."""
-    if time_ms == 0:
-        return None
-    return utc_time(time_ms).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def duration_text(duration_ms: int) -> str:
-    """Return a duration as `duration` reads it: at most two units, for people."""
-    if duration_ms == 0:
-        return "0"
-    parts = []
-    for unit in ("d", "h", "m", "s", "ms"):
-        number, duration_ms = divmod(duration_ms, _UNITS_MS[unit])
-        if number:
-            parts.append(f"{number}{unit}")
-    return "".join(parts[:2])
-
-
 def show_duration(value: object) -> str:
     """Return the duration that a column holds, for people."""
     return duration_text(value) if isinstance(value, int) else "-"
@@ -175,25 +149,3 @@ def rate(text: str) -> int:
     ):
         raise click.BadParameter(f"{text!r} is not a whole number of messages per second up to {RATE_MAX:,}, or `off`.")
     return number
-
-
-def show_rate(value: object) -> str:
-    """Return the rate limit that a column holds, for people."""
-    return f"{value:,}/s" if value else "no limit"
-
-
-def size_text(size_bytes: int) -> str:
-    """Return a size for people: 512 B, 1.5 MiB."""
-    if size_bytes < 1024:
-        return f"{size_bytes} B"
-    size = float(size_bytes)
-    for unit in ("KiB", "MiB", "GiB"):
-        size /= 1024
-        if size < 1024:
-            return f"{size:.1f} {unit}"
-    return f"{size / 1024:.1f} TiB"
-
-
-def plain_text(text: str) -> str:
-    """Return the text with control characters escaped, so that other people's text cannot control the terminal."""
-    return _CONTROLS.sub(lambda found: found["flag"] or found[0].encode("unicode_escape").decode("ascii"), text)

@@ -11,10 +11,11 @@ from typing import BinaryIO, TypeVar
 
 import click
 
+from tallymq._base.formats import time_text
 from tallymq.cli.command import Group, Run, confirm, delete_each, pass_run
 from tallymq.cli.group_options import update_request
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration, rate, show_duration, start_position, time_text, timeout, valid_text
+from tallymq.cli.values import duration, rate, show_duration, start_position, timeout, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 _Function = TypeVar("_Function", bound=Callable[..., None])

@@ -15,9 +15,9 @@ from pathlib import Path
 
 from tallymq._backup.errors import BackupError
 from tallymq._backup.manifest import Chunk, Manifest, encode_manifest
+from tallymq._backup.progress import Progress
 from tallymq._backup.repository import Repository
 from tallymq._backup.storage import open_storage
-from tallymq.cli.backup.progress import Progress
 from tallymq.proto.refusals import BY_NAME, Error
 from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX
 from tallymq.raftlog.errors import DirectoryFull

@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tallymq._cluster.health import CHECKS, Health, examine
+from tallymq._cluster.survey import Answer, Survey
 from tallymq.cli.cluster import health_item
-from tallymq.cli.health import CHECKS, Health, examine
-from tallymq.cli.survey import Answer, Survey, _merge_answers
+from tallymq.cli.survey import _merge_answers
 from tallymq.proto import admin_pb2 as admin
 
 NOW_MS = 1_795_365_296_123

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tallymq.cli.health import CHECKS
+from tallymq._cluster.health import CHECKS
 from tallymq.cli.shard import copy_items, shard_item
 from tests.cli.conftest import Outcome, Tallymq
 from tests.cli.test_health import well

@@ -12,9 +12,10 @@ from collections.abc import Iterator
 import click
 import pytest
 
+from tallymq._base.formats import duration_text, size_text, time_text
 from tallymq.cli.exits import MEANINGS, Exit
 from tallymq.cli.program import root
-from tallymq.cli.values import duration, duration_text, servers, size, size_text, time_text
+from tallymq.cli.values import duration, servers, size
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import CLIENT, REFUSALS
 from tests.cli import replies

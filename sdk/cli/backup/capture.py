@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 
+from tallymq._cluster.survey import Answer, Survey
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here
-from tallymq.cli.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import Error
 

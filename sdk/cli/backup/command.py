@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING
 import click
 
 from tallymq._backup.errors import BackupError
-from tallymq.cli.backup.progress import Progress
+from tallymq._backup.progress import Progress
+from tallymq._base.formats import size_text, time_text
 from tallymq.cli.command import Group, Run, confirm, for_each, pass_run
 from tallymq.cli.failure import refused_here
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration, size, size_text, time_text
+from tallymq.cli.values import duration, size
 
 if TYPE_CHECKING:
     from tallymq._backup.manifest import Manifest

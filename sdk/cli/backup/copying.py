@@ -10,9 +10,9 @@ from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed
 
 from tallymq._backup.lock import Lock
 from tallymq._backup.manifest import BodyChunk, Chunk, Manifest, ShardBackup
+from tallymq._backup.progress import Progress
 from tallymq._backup.repository import Repository
 from tallymq.cli.backup.capture import NodeSession
-from tallymq.cli.backup.progress import Progress
 from tallymq.proto import admin_pb2 as admin
 
 CHUNK_BYTES = 8 << 20

@@ -7,15 +7,15 @@ import time
 from tallymq._backup.errors import BackupError
 from tallymq._backup.lock import Lock
 from tallymq._backup.manifest import Manifest
+from tallymq._backup.progress import Progress
 from tallymq._backup.repository import Repository
+from tallymq._base.formats import plain_text
 from tallymq.cli.backup.capture import capture
 from tallymq.cli.backup.copying import Copier
-from tallymq.cli.backup.progress import Progress
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.survey import survey
-from tallymq.cli.values import plain_text
 from tallymq.proto.refusals import Error
 
 PAUSES_MS = (250, 500, 1_000, 2_000, 4_000, 4_000)

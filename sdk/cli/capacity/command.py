@@ -11,6 +11,7 @@ from typing import BinaryIO
 import click
 from click.core import ParameterSource
 
+from tallymq._base.formats import duration_text, size_text
 from tallymq.cli.capacity import model, sources
 from tallymq.cli.capacity.trend import TREND_MS_MIN, node_trend, read_histories
 from tallymq.cli.command import Command, Run, pass_run
@@ -18,7 +19,7 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.survey import survey
-from tallymq.cli.values import RATE_MAX, duration, duration_text, size, size_text
+from tallymq.cli.values import RATE_MAX, duration, size
 
 SIZE_BYTES_MAX = 4_128_768
 DISK_BYTES_MIN = 8 << 30

@@ -9,8 +9,8 @@ from typing import Annotated, BinaryIO
 import click
 import msgspec
 
+from tallymq._base.formats import size_text
 from tallymq.cli.capacity.model import Workload
-from tallymq.cli.values import size_text
 from tallymq.load.offer import Kind
 from tallymq.proto import admin_pb2 as admin
 

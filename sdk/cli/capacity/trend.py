@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import accumulate
 
+from tallymq._cluster.survey import Answer, Survey
 from tallymq.cli.command import Run
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Item
-from tallymq.cli.survey import ASK_MS_MAX, ASKED_AT_ONCE_MAX, Answer, Survey
+from tallymq.cli.survey import ASK_MS_MAX, ASKED_AT_ONCE_MAX
 from tallymq.proto import admin_pb2 as admin
 
 TREND_MS_MIN = 15 * 60_000

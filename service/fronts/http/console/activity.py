@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
-from tallymq.cli.survey import Survey
+from tallymq._cluster.survey import Survey
 from tallymq.service.core.admin.monitoring import INTERVAL_MS, SAMPLES_MAX, Flows, Sample
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from statistics import fmean
 from typing import Literal, NamedTuple
 
-from tallymq.cli.health import GROUP_BEHIND_MS_MAX
-from tallymq.cli.survey import Survey
+from tallymq._cluster.health import GROUP_BEHIND_MS_MAX
+from tallymq._cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.fronts.http.console.activity import Rates
 from tallymq.service.fronts.http.console.formats import age_text, counted

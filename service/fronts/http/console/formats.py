@@ -7,7 +7,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 
-from tallymq.cli.values import duration_text, plain_text, show_rate, size_text
+from tallymq._base.formats import duration_text, plain_text, show_rate, size_text
 from tallymq.service.fronts.http.console.charts import milliseconds, short
 
 _YEAR_9999_MS = 253_402_300_799_000

@@ -1,10 +1,10 @@
-"""Asks every node about itself, and returns the answers in the form that the command line evaluates."""
+"""Asks every node about itself, and returns the answers in the form that the health checks take."""
 
 from __future__ import annotations
 
 import asyncio
 
-from tallymq.cli.survey import Answer, Survey
+from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
 from tallymq.proto.refusals import Error

@@ -6,11 +6,11 @@ import asyncio
 from contextlib import suppress
 from typing import NamedTuple
 
+from tallymq._cluster.joining import admitting, join_command
+from tallymq._cluster.progress import UNENDED, line_of, picture_of
+from tallymq._cluster.survey import Answer, Survey
 from tallymq.cli import values
-from tallymq.cli.failure import Failure
-from tallymq.cli.node_changes import admitting, join_command
-from tallymq.cli.progress import UNENDED, line_of, picture_of
-from tallymq.cli.survey import Answer, Survey
+from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
@@ -100,7 +100,7 @@ async def _admit(visit: Visit, *, dry_run: bool) -> tuple[pb.AddNodeReply | pb.R
     """Add a node, or replace the one in `old`. Return the reply, and the addresses that the new one joins at."""
     try:
         addresses = admitting(await survey(visit))
-    except Failure as failure:
+    except TallyError as failure:
         raise Refused(Error.NO_AUTHORITY, message=failure.message) from None
     name, zone, lifetime_ms = visit.text("name"), visit.text("zone"), visit.parsed("token_lifetime", values.duration, 0)
     if old := visit.text("old"):

@@ -8,9 +8,10 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from tallymq._base.formats import show_rate
+from tallymq._cluster.lag import lag_item, with_drain_text
+from tallymq._cluster.survey import Survey
 from tallymq.cli import values
-from tallymq.cli.group_lag import lag_item, with_drain_text
-from tallymq.cli.survey import Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.service.core.admin.groups import ListedGroup
@@ -145,7 +146,7 @@ async def _ask_limit(visit: Visit) -> Prompt:
 
 async def _limit(visit: Visit) -> Done:
     rate = visit.parsed("rate_limit", values.rate, 0)
-    message = f"The rate of {_subject(visit)} is set to {values.show_rate(rate)}."
+    message = f"The rate of {_subject(visit)} is set to {show_rate(rate)}."
     return await _set_options(visit, pb.GroupOptions(max_rate=rate), message)
 
 

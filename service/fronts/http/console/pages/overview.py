@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from tallymq.cli.health import Finding, examine
+from tallymq._cluster.health import Finding, examine
 from tallymq.service.core.admin.monitoring import INTERVAL_MS, Sample
 from tallymq.service.fronts.http.console import charts
 from tallymq.service.fronts.http.console.activity import History, get_history, get_rates

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
-from tallymq.cli import values
+from tallymq._base.formats import size_text
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.pages.topics import size_or_off
@@ -32,7 +32,7 @@ class Usage(NamedTuple):
 
 
 def _text(name: str, number: int) -> str:
-    return values.size_text(number) if "bytes" in name else f"{number:,}"
+    return size_text(number) if "bytes" in name else f"{number:,}"
 
 
 def usage_of(account: pb.Account) -> list[Usage]:

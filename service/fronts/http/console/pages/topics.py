@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from tallymq._base.formats import duration_text, size_text
 from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.errors import Refused
@@ -112,12 +113,12 @@ class _Setting(NamedTuple):
 
 def _settings(topic: pb.Topic) -> tuple[_Setting, ...]:
     now = topic.settings
-    size = values.size_text(now.retention_bytes) if now.retention_bytes else "off"
+    size = size_text(now.retention_bytes) if now.retention_bytes else "off"
     topic_class = next(name for name, number in CLASSES.items() if number == now.topic_class)
     classes = {"normal": "Normal", "critical": "Critical: never shed", "bulk": "Bulk: shed first"}
     queues = len(topic.queue_shards) // (10 if now.priority else 1)
     fields = (
-        Field("retention", "Retention", values.duration_text(now.retention_ms), "Such as 12h or 30d."),
+        Field("retention", "Retention", duration_text(now.retention_ms), "Such as 12h or 30d."),
         Field("size_limit", "Size limit per queue", size, "Such as 10GiB, or off."),
         Field("rate_limit", "Rate limit", str(now.max_rate or "off"), "Messages per second, or off."),
         Field("class", "Class", topic_class, "What an overloaded node does with new messages.", choices=classes),

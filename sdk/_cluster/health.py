@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from tallymq.cli.survey import Answer, Survey
-from tallymq.cli.values import duration_text, size_text, time_text
+from tallymq._base.formats import duration_text, size_text, time_text
+from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 
 PROBLEM, NOTICE = "problem", "notice"

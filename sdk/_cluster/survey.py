@@ -1,0 +1,91 @@
+"""What every node of a cluster said about itself at one time."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from tallymq.proto import admin_pb2 as admin
+
+
+@dataclass
+class Answer:
+    """What one node said of itself, or why it said nothing (`silent`).
+
+    `clock_ahead_ms` is how far its clock is ahead of this machine's, give or take `clock_error_ms`. `forwards`
+    says that `address` can forward to other nodes, and `forwarded_because` why this node was asked that way.
+    """
+
+    node: str
+    address: str
+    silent: str = ""
+    cluster: str = ""
+    report: admin.NodeReport = field(default_factory=admin.NodeReport)
+    nodes: Sequence[admin.NodeStatus] = ()
+    shards: Sequence[admin.ShardReport] = ()
+    clock_ahead_ms: float = 0
+    clock_error_ms: float = 0
+    forwards: bool = False
+    forwarded_because: str = ""
+    failure: Exception | None = None
+
+    def shard(self, number: int) -> admin.ShardReport | None:
+        """Return the node's replica of a shard."""
+        return self._by_number.get(number)
+
+    @cached_property
+    def _by_number(self) -> dict[int, admin.ShardReport]:
+        """Indexed, because there may be 4,096 shards and each is looked up many times."""
+        return {each.status.shard: each for each in self.shards}
+
+
+@dataclass
+class Survey:
+    """All nodes of a cluster by name, those that say nothing too, and `foreign`: of other clusters, or nobody's.
+
+    `addresses`: where clients and peers reach each node, as the nodes that answer say. `removed`: those that run though
+    they are no members any more.
+    """
+
+    cluster: str
+    answers: list[Answer]
+    foreign: list[Answer]
+    addresses: dict[str, admin.NodeStatus]
+    removed: Sequence[Answer] = ()
+
+    @property
+    def responding(self) -> list[Answer]:
+        """Those that answered."""
+        return [answer for answer in self.answers if not answer.silent]
+
+    @property
+    def shard_numbers(self) -> list[int]:
+        """The shards of which an answering node has a replica."""
+        return sorted({each.status.shard for answer in self.responding for each in answer.shards})
+
+    @property
+    def shard_count(self) -> int:
+        """The number of shards, including those whose replicas are all on silent nodes."""
+        return max([len(self.shard_numbers), *(answer.report.shards for answer in self.responding)])
+
+    @property
+    def shards_led(self) -> int:
+        """How many of them are led by a node that answers."""
+        return sum(self.leader(number) is not None for number in self.shard_numbers)
+
+    @property
+    def replicas_per_shard(self) -> int:
+        """The most voters of a shard other than shard 0, which may have more."""
+        voters = [len(each.voters) for answer in self.responding for each in answer.shards if each.status.shard]
+        return max(voters, default=len(self.answers))
+
+    def replicas(self, number: int) -> list[tuple[Answer, admin.ShardReport]]:
+        """Return each answering node that has a replica of a shard, with the replica."""
+        found = [(answer, answer.shard(number)) for answer in self.responding]
+        return [(answer, replica) for answer, replica in found if replica is not None]
+
+    def leader(self, number: int) -> tuple[Answer, admin.ShardReport] | None:
+        """Return the node that claims to lead a shard; of several, the one with the latest term."""
+        leading = [(answer, replica) for answer, replica in self.replicas(number) if replica.leads]
+        return max(leading, key=lambda pair: pair[1].status.term, default=None)
