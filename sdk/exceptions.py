@@ -34,7 +34,8 @@ class TallyError(Exception):
         name: A stable name, such as "UNKNOWN_TOPIC".
         message: What happened.
         hint: What to do next.
-        definite: True if the operation certainly did not happen.
+        definite: True if the operation certainly did not happen. False once any attempt may have arrived, also if a
+            later attempt was rejected.
         retryable: True if the same call may be repeated and may then succeed.
 
     Example:
@@ -190,8 +191,9 @@ def error_of_refusal(refusal: messaging_pb2.Refusal) -> TallyError:
     if refusal.retry_after_ms and isinstance(error, Refused):
         error.retry_after_s, error.topic = refusal.retry_after_ms / 1_000, refusal.topic
     if refusal.name not in BY_NAME:
-        error.code, error.name = refusal.code, refusal.name
-        error.definite, error.retryable = refusal.definite, refusal.retryable
+        error.code, error.name, error.retryable = refusal.code, refusal.name, refusal.retryable
+    # A server that retried the call knows more than the table.
+    error.definite &= refusal.definite
     return error
 
 

@@ -12,6 +12,7 @@ from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.tasks import stop_tasks
+from tallymq._transport.attempts import Attempts
 from tallymq._transport.channel import MESSAGING, Channels, Reply
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import Refused, TallyError, Unavailable
@@ -158,7 +159,7 @@ class LeaseCalls:
         """Call the leader of a shard, retrying for `timeout_s` (GIVE_UP_S). Raises TallyError."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (GIVE_UP_S if timeout_s is None else timeout_s)
-        attempt = 0
+        attempt, attempts = 0, Attempts()
         while True:
             address = self._routes.leaders.get(shard)
             error: TallyError = Unavailable(f"No node is known to lead shard {shard}.")
@@ -170,7 +171,8 @@ class LeaseCalls:
                 except TallyError as problem:
                     error = problem
             if not error.retryable or _is_unimplemented(error) or loop.time() >= deadline:
-                raise error
+                raise attempts.final(error)
+            attempts.failed(error)
             self._learn(shard, error)
             await asyncio.sleep(backoff_s(attempt, 0.02, 1.0))
             attempt += 1

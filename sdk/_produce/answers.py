@@ -8,6 +8,7 @@ from typing import Any
 
 from tallymq._base.records import message_id
 from tallymq._produce.batcher import Frame, HalfHandle, Item
+from tallymq._transport.attempts import after_unknown_outcome
 from tallymq.exceptions import (
     AlreadyCommitted,
     AlreadyRolledBack,
@@ -102,7 +103,8 @@ def _settle_prepare(frame: Frame, reply: messaging_pb2.PrepareReply) -> None:
 def _settle_decide(frame: Frame, reply: messaging_pb2.DecideReply) -> None:
     for items, result in zip(frame.batches, reply.results, strict=True):
         if result.HasField("refusal"):
-            fail(items, error_of_refusal(result.refusal))
+            error = error_of_refusal(result.refusal)
+            fail(items, after_unknown_outcome(error) if frame.maybe_stored else error)
             continue
         committed = int.from_bytes(result.already_committed_bits, "little")
         rolled_back = int.from_bytes(result.already_rolled_back_bits, "little")

@@ -34,6 +34,7 @@ from tallymq._produce.batcher import (
 from tallymq._produce.claims import Claim, Claimed
 from tallymq._produce.dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, timeout_error
 from tallymq._produce.linger import DecisionLinger
+from tallymq._transport.attempts import Attempts
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
@@ -402,7 +403,7 @@ class Engine:
     async def call_any(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
         """Make an idempotent call on any node, with redirects and retries. Raises TallyError."""
         deadline = self.loop.time() + timeout_s
-        attempt = 0
+        attempt, attempts = 0, Attempts()
         address = hint = ""
         while True:
             left_s = deadline - self.loop.time()
@@ -418,13 +419,14 @@ class Engine:
             except TallyError as error:
                 if error.message.startswith("UNIMPLEMENTED:"):
                     name = path.rpartition("/")[2]
-                    raise refusal_error(Error.UPGRADE_UNFINISHED, f"{address} does not support {name}.") from error
+                    unsupported = refusal_error(Error.UPGRADE_UNFINISHED, f"{address} does not support {name}.")
+                    raise attempts.final(unsupported) from error
                 if not error.retryable or left_s <= 0:
                     if error.name == Error.NOT_LEADER:
-                        raise Unavailable(
-                            f"No leader was found in time. {error.message}{self.routes.connect_error}"
-                        ) from error
-                    raise
+                        message = f"No leader was found in time. {error.message}{self.routes.connect_error}"
+                        raise attempts.final(Unavailable(message)) from error
+                    raise attempts.final(error) from error.__cause__
+                attempts.failed(error)
                 hint = getattr(error, "leader_address", "")
                 # The leader may be hidden, or the forwarder dead.
                 self.routes.refresh_soon()

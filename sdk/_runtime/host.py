@@ -95,7 +95,9 @@ class Host:
         try:
             return future.result()
         except CancelledError:
-            raise ClosedError("The client was closed during the call.") from None
+            closed = ClosedError("The client was closed during the call, which may have taken effect.")
+            closed.definite = False
+            raise closed from None
         except BaseException:
             # Ctrl-C while waiting: the operation must not continue unobserved.
             future.cancel()

@@ -31,6 +31,7 @@ from h2.exceptions import NoAvailableStreamIDError
 from h2.exceptions import ProtocolError as Http2Error
 
 from tallymq._base.credential import CredentialSource, local_only
+from tallymq._transport.attempts import Attempts
 from tallymq._transport.bearer import Bearer
 from tallymq._transport.dial import ADVERTISE_HINT, Resolver, connect_first, split_address
 from tallymq._transport.keepalive import Keepalive
@@ -58,6 +59,9 @@ PERMISSION_DENIED = "PERMISSION_DENIED"
 DENIED = frozenset((UNAUTHENTICATED, PERMISSION_DENIED))
 FORWARDING = " (forwarding)"
 """Appended to an address, names the channel on which that node forwards each call to the leader."""
+PROXY_OVERSIZE = "Received :status = '413'"
+"""grpclib's text for that HTTP status."""
+PROXY_OVERSIZE_HINT = "Lift the proxy's size limit (nginx: `client_max_body_size 0;`), or send smaller messages."
 
 OPEN_TIMEOUT_S = 10.0
 """The timeout for opening a stream. grpclib does not notice a lost connection while it waits for buffer space."""
@@ -273,7 +277,11 @@ class _Connection(Channel):
 
 
 def error_of_status(error: GRPCError) -> TallyError:
-    """Convert a gRPC status to a TallyError, by its error details if present and otherwise by its code."""
+    """Convert a gRPC status to a TallyError, by its error details.
+
+    A status without them comes from gRPC or a proxy, and says nothing of what the node did: nginx answers 502 also if
+    only the reply was lost. The exception is a size limit, since a node runs only requests that arrive whole.
+    """
     for detail in error.details or ():
         if isinstance(detail, error_details_pb2.ErrorInfo) and detail.domain == "tallymq":
             facts = detail.metadata
@@ -292,8 +300,9 @@ def error_of_status(error: GRPCError) -> TallyError:
             )
     if error.status is Status.RESOURCE_EXHAUSTED and (error.message or "").startswith(OVERSIZE):
         return refusal_error(Error.BATCH_TOO_LARGE, f"The request is larger than the service takes: {error.message}.")
-    if error.status in {Status.UNAVAILABLE, Status.RESOURCE_EXHAUSTED, Status.UNAUTHENTICATED}:
-        return Unavailable(error.message or error.status.name)
+    if error.message == PROXY_OVERSIZE:
+        message = "A proxy between the client and the node rejected the request as too large (HTTP status 413)."
+        return refusal_error(Error.BATCH_TOO_LARGE, message, PROXY_OVERSIZE_HINT)
     return OutcomeUnknown(f"{error.status.name}: {error.message or 'no details'}")
 
 
@@ -355,7 +364,7 @@ class NodeChannel:
 
     async def unary(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
         """Make one call. Raises TallyError: Unavailable if it was not sent, OutcomeUnknown if it was not answered."""
-        was_connected, bearer = False, self._channels.bearer
+        was_connected, bearer, attempts = False, self._channels.bearer, Attempts()
         try:
             async with asyncio.timeout(timeout_s):
                 credential = await bearer.current() if bearer else ""
@@ -365,12 +374,11 @@ class NodeChannel:
                     try:
                         return await self._call(path, request, reply_type, credential)
                     except GRPCError as error:
-                        is_rejected = error_of_status(error).name == UNAUTHENTICATED
-                        if not (bearer and is_rejected and await bearer.has_replaced(credential)):
-                            raise
+                        problem = error_of_status(error)
+                        if not (bearer and problem.name == UNAUTHENTICATED and await bearer.has_replaced(credential)):
+                            raise attempts.final(problem) from error
+                        attempts.failed(problem)
                         credential = await bearer.current()
-        except GRPCError as error:
-            raise error_of_status(error) from error
         except BROKEN as error:
             if not was_connected:
                 reason = str(error) or self._channel.connect_error or f"{self.address} cannot be reached: no answer."

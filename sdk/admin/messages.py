@@ -12,8 +12,9 @@ from typing import Any, TypeVar
 from tallymq._base.compression import plain_body
 from tallymq._base.dead_letters import RATE_MAX, Request, Walk
 from tallymq._base.records import check_name, checked_id, readable
+from tallymq._transport.attempts import after_unknown_outcome
 from tallymq.admin._calls import Caller, check_count, operation
-from tallymq.exceptions import ClosedError, ConfigurationError, DecodeError, Unavailable
+from tallymq.exceptions import ClosedError, ConfigurationError, DecodeError, TallyError, Unavailable
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Message, utc_time
 
@@ -244,11 +245,16 @@ class MessageOperations(Caller):
         if rate is not None:
             check_count("rate", rate, 1, RATE_MAX)
         walk = Walk(request, rate)
-        while not walk.is_done:
-            await asyncio.sleep(walk.pause_s)
-            if self._engine.closed:
-                raise ClosedError(f"The client was closed after {walk.count:,} dead letters.")
-            walk.answered(await self._call(request, pb.HandledDeadLetters, timeout_s))
+        try:
+            while not walk.is_done:
+                await asyncio.sleep(walk.pause_s)
+                if self._engine.closed:
+                    raise ClosedError(f"The client was closed after {walk.count:,} dead letters.")
+                walk.answered(await self._call(request, pb.HandledDeadLetters, timeout_s))
+        except TallyError as error:
+            if walk.count and not request.dry_run:
+                raise after_unknown_outcome(error) from error.__cause__
+            raise
         return walk.count
 
 

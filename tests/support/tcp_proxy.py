@@ -20,6 +20,7 @@ class TcpProxy:
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.accepted = 0
         self._forgotten = 0
+        self._is_muted = False
         self._stopping = threading.Event()
         self._threads = [threading.Thread(target=self._accept)]
 
@@ -36,6 +37,10 @@ class TcpProxy:
     def forget(self) -> None:
         """Discard from now on whatever arrives on the connections that exist, without closing them."""
         self._forgotten = self.accepted
+
+    def mute(self) -> None:
+        """Discard all replies from now on. Requests still reach their targets."""
+        self._is_muted = True
 
     def _readable(self, *ends: socket.socket) -> Iterator[socket.socket]:
         while not self._stopping.is_set():
@@ -54,7 +59,7 @@ class TcpProxy:
             for end in self._readable(near, far):
                 if not (data := end.recv(65_536)):
                     return
-                if number > self._forgotten:
+                if number > self._forgotten and (end is near or not self._is_muted):
                     (far if end is near else near).sendall(data)
 
 

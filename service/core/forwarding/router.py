@@ -54,6 +54,8 @@ _CHANGED_MEANWHILE = frozenset(
     }
 )
 """Errors that can reject the retry of a frame although an earlier attempt has stored it."""
+_DECIDED = frozenset({Error.ALREADY_COMMITTED, Error.ALREADY_ROLLED_BACK})
+"""These prove that no attempt took effect, because the first decision is final."""
 
 
 class Router:
@@ -136,6 +138,9 @@ def _final(method: Method, error: Refused, is_uncertain: bool) -> Refused:
         and (error.row.retryable or error.name == Error.DEADLINE_PASSED or has_changed)
     ):
         return Refused(Error.OUTCOME_UNKNOWN, f"a retry ended with {error.name}", retry_after_ms=error.retry_after_ms)
+    if is_uncertain and error.name not in _DECIDED:
+        # The earlier attempt may be what caused this rejection.
+        error.row = error.row._replace(definite=False)
     if isinstance(error, Unreachable):
         return Refused(Error.NOT_LEADER, f"no link to {error.detail}")
     if error.name == Error.NOT_LEADER:

@@ -57,6 +57,7 @@ class Proxy:
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
             max_field_size=REPLY_LINE_BYTES_MAX,
             max_headers=REPLY_LINES_MAX,
+            middlewares=(_send_changes_once,),
         ) as self._session:
             yield
 
@@ -82,14 +83,28 @@ class Proxy:
             except aiohttp.ClientConnectorError:
                 continue
             except (aiohttp.ClientError, TimeoutError):
-                raise Refused(
-                    Error.OUTCOME_UNKNOWN, message="The node stopped before it answered: the request may have happened."
-                ) from None
+                raise _unanswered() from None
             if not _was_not_served(reply.status, content):
                 answer = _end_to_end(reply.headers)
                 answer.setdefault("Content-Type", NO_CONTENT_TYPE)
                 return web.Response(status=reply.status, headers=answer, body=content)
         raise Refused(Error.NOT_READY, "no node is serving")
+
+
+async def _send_changes_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """Keep aiohttp from repeating a PUT or DELETE on a lost connection. The retry's error would count as definite."""
+    try:
+        return await send(request)
+    except aiohttp.ClientConnectorError:
+        raise
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):
+        if request.method in ("GET", "HEAD"):
+            raise
+        raise _unanswered() from None
+
+
+def _unanswered() -> Refused:
+    return Refused(Error.OUTCOME_UNKNOWN, message="The node stopped before it answered: the request may have happened.")
 
 
 def _was_not_served(status: int, content: bytes) -> bool:

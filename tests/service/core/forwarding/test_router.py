@@ -66,6 +66,21 @@ async def test_an_error_is_definite_only_if_no_attempt_may_have_had_an_effect(me
     assert len(asked) == len(errors)
 
 
+@pytest.mark.parametrize(
+    ("errors", "is_definite"),
+    [
+        (["NOT_LEADER", "UNKNOWN_GROUP"], True),
+        (["OUTCOME_UNKNOWN", "NOT_LEADER", "UNKNOWN_GROUP"], False),
+        (["OUTCOME_UNKNOWN", "UNAUTHENTICATED"], False),
+        (["OUTCOME_UNKNOWN", "ALREADY_COMMITTED"], True),
+    ],
+)
+async def test_a_rejected_retry_keeps_its_name_but_is_not_definite(errors, is_definite):
+    with pytest.raises(Refused, match=errors[-1]) as caught:
+        await route(IDEMPOTENT, *[Refused(Error[name]) for name in errors])[1]
+    assert caught.value.row.definite == is_definite
+
+
 @pytest.mark.parametrize("error", [Unreachable("a"), Refused(Error.NOT_LEADER, "shard 1", "host:1")])
 async def test_retrying_ends_at_the_deadline_without_naming_another_address(error):
     with deadline(0.1), pytest.raises(Refused, match="NOT_LEADER") as caught:
