@@ -1,1 +1,9 @@
-"""The optional features, one package for each."""
+"""The registry of the optional features.
+
+Each is a package whose `__init__` declares a `Feature`. Every server imports those declarations, and the rest of a
+feature only once it is used. Features import the core, but neither each other nor the server.
+"""
+
+from tallymq.service.features import backups, mirrors, mqtt, webhooks
+
+FEATURES = (mqtt.FEATURE, webhooks.FEATURE, mirrors.FEATURE, backups.FEATURE)

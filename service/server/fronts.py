@@ -1,4 +1,4 @@
-"""The fronts that a node runs. To add a protocol, add its front or its gRPC service to `build_fronts`."""
+"""The fronts of a node or gateway: those that every server has, and those of the features that its settings enable."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.loading import SUPERVISOR_SECRET, grpc_keys
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
+from tallymq.service.features import FEATURES
+from tallymq.service.features.interface import Feature
 from tallymq.service.fronts.grpc.server import GrpcFront
 from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.fronts.http.pages import Pages
@@ -20,7 +22,6 @@ from tallymq.service.fronts.native.services import native_services
 from tallymq.service.fronts.rocketmq.service import rocketmq_service
 from tallymq.service.fronts.simple.service import simple_service
 from tallymq.service.server.open_files import raise_file_limit
-from tallymq.txn.metadata.webhook import CONCURRENCY_SUM_MAX
 
 FILES_PER_HTTP_REQUEST = 2
 """Its connection, and one for unfinished handshakes or a supervisor's connection to a node."""
@@ -51,43 +52,37 @@ class Front(Protocol):
 
 def build_fronts(settings: ServerSettings, pages: Pages) -> tuple[GrpcFront, list[Front]]:
     """Return the gRPC front, whose address identifies the node to clients, and the list of all fronts."""
-    connections, http_files, mqtt = _share_files(settings)
-    if connections < settings.connections_max:
-        log.warning("fewer connections than connections_max: raise the limit of open files", connections=connections)
-    each = max(connections // len(grpc_keys(settings)), 1)
+    features = [each for each in FEATURES if each.front_setting and getattr(settings, each.front_setting)]
+    connections, http_files = _share_files(settings, features)
+    each = max(connections["connections_max"] // len(grpc_keys(settings)), 1)
     services = [*native_services(settings), simple_service(settings), rocketmq_service(settings)]
     grpc_front = GrpcFront(settings, services, each)
     requests = http_requests_within(settings, http_files)
     secret = os.environ.get(SUPERVISOR_SECRET, "")
     # A supervisor listens on `listen_http` for all its nodes.
     http_front = HttpFront(replace(settings, listen_http=None) if secret else settings, pages, requests, secret)
-    listeners: list[Front] = [grpc_front, *_mqtt(settings, mqtt, http_front), http_front]
-    return grpc_front, listeners + _rocketmq_tls(settings, each) + _webhooks(settings, connections + http_files + mqtt)
+    optional = [
+        feature.load("front.front").build(settings, connections.get(feature.connections_setting), http_front.websockets)
+        for feature in features
+    ]
+    return grpc_front, [grpc_front, *optional, http_front, *_rocketmq_tls(settings, each)]
 
 
-def _share_files(settings: ServerSettings) -> tuple[int, int, int]:
-    """Return the open files for gRPC, HTTP and MQTT. With MQTT, they share a shortage; otherwise gRPC comes first."""
-    mqtt = settings.mqtt_connections_max if settings.listen_mqtt else 0
-    wanted = settings.connections_max + FILES_PER_HTTP_REQUEST * settings.http_requests_max + mqtt
-    files = raise_file_limit(wanted)
-    grpc = settings.connections_max * files // wanted if mqtt else min(files, settings.connections_max)
-    mqtt = mqtt * files // wanted
-    return grpc, files - grpc - mqtt, mqtt
+def _share_files(settings: ServerSettings, features: Sequence[Feature]) -> tuple[dict[str, int], int]:
+    """Return the connections that fit the limit of open files, by setting, and the files that remain for HTTP.
 
-
-def _mqtt(settings: ServerSettings, connections: int, http_front: HttpFront) -> list[Front]:
-    """Return the listener of `listen_mqtt`, if that is set, and let it serve WebSocket on the HTTP port."""
-    if settings.listen_mqtt is None:
-        return []
-    from tallymq.service.features.mqtt.front.front import MqttFront
-
-    if connections < settings.mqtt_connections_max:
-        log.warning(
-            "fewer connections than mqtt_connections_max: raise the limit of open files", connections=connections
-        )
-    front = MqttFront(settings, max(connections, 1))
-    http_front.websockets["/mqtt"] = front.serve_websocket
-    return [front]
+    gRPC comes first in a shortage, unless a feature has connections too: then all are cut in proportion.
+    """
+    keys = ["connections_max", *(each.connections_setting for each in features if each.connections_setting)]
+    limits: dict[str, int] = {key: getattr(settings, key) for key in keys}
+    wanted = sum(limits.values()) + FILES_PER_HTTP_REQUEST * settings.http_requests_max
+    files = min(raise_file_limit(wanted + sum(each.extra_files for each in features)), wanted)
+    shares = {}
+    for key, limit in limits.items():
+        shares[key] = max(limit * files // wanted, 1) if len(limits) > 1 else min(files, limit)
+        if shares[key] < limit:
+            log.warning(f"fewer connections than {key}: raise the limit of open files", connections=shares[key])
+    return shares, files - sum(shares.values())
 
 
 def _rocketmq_tls(settings: ServerSettings, connections: int) -> list[Front]:
@@ -100,16 +95,6 @@ def _rocketmq_tls(settings: ServerSettings, connections: int) -> list[Front]:
     service = rocketmq_service(settings, needs_signature=settings.client_certificate_required)
     own = replace(settings, client_ca=None, client_certificate_required=False)
     return [GrpcFront(own, [service], connections, "listen_rocketmq_tls", always_tls=True)]
-
-
-def _webhooks(settings: ServerSettings, files: int) -> list[Front]:
-    """Return the sender of webhooks, if they have any allowed target. The listeners may use `files` open files."""
-    if not settings.webhook_targets:
-        return []
-    from tallymq.service.features.webhooks.front.front import WebhookFront
-
-    raise_file_limit(files + CONCURRENCY_SUM_MAX)
-    return [WebhookFront(settings)]
 
 
 def http_requests_within(settings: ServerSettings, files: int) -> int:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from importlib.metadata import version
 from random import SystemRandom
-from typing import Any
+from typing import Any, cast
 
 import structlog
 
@@ -23,7 +23,6 @@ from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.tasks import Tasks
 from tallymq.service.gateway.admission import (
     PROTOCOL_VERSION,
     ClientRules,
@@ -37,6 +36,7 @@ from tallymq.service.gateway.identities import RemoteVerifier
 from tallymq.service.gateway.link import LinkClosed
 from tallymq.service.gateway.sessions import ClientSessions
 from tallymq.service.observability.metrics import Metrics
+from tallymq.service.server.components import Components, Step, in_background
 from tallymq.service.server.serving import Serving
 
 QUIET_S = 2.0
@@ -63,7 +63,7 @@ class Gateway:
         self._directory = GatewayDirectory(self._rpc, self._links.set_nodes)
         self._directory.on_revocations = self._links.revoke
         self._sessions = ClientSessions(settings.node, self._rpc)
-        self._tasks = Tasks(lambda error: log.error("gateway task failed", exc_info=error))
+        self._components = Components()
         self._metrics.gauge("tallymq_gateway_linked", "Whether the gateway has a link to a node", self._link_samples)
         self._metrics.gauge("tallymq_gateway_ready", "Whether it reaches the cluster", lambda: [({}, self.is_ready)])
         self._metrics.gauge("tallymq_gateway_sessions", "Check sessions", lambda: [({}, self._sessions.count)])
@@ -88,29 +88,23 @@ class Gateway:
 
         Raises StartFailedError, or SettingsError, also if the nodes reject this gateway.
         """
-        try:
-            await self._serving.bind()
-            self._links.follow_certificates(self.reloader)
-            self.reloader.server.add(partial(client_rules, self.settings), self._use_client_rules)
-            self.reloader.start()
-            self._links.start()
-            self._tasks.start(self._directory.run())
-            await self._wait_for_cluster(on_waiting)
-            self.core = self._build_core()
-            await self._serving.start(self.core)
-            self._tasks.start(self._publish_readiness())
-        except BaseException:
-            await self.stop(grace_s=0)
-            raise
+        self._components = Components(
+            Step(self._serving.bind, self._serving.stop),
+            Step(self._follow_certificates),
+            self.reloader,
+            self._links,
+            in_background(self._directory.run),
+            Step(partial(self._wait_for_cluster, on_waiting)),
+            Step(self._build_core, lambda: self.core.forwarding.close() if self.core else None),
+            Step(lambda: self._serving.start(cast("Core", self.core)), self._serving.stop),
+            in_background(self._publish_readiness),
+        )
+        await self._components.start()
 
     async def stop(self, grace_s: float) -> None:
         """Drain, then close the ports and the links."""
-        await self._serving.stop(grace_s)
-        if self.core is not None:
-            self.core.forwarding.close()
-        self.reloader.stop()
-        self._tasks.cancel()
-        await self._links.stop()
+        self._serving.grace_s = grace_s
+        await self._components.stop()
 
     # NodeListener
 
@@ -130,6 +124,10 @@ class Gateway:
         self._rpc.disconnected(node)
 
     # Internals
+
+    def _follow_certificates(self) -> None:
+        self._links.follow_certificates(self.reloader)
+        self.reloader.server.add(partial(client_rules, self.settings), self._use_client_rules)
 
     async def _wait_for_cluster(self, on_waiting: Callable[[str], None]) -> None:
         reported: set[str] = set()
@@ -161,7 +159,7 @@ class Gateway:
                 await self._serving.grpc.set_serving(was_ready)
             await asyncio.sleep(5 * POLL_S)
 
-    def _build_core(self) -> Core:
+    def _build_core(self) -> None:
         forwarding = ForwardingBroker(
             node=self.settings.node,
             cluster_name=self._links.cluster,
@@ -173,7 +171,7 @@ class Gateway:
             random=SystemRandom(),
         )
         verifier = RemoteVerifier(forwarding.router, has_certificate=self.settings.peer_certificate is not None)
-        return Core(forwarding, Authenticator(verifier.verify, self.settings.login_failures_per_second))
+        self.core = Core(forwarding, Authenticator(verifier.verify, self.settings.login_failures_per_second))
 
     def _use_client_rules(self, rules: ClientRules) -> None:
         self._clients = rules

@@ -25,13 +25,13 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.access import Recovery
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import HEALTHY, Shard
-from tallymq.service.core.tasks import Tasks
 from tallymq.service.fronts.listening import StartFailedError
 from tallymq.service.gateway.acceptor import GatewayAcceptor
 from tallymq.service.observability.metrics import Metrics
+from tallymq.service.server.components import Component, Components, Step, in_background
 from tallymq.service.server.gauges import add_log_gauges, add_scrub_gauges
 from tallymq.service.server.serving import Serving
-from tallymq.service.server.wiring import Parts, build_parts
+from tallymq.service.server.wiring import Parts
 from tallymq.txn.model.types import Effect
 
 READY_S_MAX = 2.5
@@ -56,33 +56,18 @@ class Node:
         self.renewal: Renewal | None = None
         self._start_host = start_host
         self._metrics = Metrics()
-        self._tasks = Tasks()
         self._serving = Serving(settings, self._metrics, self._report, self.reloader)
+        self._service = Components()
+        self._components = Components(
+            Step(self._check_certificates),
+            Step(self._bind, self._serving.stop),
+            Step(self._open_host, self._close_host),
+            Step(self._start_service, lambda: self._service.stop()),
+        )
 
     async def start(self) -> None:
         """Return once clients are served. Raises StartFailedError, SettingsError, or an error of the host."""
-        for_host = host_settings(self.settings)
-        if for_host.tls is not None:
-            # Check before any file is created: with another node's certificate, every peer would reject this node.
-            check_own(for_host.tls, for_host.node)
-        try:
-            self._authority = open_authority(self.settings)
-        except AuthorityUnusable as error:
-            raise StartFailedError(str(error)) from None
-        try:
-            await self._serving.bind()
-            self.address, self.api_url = self._serving.grpc.address, self._serving.api_url
-            self.host = await self._start_host(for_host, self, version("tallymq"))
-            await self._wait_for_leadership()
-            self.parts = self._build_parts()
-            self.parts.start()
-            self._tasks.start(Recovery(self.settings.data, self.parts.core.forwarding.admin.access).run())
-            self._accept_gateways(self.parts)
-            self._follow_certificates(self.parts)
-            await self._serving.start(self.parts.core)
-        except BaseException:
-            await self.stop(grace_s=0)
-            raise
+        await self._components.start()
 
     async def drain(self, grace_s: float) -> None:
         """Reject new calls, and wait up to `grace_s` for those in flight."""
@@ -90,15 +75,8 @@ class Node:
 
     async def stop(self, grace_s: float | None = None) -> None:
         """Drain, then stop the fronts, the background work and the host."""
-        await self._serving.stop(self.settings.drain_ms_max / 1_000 if grace_s is None else grace_s)
-        self._tasks.cancel()
-        self.reloader.stop()
-        if self.renewal is not None:
-            self.renewal.stop()
-        if self.parts is not None:
-            self.parts.stop()
-        if self.host is not None:
-            await self.host.stop()
+        self._serving.grace_s = self.settings.drain_ms_max / 1_000 if grace_s is None else grace_s
+        await self._components.stop()
 
     def term_of(self, number: int) -> int | None:
         """Return a shard's current term, or None before the host has started or if there is no such shard."""
@@ -144,6 +122,27 @@ class Node:
 
     # Internals
 
+    def _check_certificates(self) -> None:
+        if (files := peer_files(self.settings)) is not None:
+            # Check before any file is created: with another node's certificate, every peer would reject this node.
+            check_own(files, self.settings.node)
+        try:
+            self._authority = open_authority(self.settings)
+        except AuthorityUnusable as error:
+            raise StartFailedError(str(error)) from None
+
+    async def _bind(self) -> None:
+        await self._serving.bind()
+        self.address, self.api_url = self._serving.grpc.address, self._serving.api_url
+
+    async def _open_host(self) -> None:
+        self.host = await self._start_host(host_settings(self.settings), self, version("tallymq"))
+        await self._wait_for_leadership()
+
+    async def _close_host(self) -> None:
+        if self.host is not None:
+            await self.host.stop()
+
     async def _wait_for_leadership(self) -> None:
         """Wait until a standalone node leads all its shards, so that clients never see it without leaders.
 
@@ -158,7 +157,7 @@ class Node:
                 while not all(shard.is_leader for shard in self.host.shards.values()):  # noqa: ASYNC110 - once, at start
                     await asyncio.sleep(0.005)
 
-    def _build_parts(self) -> Parts:
+    async def _start_service(self) -> None:
         cluster = Cluster(
             node=self.settings.node,
             name=self.settings.cluster,
@@ -169,14 +168,24 @@ class Node:
         )
         add_log_gauges(self._metrics, self.host.reclaiming)
         add_scrub_gauges(self._metrics, self.host.scrubbing, self.host.snapshots)
-        return build_parts(cluster, self.settings, self._metrics, SystemRandom(), self._authority)
+        self.parts = Parts(cluster, self.settings, self._metrics, SystemRandom(), self._authority)
+        self._service = self._list_service(self.parts)
+        await self._service.start()
 
-    def _accept_gateways(self, parts: Parts) -> None:
+    def _list_service(self, parts: Parts) -> Components:
+        """Return the components that need the host."""
         gateways = GatewayAcceptor(self.settings, parts.cluster, parts.broker, self.reloader)
         parts.broker.admin.nodes.gateways = gateways.statuses
         self._serving.grpc.add_unlisted(gateways.handler())
+        return Components(
+            parts.components,
+            in_background(Recovery(self.settings.data, parts.core.forwarding.admin.access).run),
+            *self._follow_certificates(parts),
+            Step(partial(self._serving.start, parts.core), self._serving.stop),
+        )
 
-    def _follow_certificates(self, parts: Parts) -> None:
+    def _follow_certificates(self, parts: Parts) -> list[Component]:
+        """Return the components that keep the certificates in use current."""
         admin, reloader = parts.broker.admin, self.reloader
         admin.nodes.expiry_ms = reloader.expiry_ms
 
@@ -187,16 +196,16 @@ class Node:
             assert self.renewal is not None
             admin.joining.authority = self.renewal.signer.authority = authority
 
-        if (files := peer_files(self.settings)) is not None:
-            reloader.peer.add(
-                lambda: (accepting_context(files), dialling_context(files)), lambda both: self.host.use_tls(*both)
-            )
-            reloader.peer.add(partial(join_identity, self.settings), use_identity)
-            self.renewal = Renewal(self.settings, parts.cluster, parts.rpc, self._authority)
-            self.renewal.start()
-            reloader.authority.add(partial(open_authority, self.settings), use_authority)
-            self._refuse_removed_nodes_as_clients(parts)
-        reloader.start()
+        if (files := peer_files(self.settings)) is None:
+            return [reloader]
+        reloader.peer.add(
+            lambda: (accepting_context(files), dialling_context(files)), lambda both: self.host.use_tls(*both)
+        )
+        reloader.peer.add(partial(join_identity, self.settings), use_identity)
+        self.renewal = Renewal(self.settings, parts.cluster, parts.rpc, self._authority)
+        reloader.authority.add(partial(open_authority, self.settings), use_authority)
+        self._refuse_removed_nodes_as_clients(parts)
+        return [self.renewal, reloader]
 
     def _refuse_removed_nodes_as_clients(self, parts: Parts) -> None:
         """If the nodes' CA also signs for clients, a node's certificate is a client certificate too."""

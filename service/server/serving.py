@@ -31,6 +31,7 @@ class Serving:
         reloader: Reloader,
     ) -> None:
         self.is_draining = False
+        self.grace_s = 0.0
         self.lag = LoopLag(metrics.note_lag)
         self._core: Core | None = None
         frozen = "Objects from startup that the garbage collector skips"
@@ -70,9 +71,10 @@ class Serving:
                 async with asyncio.timeout(grace_s):
                     await self._core.draining.idle.wait()
 
-    async def stop(self, grace_s: float) -> None:
-        """Drain, then close the ports and the remaining connections."""
-        await self.drain(grace_s)
-        for front in self._fronts:
-            await front.stop(min(grace_s, LAST_S))
+    async def stop(self) -> None:
+        """Drain for up to `grace_s`, then close the ports and the remaining connections. A repeat does nothing."""
+        if self._fronts:
+            await self.drain(self.grace_s)
+        while self._fronts:
+            await self._fronts.pop(0).stop(min(self.grace_s, LAST_S))
         self.lag.stop()

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 from random import Random
 
 from tallymq.proto import relay_pb2
-from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.authority import Authority
 from tallymq.service.config.settings import ServerSettings
@@ -28,7 +26,7 @@ from tallymq.service.controllers.retention import Retention
 from tallymq.service.controllers.stalled_groups import StalledGroups
 from tallymq.service.controllers.timers import Timers
 from tallymq.service.core import replica_queries, transaction_queries
-from tallymq.service.core.access import SYSTEM, Authorizer, build_authorizer
+from tallymq.service.core.access import build_authorizer
 from tallymq.service.core.admin import delayed
 from tallymq.service.core.admin.administration import Administration
 from tallymq.service.core.admin.group_lags import GroupLags
@@ -62,13 +60,13 @@ from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.cross_shard import Resolvers
 from tallymq.service.core.transactions.producers import Producers
 from tallymq.service.core.transactions.sessions import Sessions
-from tallymq.service.features.mirrors.link import GrpcLink
-from tallymq.service.features.mirrors.runner import MirrorRunner
-from tallymq.service.features.mqtt.keeper import MqttKeeper
+from tallymq.service.features.interface import Node
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.observability.traffic import Traffic
 from tallymq.service.peers.remote_shards import RemoteShards
 from tallymq.service.peers.resolution_rpc import ResolutionRpc
+from tallymq.service.server.components import Components, Step
+from tallymq.service.server.features import LoadedFeatures
 from tallymq.service.server.gauges import add_capacity_metrics, add_gauges, add_overload_gauges
 from tallymq.service.server.peer_dispatch import dispatch_peer_message
 from tallymq.txn.metadata import layout
@@ -86,99 +84,152 @@ QUERIES = (*replica_queries.QUERIES, *transaction_queries.QUERIES, *delayed.QUER
 """The queries that a node may send to the replicas of another."""
 
 
-@dataclass
 class Parts:
-    """The components of one node's service."""
+    """The service of one node. `components` starts and stops its background work."""
 
-    cluster: Cluster
-    metrics: Metrics
-    draining: Draining
-    remote_shards: RemoteShards
-    resolution_rpc: ResolutionRpc
-    admission: Admission
-    pacing: Pacing
-    delivery: Delivery
-    consumers: Consumers
-    checks: Checks
-    timers: Timers
-    resolvers: Resolvers
-    reconcile: Reconciler
-    retention: Retention
-    dead_letters: DeadLetters
-    group_lags: GroupLags
-    registry: Registry
-    placing: PlacementController
-    balancing: LeaderBalancer
-    node_drain: NodeDrain
-    broker: Broker
-    rpc: Rpc
-    audit: Recorder
-    core: Core
-    mqtt: MqttKeeper
-    resets: Resets
-    mirrors: MirrorRunner
-    quotas: Exchange
-    group_expiry: GroupExpiry
-    authorizer: Authorizer
-    policy_keeper: PolicyKeeper
-    monitor: Monitor
-    stalled_groups: StalledGroups
+    def __init__(
+        self,
+        cluster: Cluster,
+        settings: ServerSettings,
+        metrics: Metrics,
+        random: Random,
+        authority: Authority | None = None,
+    ) -> None:
+        self.cluster, self.metrics = cluster, metrics
+        self._secrets = open_secrets(settings)
+        self._build_broker(settings, random, authority)
+        self._build_forwarding(settings, random)
+        self._build_controllers(settings, random)
+        node = Node(settings, self._secrets, cluster, self.authorizer, self.admission, self.broker, self.core)
+        self.features = LoadedFeatures(node)
+        self.features.load("mqtt")
+        self.features.load("admin.mirrors")
+        add_gauges(metrics, cluster, self.checks.sessions, self.consumers, self.group_lags, self.retention)
+        add_overload_gauges(metrics, self.admission.policy)
+        add_capacity_metrics(metrics, settings, self._traffic)
+        add_tenant_gauges(metrics, cluster, self.broker.admin.tenants.accounts.tenants)
+        self.components = Components(
+            self.broker.verifier,
+            Step(self._connect_peers, self.rpc.close),
+            Step(self.remote_shards.start, self.remote_shards.close),
+            Step(stop=self.admission.stop),
+            Step(stop=self.core.forwarding.close),
+            self.policy_keeper,
+            self.audit,
+            self.checks,
+            self.timers,
+            self.resolvers,
+            self.reconcile,
+            self.retention,
+            self.dead_letters,
+            self.group_lags,
+            self.resets,
+            self.quotas,
+            self.group_expiry,
+            self.registry,
+            self.placing,
+            self.balancing,
+            self.node_drain,
+            Step(self._follow_layout),
+            self.monitor,
+            self.stalled_groups,
+            self.features,
+        )
 
-    def start(self) -> None:
-        """Start the background work: schedulers and controllers."""
-        self.broker.verifier.start()
+    def _build_broker(self, settings: ServerSettings, random: Random, authority: Authority | None) -> None:
+        cluster, metrics, now_s = self.cluster, self.metrics, asyncio.get_running_loop().time
+        self.remote_shards = cluster.remote_shards = RemoteShards(cluster, QUERIES, random)
+        self.resolution_rpc = ResolutionRpc(cluster, random, metrics)
+        grace_ms, budget = settings.orphan_after_ms, settings.checks_per_session
+        self.checks = Checks(cluster, Sessions(), Producers(now_s), metrics, random, grace_ms=grace_ms, budget=budget)
+        self.admission = Admission(cluster, metrics, settings.overload_delay_ms)
+        self.pacing = Pacing(cluster, metrics, self.admission.policy)
+        self.pacing.wake = self._resume_reads
+        self.delivery = Delivery(cluster, metrics, self.pacing)
+        self._traffic = Traffic(now_s())
+        self.draining = Draining()
+        leases = Leases(cluster, self._traffic)
+        self.consumers = Consumers(cluster, self.delivery, leases, self.draining)
+        self._enforcer = Enforcer(cluster, metrics, self.admission.would_store)
+        self.authorizer = build_authorizer(settings)
+        self._absences = Absences(cluster)
+        self.group_lags = GroupLags(cluster)
+        used = self.consumers, self.checks, self.draining, self._absences, self.group_lags
+        admin = Administration(cluster, settings, self.authorizer, authority, *used)
+        admin.nodes.overload_stage = lambda: self.admission.policy.stage.value
+        frames = Frames(
+            cluster,
+            Identities(random),
+            Piggyback(cluster, self.delivery),
+            self.admission,
+            self._enforcer,
+            self._traffic,
+            validate_records=settings.validate_records,
+            check_after_ms=settings.check_after_ms,
+        )
+        self.broker = Broker(
+            cluster=cluster,
+            authorizer=self.authorizer,
+            verifier=Verifier(cluster, self.authorizer, open_tokens(settings), self._secrets),
+            frames=frames,
+            checks=self.checks,
+            consumers=self.consumers,
+            leases=leases,
+            admin=admin,
+            metrics=metrics,
+            draining=self.draining,
+        )
+
+    def _build_forwarding(self, settings: ServerSettings, random: Random) -> None:
+        cluster, broker = self.cluster, self.broker
+        self.rpc = Rpc(partial(_send_forwarded, cluster))
+        self.audit = Recorder(broker, cluster, self.authorizer, self.rpc, settings)
+        serve(self.rpc, broker)
+        directory = NodeDirectory(cluster)
+        forwarding = ForwardingBroker(
+            node=cluster.node,
+            cluster_name=cluster.name,
+            directory=directory,
+            router=Router(directory, self.rpc, broker),
+            check_session=broker.check_session,
+            metrics=self.metrics,
+            draining=self.draining,
+            random=random,
+        )
+        broker.filter_holds = forwarding.filter_holds
+        self.core = Core(forwarding, Authenticator(broker.verifier.verify, settings.login_failures_per_second), broker)
+
+    def _build_controllers(self, settings: ServerSettings, random: Random) -> None:
+        cluster, admin, lags, traffic = self.cluster, self.broker.admin, self.group_lags, self._traffic
+        router, connections = self.core.forwarding.router, self.core.connections.counts
+        self.timers = Timers(cluster)
+        self.resolvers = Resolvers(cluster, self.resolution_rpc, random)
+        self.reconcile = Reconciler(cluster)
+        self.retention = Retention(cluster, settings.retention_interval_ms, settings.trim_batches_max)
+        self.dead_letters = DeadLetters(cluster, settings.dead_letters_kept_ms, self.metrics)
+        self.registry = Registry(cluster, cluster.nodes, has_members=bool(settings.members))
+        self.placing = PlacementController(cluster, self._absences)
+        self.balancing = LeaderBalancer(cluster, settings.balance_interval_ms, settings.election_ms_min, random)
+        self.node_drain = NodeDrain(cluster, has_ca_key=settings.peer_ca_key is not None)
+        self.resets = Resets(cluster)
+        self.quotas = Exchange(cluster, self._enforcer, admin.tenants.accounts.ledger, connections, self.rpc)
+        self.group_expiry = GroupExpiry(cluster, router)
+        self.policy_keeper = PolicyKeeper(cluster, self.authorizer, self.rpc)
+        self.monitor = Monitor(cluster, traffic, lags, self.dead_letters.counts, admin.monitoring)
+        self.stalled_groups = StalledGroups(cluster, self.checks.producers, lags, router, self.metrics, traffic)
+        admin.nodes.warnings = lambda: Warnings(
+            self.stalled_groups.silent_producers,
+            self.stalled_groups.idle_consumers,
+            disk_full_ms(admin.monitoring.samples, settings.free_bytes_min),
+        )
+
+    def _connect_peers(self) -> None:
         for node in self.cluster.host.service_peers():
             self.rpc.connected(node)
-        self.remote_shards.start()
-        self.policy_keeper.start()
-        self.audit.start()
-        self.checks.start()
-        self.timers.start()
-        self.resolvers.start()
-        self.reconcile.start()
-        self.retention.start()
-        self.dead_letters.start()
-        self.group_lags.start()
-        self.mqtt.start()
-        self.resets.start()
-        self.mirrors.start()
-        self.quotas.start()
-        self.group_expiry.start()
-        self.registry.start()
-        self.placing.start()
-        self.balancing.start()
-        self.node_drain.start()
-        self._follow_layout()
-        self.monitor.start()
-        self.stalled_groups.start()
 
-    def stop(self) -> None:
-        """Stop the background work."""
-        self.core.forwarding.close()
-        self.broker.verifier.stop()
-        self.rpc.close()
-        self.admission.stop()
-        self.remote_shards.close()
-        self.policy_keeper.stop()
-        self.audit.stop()
-        self.checks.stop()
-        self.timers.stop()
-        self.resolvers.stop()
-        self.reconcile.stop()
-        self.retention.stop()
-        self.dead_letters.stop()
-        self.group_lags.stop()
-        self.mqtt.stop()
-        self.resets.stop()
-        self.mirrors.stop()
-        self.quotas.stop()
-        self.group_expiry.stop()
-        self.registry.stop()
-        self.placing.stop()
-        self.balancing.stop()
-        self.node_drain.stop()
-        self.monitor.stop()
-        self.stalled_groups.stop()
+    def _resume_reads(self, position: Position) -> None:
+        self.delivery.grew(position.topic, position.queue, position.group)
+        self.consumers.watches.grew(position.shard, position.topic, position.group)
 
     def effects(self, shard: int, effects: Sequence[Effect]) -> None:
         """Dispatch the effects of an applied entry. Runs on the event loop and must be fast."""
@@ -204,12 +255,11 @@ class Parts:
                 self.quotas.metadata_changed()
                 self.consumers.metadata_changed()
                 self.reconcile.metadata_changed()
-                self.mirrors.wake()
-                self.mqtt.wake()
                 self.resets.wake()
                 self.group_expiry.wake()
                 self.registry.wake()
                 self.placing.metadata_changed()
+                self.features.wake(shard)
 
     def _follow_layout(self) -> None:
         """Put a new layout into effect. This is synchronous, so that no call sees a topic before its shards."""
@@ -255,12 +305,11 @@ class Parts:
         """Announce a leadership change, and take over the shard's duties if this node is the new leader."""
         self.remote_shards.leadership_changed(shard)
         self.consumers.watches.end_all()
-        self.mirrors.wake()
+        self.features.wake(shard)
         if is_leader:
             self.delivery.wake_shard(shard)
             if shard == METADATA_SHARD:
                 self.broker.admin.groups.filter_claims.began_to_lead()
-                self.mqtt.wake()
             self.checks.began_to_lead(shard)
             self.timers.began_to_lead(shard)
             self.dead_letters.counts.began_to_lead()
@@ -279,163 +328,6 @@ class Parts:
             self.placing.wake()
         else:
             self.placing.wake_shard(shard)
-
-
-def build_parts(
-    cluster: Cluster, settings: ServerSettings, metrics: Metrics, random: Random, authority: Authority | None = None
-) -> Parts:
-    """Return the components of a node, not yet started."""
-    remote_shards = cluster.remote_shards = RemoteShards(cluster, QUERIES, random)
-    resolution_rpc = ResolutionRpc(cluster, random, metrics)
-    checks = _build_checks(cluster, settings, metrics, random)
-    admission = _build_admission(cluster, settings, metrics)
-    pacing = Pacing(cluster, metrics, admission.policy)
-    delivery = Delivery(cluster, metrics, pacing)
-    leases = Leases(cluster, traffic := Traffic(asyncio.get_running_loop().time()))
-    consumers = Consumers(cluster, delivery, leases, draining := Draining())
-    pacing.wake = partial(_wake, delivery, consumers)
-    enforcer = Enforcer(cluster, metrics, admission.would_store)
-    authorizer = build_authorizer(settings)
-    absences, group_lags = Absences(cluster), GroupLags(cluster)
-    admin = Administration(cluster, settings, authorizer, authority, consumers, checks, draining, absences, group_lags)
-    admin.nodes.overload_stage = lambda: admission.policy.stage.value
-    broker = Broker(
-        cluster=cluster,
-        authorizer=authorizer,
-        verifier=Verifier(cluster, authorizer, open_tokens(settings), open_secrets(settings)),
-        frames=_build_frames(cluster, settings, delivery, admission, enforcer, traffic, random),
-        checks=checks,
-        consumers=consumers,
-        leases=leases,
-        admin=admin,
-        metrics=metrics,
-        draining=draining,
-    )
-    rpc = Rpc(partial(_send_forwarded, cluster))
-    retention = Retention(cluster, settings.retention_interval_ms, settings.trim_batches_max)
-    add_gauges(metrics, cluster, checks.sessions, consumers, group_lags, retention)
-    add_capacity_metrics(metrics, settings, traffic)
-    add_tenant_gauges(metrics, cluster, admin.tenants.accounts.tenants)
-    return Parts(
-        cluster,
-        metrics,
-        draining,
-        remote_shards,
-        resolution_rpc,
-        admission,
-        pacing,
-        delivery,
-        consumers,
-        checks,
-        Timers(cluster),
-        Resolvers(cluster, resolution_rpc, random),
-        Reconciler(cluster),
-        retention,
-        dead_letters := DeadLetters(cluster, settings.dead_letters_kept_ms, metrics),
-        group_lags,
-        Registry(cluster, cluster.nodes, has_members=bool(settings.members)),
-        PlacementController(cluster, absences),
-        LeaderBalancer(cluster, settings.balance_interval_ms, settings.election_ms_min, random),
-        NodeDrain(cluster, has_ca_key=settings.peer_ca_key is not None),
-        broker,
-        rpc,
-        Recorder(broker, cluster, authorizer, rpc, settings),
-        core := _build_core(cluster, settings, broker, rpc, random),
-        MqttKeeper(cluster, broker.mqtt, core),
-        Resets(cluster),
-        _build_mirrors(cluster, settings, admission, core),
-        Exchange(cluster, enforcer, admin.tenants.accounts.ledger, core.connections.counts, rpc),
-        GroupExpiry(cluster, core.forwarding.router),
-        authorizer,
-        PolicyKeeper(cluster, authorizer, rpc),
-        Monitor(cluster, traffic, group_lags, dead_letters.counts, admin.monitoring),
-        _build_stalled_groups(cluster, settings, admin, checks, group_lags, core, traffic),
-    )
-
-
-def _build_stalled_groups(
-    cluster: Cluster,
-    settings: ServerSettings,
-    admin: Administration,
-    checks: Checks,
-    lags: GroupLags,
-    core: Core,
-    traffic: Traffic,
-) -> StalledGroups:
-    """Return the scan for stalled groups. Its results and the disk's trend go into the node's report."""
-    stalled = StalledGroups(cluster, checks.producers, lags, core.forwarding.router, core.metrics, traffic)
-    admin.nodes.warnings = lambda: Warnings(
-        stalled.silent_producers,
-        stalled.idle_consumers,
-        disk_full_ms(admin.monitoring.samples, settings.free_bytes_min),
-    )
-    return stalled
-
-
-def _build_mirrors(cluster: Cluster, settings: ServerSettings, admission: Admission, core: Core) -> MirrorRunner:
-    async def grow(topic: str, queue_count: int) -> None:
-        await core.forwarding.admin.topics.update_topic(SYSTEM, topic, TopicChanges(queue_count=queue_count))
-
-    admin = core.broker.admin.mirrors
-    admin.at_node = lambda node: core.forwarding.admin_at(node).mirrors
-    admin.runner = MirrorRunner(cluster, admission, open_secrets(settings), GrpcLink, grow)
-    admin.runner.add_gauges(core.metrics)
-    return admin.runner
-
-
-def _build_checks(cluster: Cluster, settings: ServerSettings, metrics: Metrics, random: Random) -> Checks:
-    producers = Producers(asyncio.get_running_loop().time)
-    grace_ms, budget = settings.orphan_after_ms, settings.checks_per_session
-    return Checks(cluster, Sessions(), producers, metrics, random, grace_ms=grace_ms, budget=budget)
-
-
-def _build_admission(cluster: Cluster, settings: ServerSettings, metrics: Metrics) -> Admission:
-    admission = Admission(cluster, metrics, settings.overload_delay_ms)
-    add_overload_gauges(metrics, admission.policy)
-    return admission
-
-
-def _build_frames(
-    cluster: Cluster,
-    settings: ServerSettings,
-    delivery: Delivery,
-    admission: Admission,
-    quotas: Enforcer,
-    traffic: Traffic,
-    random: Random,
-) -> Frames:
-    return Frames(
-        cluster,
-        Identities(random),
-        Piggyback(cluster, delivery),
-        admission,
-        quotas,
-        traffic,
-        validate_records=settings.validate_records,
-        check_after_ms=settings.check_after_ms,
-    )
-
-
-def _wake(delivery: Delivery, consumers: Consumers, position: Position) -> None:
-    delivery.grew(position.topic, position.queue, position.group)
-    consumers.watches.grew(position.shard, position.topic, position.group)
-
-
-def _build_core(cluster: Cluster, settings: ServerSettings, broker: Broker, rpc: Rpc, random: Random) -> Core:
-    serve(rpc, broker)
-    directory = NodeDirectory(cluster)
-    forwarding = ForwardingBroker(
-        node=cluster.node,
-        cluster_name=cluster.name,
-        directory=directory,
-        router=Router(directory, rpc, broker),
-        check_session=broker.check_session,
-        metrics=broker.metrics,
-        draining=broker.draining,
-        random=random,
-    )
-    broker.filter_holds = forwarding.filter_holds
-    return Core(forwarding, Authenticator(broker.verifier.verify, settings.login_failures_per_second), broker)
 
 
 def _send_forwarded(cluster: Cluster, node: str, message: bytes) -> bool:

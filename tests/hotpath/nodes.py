@@ -22,7 +22,7 @@ from tallymq.raftlog.transport.handshake import Greeting, Identity
 from tallymq.service.config.loading import load
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.observability.metrics import Metrics
-from tallymq.service.server.wiring import Parts, build_parts
+from tallymq.service.server.wiring import Parts
 from tallymq.txn.model.types import Effect
 from tests.hotpath.loop import CROSSING_S, VirtualCpuMonitor, VirtualWorker
 
@@ -134,14 +134,15 @@ class HotNode:
         self.host._committer.wake()
         addresses = [NodeAddress(name, f"{name}:7070", f"{name}:7071") for name in NAMES]
         cluster = Cluster(node=self.settings.node, name="hot", host=self.host, nodes=addresses, now_ms=wall_ms)
-        self.parts = build_parts(cluster, load(None, {}, {}), Metrics(), random.Random(SEED))
+        self.parts = Parts(cluster, load(None, {}, {}), Metrics(), random.Random(SEED))
         self.parts.checks.start()
         self.parts.timers.start()
         self.parts.reconcile.start()
 
     def close(self) -> None:
         if self.parts is not None:
-            self.parts.stop()
+            for each in (self.parts.reconcile, self.parts.timers, self.parts.checks, self.parts.admission):
+                each.stop()
         self.host._halt(host_module.ShardStopped("done"))
         close(self._opened)
 

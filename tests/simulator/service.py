@@ -16,7 +16,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import from_exception
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.observability.metrics import Metrics
-from tallymq.service.server.wiring import build_parts
+from tallymq.service.server.wiring import Parts
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tests.simulator.handle import Handle
 from tests.simulator.network import SERVICE
@@ -80,7 +80,7 @@ class Service:
         self._loop.call_soon(self._parts.resets.start)
 
     def _build_parts(self) -> None:
-        parts = self._parts = build_parts(self._cluster, SETTINGS, Metrics(), self._chance)
+        parts = self._parts = Parts(self._cluster, SETTINGS, Metrics(), self._chance)
         self.admin, self.consumers = Admin(parts.broker.admin, parts.broker.cluster_name), parts.consumers
         self.broker = parts.broker
         self._reconcile = parts.reconcile

@@ -1,1 +1,5 @@
-"""The server's side of backups. See docs/decisions/backups.md."""
+"""A node's part in a backup: `admin` captures shards, and `pages` reads them. See docs/decisions/backups.md."""
+
+from tallymq.service.features.interface import Feature
+
+FEATURE = Feature(__name__, subjects=("admin.backups",))

@@ -1,6 +1,14 @@
-"""Mirrors: copies of another cluster's topics, which the target pulls.
+"""Mirrors: a target cluster replicates topics by pulling them from a source cluster. See docs/decisions/mirrors.md.
 
-`source` serves the reads of other sites. At the target, `runner` starts a `copier` for each stream whose shard this
-node leads. `model` has the values that they share, and `wire` their protobuf form. The operator's use cases are in
-`core.admin.mirrors`, and the connection is `server.mirror_link`.
+A *stream* is the unit of replication: a queue, or in a key-ordered topic an original queue with those split from it.
+`source` serves a target's reads. At the target, `runner` runs a `copier` for each stream whose shard this node leads,
+over a gRPC `link`. `model` has the values that both clusters exchange, and `wire` converts them to and from protobuf.
 """
+
+from tallymq.service.features.interface import Feature
+from tallymq.service.features.mirrors.metrics import add_metrics
+from tallymq.txn.model import keys
+
+FEATURE = Feature(
+    __name__, subjects=("admin.mirrors", "admin.mirror_source"), key_prefix=keys.MIRRORS, add_metrics=add_metrics
+)

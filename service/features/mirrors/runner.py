@@ -15,7 +15,6 @@ from tallymq.service.core.overload.admission import Admission
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mirrors.copier import Copier, Target
 from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, Connect, Link, Login, Progress, SourceTopic
-from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.metadata.mirror import mirrors
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Mirror
@@ -47,7 +46,7 @@ class MirrorRunner:
         self.secrets = secrets
         self.connect = connect
         self._cluster = cluster
-        self._target = Target(cluster, admission, self._link_of, grow)
+        self.target = Target(cluster, admission, self._link_of, grow)
         self._links: dict[Mirror, Link] = {}
         self._copiers: dict[_Stream, tuple[Copier, asyncio.Task[None]]] = {}
         self._tasks = Tasks()
@@ -57,7 +56,7 @@ class MirrorRunner:
         """Start copying."""
         self._alarm.start(self._reconcile, log.bind(work="mirrors"))
 
-    def wake(self) -> None:
+    def wake(self, _shard: int, /) -> None:
         """Follow a change of the metadata or of this node's leaderships."""
         self._alarm.ring()
 
@@ -70,22 +69,12 @@ class MirrorRunner:
         """Return the mirror, queue and state of each stream that is copied here."""
         return [(each.mirror.name, each.queue, copier.progress()) for each, (copier, _) in self._copiers.items()]
 
-    def add_gauges(self, metrics: Metrics) -> None:
-        """Publish this node's part of each mirrored topic."""
-
-        def add(name: str, text: str, value: Callable[[Progress], float]) -> None:
-            metrics.gauge(name, text, lambda: [(labels, value(each)) for labels, each in self._by_topic()])
-
-        add("tallymq_mirror_lag_messages", "Messages that a mirror has yet to read", lambda each: each.lag_messages)
-        add("tallymq_mirror_lag_seconds", "How far a mirror is behind its source", lambda each: each.lag_ms / 1_000)
-        missed = "Messages that expired at a mirror's source before they were read"
-        metrics.total("tallymq_mirror_missed_messages", missed, lambda: self._target.missed)
-
-    def _by_topic(self) -> list[tuple[dict[str, str], Progress]]:
+    def by_topic(self) -> dict[tuple[str, str], Progress]:
+        """Return the totals of those streams, by mirror and topic."""
         sums: dict[tuple[str, str], Progress] = {}
         for mirror, _, each in self.progress():
             sums[mirror, each.topic] = sums.get((mirror, each.topic), Progress(each.topic)) + each
-        return [({"mirror": mirror, "topic": topic}, each) for (mirror, topic), each in sums.items()]
+        return sums
 
     async def _reconcile(self) -> None:
         self._run_only(set(self._led_streams()))
@@ -105,9 +94,9 @@ class MirrorRunner:
             self._copiers.pop(stream)[1].cancel()
         for mirror in self._links.keys() - {stream.mirror for stream in wanted}:
             self._tasks.start(self._links.pop(mirror).close())
-        self._target.page_bytes_max = min(IN_FLIGHT_BYTES_MAX // max(len(wanted), 1), PAGE_BYTES_MAX)
+        self.target.page_bytes_max = min(IN_FLIGHT_BYTES_MAX // max(len(wanted), 1), PAGE_BYTES_MAX)
         for stream in wanted - self._copiers.keys():
-            copier = Copier(self._target, stream.mirror, self._cluster.topic(stream.topic), stream.queue)
+            copier = Copier(self.target, stream.mirror, self._cluster.topic(stream.topic), stream.queue)
             self._copiers[stream] = copier, self._tasks.start(copier.run())
 
     def _link_of(self, mirror: Mirror) -> Link:

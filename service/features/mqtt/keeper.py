@@ -8,6 +8,7 @@ from time import monotonic
 import structlog
 from msgspec import DecodeError, msgpack
 
+from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.api import Core
 from tallymq.service.core.cluster import Cluster
@@ -36,7 +37,7 @@ log = structlog.get_logger("tallymq.service.features.mqtt.keeper")
 
 
 class MqttKeeper:
-    """Runs on every node, because any of them may lead. It sleeps while there is no MQTT state."""
+    """Works while its node leads shard 0, and sleeps while there is no MQTT state."""
 
     def __init__(self, cluster: Cluster, store: MqttStore, core: Core) -> None:
         self._cluster = cluster
@@ -60,11 +61,12 @@ class MqttKeeper:
         self._alarm.close()
         self._tasks.cancel()
 
-    def wake(self) -> None:
-        """Take note that the metadata or the leader has changed."""
-        self._store.metadata_changed()
-        self._may_have_deleted_topic = True
-        self._alarm.ring()
+    def wake(self, shard: int, /) -> None:
+        """React to a change of the metadata or of its leader."""
+        if shard == METADATA_SHARD:
+            self._store.metadata_changed()
+            self._may_have_deleted_topic = True
+            self._alarm.ring()
 
     async def _work(self) -> None:
         shard = self._cluster.metadata

@@ -1,4 +1,4 @@
-"""What the metadata shard's leader does for the nodes and gateways that serve MQTT (see `core.mqtt`).
+"""What the metadata shard's leader does for the nodes and gateways that serve MQTT.
 
 Calls that act for a client are authorized as usual. The others name a server by its random number, which only that
 server and the nodes know, so that it can still close the session of a user who has been deleted.

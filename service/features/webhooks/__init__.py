@@ -1,5 +1,15 @@
-"""Runs webhooks, apart from HTTP itself.
+"""Webhooks. See docs/decisions/webhooks.md.
 
-The leader of shard 0 gives each webhook to one server (`admin.webhook_assignment`), whose `worker` runs it as an
-ordinary client of the core: a consumer (`delivery`, with its `breaker`) or a check session (`checks`).
+The leader of shard 0 gives each webhook to one server (`assignment`), whose `worker` runs it as an ordinary client of
+the core: a consumer (`delivery`, with its `breaker`) or a check session (`checks`). `front` sends the HTTP requests.
 """
+
+from tallymq.service.features.interface import Feature
+from tallymq.txn.metadata.webhook import CONCURRENCY_SUM_MAX
+
+FEATURE = Feature(
+    __name__,
+    subjects=("admin.webhooks", "admin.webhooks.assigner"),
+    front_setting="webhook_targets",
+    extra_files=CONCURRENCY_SUM_MAX,
+)

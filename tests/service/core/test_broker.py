@@ -18,7 +18,7 @@ from tallymq.service.core.produce.model import EncodedBatch, Frame, HalfFrame, H
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.node import now_ms
-from tallymq.service.server.wiring import build_parts
+from tallymq.service.server.wiring import Parts
 from tallymq.txn.model.commands import Decision, LeasedRange
 from tests.service.running import SECONDS
 from tests.support.instant_host import InstantHost
@@ -31,10 +31,10 @@ OPTIONS = ConsumerOptions("readers", "orders", consumer=1)
 async def broker():
     host = InstantHost("node-1", 2, now_ms)
     cluster = Cluster(node="node-1", name="tests", host=host, nodes=(), now_ms=now_ms)
-    host.listener = parts = build_parts(cluster, load(None, {}, {}), Metrics(), Random(1))
-    parts.start()
+    host.listener = parts = Parts(cluster, load(None, {}, {}), Metrics(), Random(1))
+    await parts.components.start()
     yield parts.broker
-    parts.stop()
+    await parts.components.stop()
 
 
 def batches(body):

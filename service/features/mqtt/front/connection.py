@@ -45,7 +45,7 @@ class PartialPackets:
 
 
 class Connection:
-    """Implements `core.mqtt.model.Client`. With `needs_password`, neither anonymity nor a certificate suffices."""
+    """Implements `model.Client`. With `needs_password`, neither anonymity nor a certificate suffices."""
 
     def __init__(self, hub: Hub, stream: Stream, caller: Caller, partial: PartialPackets, needs_password: bool) -> None:
         self._hub = hub

@@ -23,6 +23,7 @@ from tallymq.service.features.mqtt.front.connection import CONNECT_S, Connection
 from tallymq.service.features.mqtt.front.packets import PACKET_BYTES_MAX
 from tallymq.service.features.mqtt.front.streams import Stream, Tcp, Transport, WebSocket
 from tallymq.service.features.mqtt.hub import Hub
+from tallymq.service.fronts.http.front import ServeWebSocket
 from tallymq.service.fronts.listening import certified_caller, listen_failure, tls_context
 
 HANDSHAKES_MAX = 1_024
@@ -155,6 +156,13 @@ class MqttFront:
         del self._connecting[evicted]
         evicted.end(Refused(Error.TOO_MANY_STREAMS, "MQTT connections"))
         return True
+
+
+def build(settings: ServerSettings, connections: int, websockets: dict[str, ServeWebSocket]) -> MqttFront:
+    """Return the front, and let it serve WebSocket on the HTTP port."""
+    front = MqttFront(settings, connections)
+    websockets["/mqtt"] = front.serve_websocket
+    return front
 
 
 def _log_handshake(address: str, error: Exception) -> None:

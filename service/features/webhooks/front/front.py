@@ -55,3 +55,8 @@ class WebhookFront:
         """Abort the remaining requests."""
         if self._worker is not None:
             await self._worker.stop()
+
+
+def build(settings: ServerSettings, _connections: int, _websockets: object) -> WebhookFront:
+    """Return the front."""
+    return WebhookFront(settings)

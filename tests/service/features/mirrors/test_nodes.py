@@ -11,7 +11,7 @@ from tallymq.proto import broker_pb2, messaging_pb2
 from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.errors import Refused
-from tallymq.service.features.mirrors import copier
+from tallymq.service.features.mirrors import FEATURE, copier
 from tallymq.service.features.mirrors.model import Login
 from tallymq.service.features.mirrors.validation import checked_mirror
 from tallymq.txn.model.mirror import Mirror
@@ -60,7 +60,7 @@ async def publish(node, *texts):
 
 
 def streams(node):
-    return [each for _, _, each in node.node.parts.mirrors.progress()]
+    return [each for _, _, each in node.node.parts.features.loops[FEATURE].progress()]
 
 
 async def copied(node, count):

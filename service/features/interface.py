@@ -1,0 +1,70 @@
+"""What a feature declares to the server, and what the server gives it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from importlib import import_module
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+if TYPE_CHECKING:
+    from tallymq.service.config.settings import ServerSettings
+    from tallymq.service.core.access import Authorizer
+    from tallymq.service.core.api import Core
+    from tallymq.service.core.broker import Broker
+    from tallymq.service.core.cluster import Cluster
+    from tallymq.service.core.identity.secrets import Secrets
+    from tallymq.service.core.overload.admission import Admission
+    from tallymq.service.observability.metrics import Metrics
+
+
+@dataclass(frozen=True)
+class Feature:
+    """Says when a server imports the modules of a feature's package.
+
+    A node calls `node.build(Node) -> Loops | None` at the first operation of one of `subjects`, or once the metadata
+    has a key under `key_prefix`. If `front_setting` is set, a node or gateway calls
+    `front.front.build(settings, connections, websockets) -> Front` at startup.
+    """
+
+    package: str
+    subjects: tuple[str, ...]
+    """The wire names of its operations, without their last part."""
+    key_prefix: bytes = b""
+    front_setting: str = ""
+    connections_setting: str = ""
+    """Limits the front's connections, which share a shortage of open files with those of the other fronts."""
+    extra_files: int = 0
+    """Open files that the front needs besides."""
+    add_metrics: Callable[[Metrics, Callable[[], Any]], None] | None = None
+    """Adds what a node exports even while the feature is unused. The function returns its `Loops`, or None."""
+
+    def load(self, module: str) -> ModuleType:
+        """Import a module of the package."""
+        return import_module(f"{self.package}.{module}")
+
+
+class Node(NamedTuple):
+    """The parts of a node that a feature builds on."""
+
+    settings: ServerSettings
+    secrets: Secrets
+    cluster: Cluster
+    authorizer: Authorizer
+    admission: Admission
+    broker: Broker
+    core: Core
+
+
+class Loops(Protocol):
+    """A feature's background work on a node."""
+
+    def start(self) -> None:
+        """Start the work, and look at the current state."""
+
+    def wake(self, shard: int, /) -> None:
+        """React to a change of a shard's leader or, for shard 0, of the metadata."""
+
+    def stop(self) -> None:
+        """Stop the work."""
