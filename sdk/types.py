@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import math
 import random
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Any, Literal, TypedDict, TypeVar, overload
 
 from tallymq.exceptions import ConfigurationError, DecodeError
+from tallymq.proto import parsing
 
 Result = TypeVar("Result")
 
@@ -119,22 +119,18 @@ class Tls:
 
 
 Duration = timedelta | str
-"""A length of time: a timedelta, or text such as "500ms", "30s", "5m", "2h" or "7d"."""
+"""A length of time: a timedelta, or text such as "500ms", "1.5s", "5 min", "1h30m" or "7d"."""
 
 Time = datetime | timedelta | str | int | float
 """A point in time: a datetime with a zone, a timedelta before now, Unix seconds or milliseconds, or text such as
 "2h ago", "2031-05-06 07:08" (local time) or "2031-05-06T07:08:09Z"."""
 
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)")
-_DURATION_MS_MAX = 36_525 * 86_400_000
-_UNIT_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
-
 
 def _duration_ms(text: str) -> int:
-    match = _DURATION.fullmatch(text.strip())
-    if match is None:
-        raise ConfigurationError(f"{text!r} is not a duration.", hint="Write for example 500ms, 1s, 5m or 2h.")
-    return round(float(match[1]) * _UNIT_MS[match[2]])
+    try:
+        return parsing.duration(text)
+    except parsing.ParseError as error:
+        raise ConfigurationError(str(error)) from None
 
 
 def duration_ms(name: str, value: object) -> int:
@@ -142,7 +138,7 @@ def duration_ms(name: str, value: object) -> int:
     if not isinstance(value, Duration):
         raise ConfigurationError(f'{name} is a timedelta or text such as "30s" or "7d", not {value!r}.')
     found = _duration_ms(value) if isinstance(value, str) else value / timedelta(milliseconds=1)
-    if not 1 <= found <= _DURATION_MS_MAX:
+    if not 1 <= found <= parsing.DURATION_MS_MAX:
         raise ConfigurationError(f"{name} is between 1 ms and 100 years, not {value}.")
     return round(found)
 

@@ -11,7 +11,7 @@ import click
 from tallymq._base.formats import size_text
 from tallymq.cli.command import Command, Group, Run, confirm, delete_each, pass_run
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import rate, size, valid_text
+from tallymq.cli.values import byte_rate, rate, size, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 _Function = TypeVar("_Function", bound=Callable[..., None])
@@ -30,7 +30,7 @@ def _size(text: str) -> int:
 
 
 def _byte_rate(text: str) -> int:
-    return _size(re.sub(r"/[sS]\s*\Z", "", text))
+    return 0 if text.strip().lower().removesuffix("/s").strip() in _OFF else byte_rate(text)
 
 
 class _Quota(NamedTuple):

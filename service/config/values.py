@@ -6,12 +6,12 @@ import ipaddress
 import os
 import re
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
+from tallymq.proto import parsing
 from tallymq.service.config.allow_list import AllowList
 from tallymq.service.config.settings import Address, MemberSetting, Setting
 from tallymq.service.config.text import trimmed
@@ -31,32 +31,8 @@ _MEMBER = re.compile(rf"([^=]+)=(\s*(?:{SCHEME})?[^/]+)/(\s*(?:{SCHEME})?[^/]+)(
 _URL_HOST = re.compile(r"(?:https?://)?([a-z0-9_-]+(?:\.[a-z0-9_-]+)*)\.?(?::[0-9]+)?/?")
 _LEADING_VARIABLE = re.compile(r"\$(?:(\w+)|\{(\w+)\})(?=/|$)")
 
-_WHOLE_NUMBER = re.compile(r"\+?([0-9]{1,18}|[0-9]{1,3}(?:[,_\s][0-9]{3}){1,5})(?:\.0)?")
-_QUANTITY = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?)\s*([A-Za-z%/]+)\s*")
-_AMBIGUOUS_POINT = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
-_TIME_UNITS = {
-    name: milliseconds
-    for names, milliseconds in (
-        ("ms msec millisecond milliseconds", 1),
-        ("s sec secs second seconds", 1_000),
-        ("m min mins minute minutes", 60_000),
-        ("h hr hrs hour hours", 3_600_000),
-        ("d day days", 86_400_000),
-        ("w week weeks", 604_800_000),
-    )
-    for name in names.split()
-}
-_SIZE_UNITS = dict.fromkeys(("b", "byte", "bytes"), 1) | {
-    prefix + suffix: base**power
-    for power, prefix in enumerate("kmgtp", start=1)
-    for suffix, base in (("b", 1_000), ("ib", 1_024), ("i", 1_024))
-}
-_UNITS: dict[str, Mapping[str, int]] = {
-    "ms": _TIME_UNITS,
-    "bytes": _SIZE_UNITS,
-    "bytes/s": _SIZE_UNITS | {f"{name}/s": size for name, size in _SIZE_UNITS.items()},
-    "%": {"%": 1},
-}
+_PERCENT = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?)\s*%")
+_QUANTITIES = {"ms": parsing.duration, "bytes": parsing.size, "bytes/s": parsing.byte_rate}
 _EXAMPLES = {
     "ms": "write milliseconds, or a duration such as 500ms, 30s, 1h30m or 7d",
     "bytes": "write bytes, or a size such as 64MiB or 1GB",
@@ -248,21 +224,19 @@ def _parse_integer(setting: Setting, value: object) -> int:
 
 def _read_number(text: str, unit: str) -> int | None:
     """Return a whole number, or a quantity converted to `unit`; None if the text is neither."""
-    if whole := _WHOLE_NUMBER.fullmatch(text):
-        return int(re.sub("[^0-9]", "", whole[1]))
-    parts, units = _QUANTITY.findall(text), _UNITS.get(unit, {})
-    if not parts or _QUANTITY.sub("", text) or (len(parts) > 1 and unit != "ms"):
-        return None
-    total = Fraction()
-    for number, name in parts:
-        # "1M" could be a month, a minute, a million or a mebibyte.
-        if name == "M" or name.lower() not in units:
-            return None
-        if _AMBIGUOUS_POINT.fullmatch(number):
-            raise BadValue(f"the point in {number} could be a decimal point or a thousands separator")
-        total += Fraction(number) * units[name.lower()]
-    # Rounding to 0 would change the meaning: for several settings 0 is "never".
-    return round(total) if total >= 1 or total == 0 else None
+    if (whole := parsing.whole_number(text)) is not None:
+        return whole
+    try:
+        parsing.reject_ambiguous_point(text)
+    except parsing.ParseError as error:
+        raise BadValue(str(error)) from None
+    if unit == "%" and (percent := _PERCENT.fullmatch(text)):
+        return None if 0 < float(percent[1]) < 1 else round(float(percent[1]))
+    # "1M" may mean a month, and a node that read it as a minute would delete what it should keep.
+    if unit in _QUANTITIES and not re.search(r"[\d\s]M(?![A-Za-z])", text):
+        with suppress(parsing.ParseError):
+            return _QUANTITIES[unit](text)
+    return None
 
 
 def _parse_flag(_setting: Setting, value: object) -> bool:

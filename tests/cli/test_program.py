@@ -15,7 +15,7 @@ import pytest
 from tallymq._base.formats import duration_text, size_text, time_text
 from tallymq.cli.exits import MEANINGS, Exit
 from tallymq.cli.program import root
-from tallymq.cli.values import duration, servers, size
+from tallymq.cli.values import servers
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import CLIENT, REFUSALS
 from tests.cli import replies
@@ -179,21 +179,6 @@ def test_ctrl_c_ends_it_and_tells_what_is_known(server: Canned, call: str, words
     running.send_signal(signal.SIGINT)
     out, err = running.communicate(timeout=DEADLINE_S)
     assert (running.returncode, out, err) == (130, "", said)
-
-
-def test_durations_and_sizes_are_read_as_people_write_them() -> None:
-    assert [duration(text) for text in ("0", "500ms", "10s", "10m", "1h30m", "7d")] == [
-        0, 500, 10_000, 600_000, 5_400_000, 604_800_000,
-    ]  # fmt: skip
-    assert [size(text) for text in ("4096", "1KiB", "64MiB", "10 GB", "2TB")] == [
-        4096, 1024, 64 * 2**20, 10**10, 2 * 10**12,
-    ]  # fmt: skip
-    for wrong in ("", "10", "m", "-1s", "1.5h", "1h 30m", "9999999999d"):
-        with pytest.raises(click.BadParameter):
-            duration(wrong)
-    for wrong in ("", "MiB", "-1", "1.5MiB", "1 parsec", "9" * 30):
-        with pytest.raises(click.BadParameter):
-            size(wrong)
 
 
 def test_values_are_shown_as_people_read_them() -> None:

@@ -19,7 +19,8 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.survey import survey
-from tallymq.cli.values import RATE_MAX, duration, size
+from tallymq.cli.values import duration, size
+from tallymq.proto.parsing import RATE_MAX
 
 SIZE_BYTES_MAX = 4_128_768
 DISK_BYTES_MIN = 8 << 30

@@ -103,7 +103,8 @@ NOW_MS = 1_700_000_000_000
 def clock(monkeypatch):
     with monkeypatch.context() as patch:
         patch.setenv("TZ", "CST-8")
-        patch.setattr("tallymq._base.times.time", type("Clock", (), {"time": lambda: NOW_MS / 1_000}))
+        for module in ("tallymq._base.times", "tallymq.proto.parsing"):
+            patch.setattr(f"{module}.time", type("Clock", (), {"time": lambda: NOW_MS / 1_000}))
         time.tzset()
         yield
     time.tzset()

@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
-import click
-
+from tallymq.proto.parsing import ParseError
 from tallymq.proto.refusals import Error
 from tallymq.service.core import policy
 from tallymq.service.core.access import Principal
@@ -71,11 +70,11 @@ class Visit:
             raise invalid(f"Nothing was changed: the name that you typed is not {name}.")
 
     def parsed(self, name: str, parse: Callable[[str], _Value], default: _Value) -> _Value:
-        """Return an argument as a parser of `tallymq.cli.values` reads it, or `default` if it is empty."""
+        """Return an argument as a parser of `tallymq.proto.parsing` reads it, or `default` if it is empty."""
         try:
             return parse(self.text(name)) if self.text(name) else default
-        except click.BadParameter as error:
-            raise invalid(f"{_label(name)}: {error.message}") from None
+        except ParseError as error:
+            raise invalid(f"{_label(name)}: {error}") from None
         except ValueError:
             raise invalid(f"{_label(name)}: the number is too long.") from None
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.service.fronts.http.console.visit import ROWS, Page, View, Visit
 
 _FILTERS = ("user", "action", "resource", "since", "show")
@@ -14,8 +14,8 @@ async def _list(visit: Visit) -> View:
         user=visit.text("user"),
         action=visit.text("action"),
         resource=visit.text("resource"),
-        since_time_ms=visit.parsed("since", values.moment, 0),
-        after=visit.parsed("after", values.place, b""),
+        since_time_ms=visit.parsed("since", parsing.moment, 0),
+        after=visit.parsed("after", parsing.place, b""),
         limit=ROWS,
     )
     if visit.text("show"):

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from tallymq._cluster.joining import admitting, join_command
 from tallymq._cluster.progress import UNENDED, line_of, picture_of
 from tallymq._cluster.survey import Answer, Survey
-from tallymq.cli import values
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.survey import ANSWER_S_MAX, survey
@@ -102,7 +102,8 @@ async def _admit(visit: Visit, *, dry_run: bool) -> tuple[pb.AddNodeReply | pb.R
         addresses = admitting(await survey(visit))
     except TallyError as failure:
         raise Refused(Error.NO_AUTHORITY, message=failure.message) from None
-    name, zone, lifetime_ms = visit.text("name"), visit.text("zone"), visit.parsed("token_lifetime", values.duration, 0)
+    name, zone = visit.text("name"), visit.text("zone")
+    lifetime_ms = visit.parsed("token_lifetime", parsing.duration, 0)
     if old := visit.text("old"):
         replacing = pb.ReplaceNodeRequest(node=old, by=name, zone=zone, token_lifetime_ms=lifetime_ms, dry_run=dry_run)
         return await visit.admin.replace_node(replacing, visit.principal), addresses

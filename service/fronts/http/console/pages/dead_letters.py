@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.formats import counted
@@ -34,7 +34,7 @@ class _Walk(NamedTuple):
 
 
 def _selection(visit: Visit) -> dict[str, Any]:
-    return visit.kept("group", "topic", "reason") | {"message_id": visit.parsed("id", values.identity, b"")}
+    return visit.kept("group", "topic", "reason") | {"message_id": visit.parsed("id", parsing.identity, b"")}
 
 
 async def _list(visit: Visit) -> View | Done:
@@ -48,7 +48,7 @@ async def _list(visit: Visit) -> View | Done:
         rows = [(visit.text("group"), each.topic, each.dead_letters) for each in readings]
         return _index(visit, rows, is_complete=not found.missing_shards)
     request = pb.BrowseDeadLettersRequest(
-        **_selection(visit), after=visit.parsed("after", values.place, b""), limit=ROWS
+        **_selection(visit), after=visit.parsed("after", parsing.place, b""), limit=ROWS
     )
     reply = await across_queues(visit.admin.browse_dead_letters, request, visit.principal)
     return View("dead_letters.html", {"reply": reply, **visit.kept(*_SELECTION)})

@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import replace
 
 from tallymq._base.formats import show_rate
-from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
 from tallymq.service.fronts.http.console.activity import get_rates
 from tallymq.service.fronts.http.console.dependencies import Graph, diagrams
@@ -67,7 +67,7 @@ async def _ask_limit(visit: Visit) -> Prompt:
 
 
 async def _limit(visit: Visit) -> Done:
-    name, rate = visit.text("name"), visit.parsed("rate_limit", values.rate, 0)
+    name, rate = visit.text("name"), visit.parsed("rate_limit", parsing.rate, 0)
     await visit.admin.update_topic(pb.UpdateTopicRequest(name=name, max_rate=rate), visit.principal)
     return Done(url("map"), f"The rate of {name} is set to {show_rate(rate)}.")
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from tallymq._base.formats import show_rate
 from tallymq._cluster.lag import lag_item, with_drain_text
 from tallymq._cluster.survey import Survey
-from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.service.core.admin.groups import ListedGroup
 from tallymq.service.fronts.http.console.formats import counted, utc_text
@@ -145,7 +145,7 @@ async def _ask_limit(visit: Visit) -> Prompt:
 
 
 async def _limit(visit: Visit) -> Done:
-    rate = visit.parsed("rate_limit", values.rate, 0)
+    rate = visit.parsed("rate_limit", parsing.rate, 0)
     message = f"The rate of {_subject(visit)} is set to {show_rate(rate)}."
     return await _set_options(visit, pb.GroupOptions(max_rate=rate), message)
 
@@ -160,7 +160,7 @@ def _reset_request(visit: Visit, *, dry_run: bool) -> pb.ResetGroupRequest:
         group=visit.text("name"),
         topic=visit.text("topic"),
         to=_POSITIONS[to][0],
-        time_ms=visit.parsed("time", values.moment, 0) if to == "time" else 0,
+        time_ms=visit.parsed("time", parsing.moment, 0) if to == "time" else 0,
         offset=visit.number("offset", most=2**63 - 1) if to == "offset" else 0,
         queue=visit.number("queue") if visit.text("queue") else None,
         reapply=bool(visit.text("reapply")),

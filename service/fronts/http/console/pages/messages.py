@@ -9,9 +9,9 @@ import secrets
 from collections.abc import Mapping, Sequence
 
 from tallymq._base.compression import plain_body
-from tallymq.cli import values
 from tallymq.exceptions import DecodeError
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.proto.broker_logic.dead_letters import PLACE, Place
 from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
@@ -94,7 +94,7 @@ async def _read(visit: Visit, queue: pb.Queue, end: int, shares: int) -> tuple[l
 
 async def get_message(visit: Visit) -> pb.GetMessageReply:
     """Return the message that the argument `id` names."""
-    request = pb.GetMessageRequest(message_id=visit.parsed("id", values.identity, b""))
+    request = pb.GetMessageRequest(message_id=visit.parsed("id", parsing.identity, b""))
     return await visit.admin.get_message(request, visit.principal)
 
 
@@ -113,7 +113,7 @@ async def _find(visit: Visit) -> pb.GetMessageReply:
         else:
             request = pb.BrowseRequest(topic=topic, queue=queue, offset=offset, records_max=1)
             found = listed((await visit.admin.browse(request, visit.principal)).deliveries)
-        if not found or found[0].message_id != visit.parsed("id", values.identity, b""):
+        if not found or found[0].message_id != visit.parsed("id", parsing.identity, b""):
             raise
         return pb.GetMessageReply(topic=topic, queue=queue, record=found[0].record)
 

@@ -9,8 +9,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import NamedTuple
 
-from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.proto.broker_logic.encoding import transaction_message
 from tallymq.proto.refusals import Error
 from tallymq.service.core.admin.transactions import TransactionFilter
@@ -59,7 +59,7 @@ class _Visible(NamedTuple):
 
 async def _scan_in_doubt(visit: Visit, until_s: float) -> _Doubts:
     wanted = TransactionFilter(key=visit.text("q"), topic=visit.text("topic"))
-    found, after = list[pb.Transaction](), visit.parsed("after", values.place, b"")
+    found, after = list[pb.Transaction](), visit.parsed("after", parsing.place, b"")
     while True:
         admin = visit.core.forwarding.admin
         page = await admin.transactions.list_transactions(visit.principal, wanted, after, ROWS - len(found))
@@ -90,7 +90,7 @@ async def _page_of(visit: Visit, identifier: bytes) -> str:
 async def _scan(visit: Visit, until_s: float) -> _Visible:
     request = pb.FindMessagesRequest(
         key=visit.text("q"),
-        since_time_ms=visit.parsed("since", values.moment, 0),
+        since_time_ms=visit.parsed("since", parsing.moment, 0),
         queue=visit.number("queue"),
         offset=visit.number("offset", most=2**63 - 1),
     )

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from tallymq._base.formats import duration_text, size_text
-from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.activity import get_rates
 from tallymq.service.fronts.http.console.formats import counted
@@ -93,7 +93,7 @@ async def _ask_create(_visit: Visit) -> Prompt:
 async def _create(visit: Visit) -> Done:
     name, order = visit.text("name"), visit.text("order")
     settings = pb.TopicSettings(
-        retention_ms=visit.parsed("retention", values.duration, 0),
+        retention_ms=visit.parsed("retention", parsing.duration, 0),
         order=pb.TOPIC_ORDER_KEY if order == "key" else pb.TOPIC_ORDER_NONE,
         priority=order == "priority",
     )
@@ -125,13 +125,13 @@ def _settings(topic: pb.Topic) -> tuple[_Setting, ...]:
         Field("queues", "Queues per priority" if now.priority else "Queues", str(queues), "It can only grow."),
     )
     attributes = ("retention_ms", "retention_bytes", "max_rate", "topic_class", "queue_count")
-    parsers = (values.duration, size_or_off, values.rate, _class_of, _queue_count)
+    parsers = (parsing.duration, size_or_off, parsing.rate, _class_of, _queue_count)
     return tuple(map(_Setting, fields, attributes, parsers))
 
 
 def size_or_off(text: str) -> int:
     """Parse a size, where `off` means 0."""
-    return 0 if text.lower() in ("off", "none") else values.size(text)
+    return 0 if text.lower() in ("off", "none") else parsing.size(text)
 
 
 def _class_of(text: str) -> int:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
-from tallymq.cli import values
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.service.core.admin.transactions import OPERATOR_BYTES_MAX
 from tallymq.service.core.errors import Refused, clipped
 from tallymq.service.fronts.http.console.formats import counted
@@ -22,8 +22,8 @@ async def _list(visit: Visit) -> View:
         in_doubt=state == "in-doubt",
         unanswered=state == "unanswered",
         producer_group=visit.text("group"),
-        older_ms=visit.parsed("older_than", values.duration, 0),
-        after=visit.parsed("after", values.place, b""),
+        older_ms=visit.parsed("older_than", parsing.duration, 0),
+        after=visit.parsed("after", parsing.place, b""),
         limit=ROWS,
     )
     reply = await visit.admin.list_transactions(request, visit.principal)
@@ -31,7 +31,7 @@ async def _list(visit: Visit) -> View:
 
 
 async def _get(visit: Visit) -> pb.GetTransactionReply:
-    request = pb.GetTransactionRequest(transaction_id=visit.parsed("id", values.identity, b""))
+    request = pb.GetTransactionRequest(transaction_id=visit.parsed("id", parsing.identity, b""))
     return await visit.admin.get_transaction(request, visit.principal)
 
 
@@ -56,7 +56,7 @@ async def _ask_check(visit: Visit) -> Prompt:
 
 
 async def _check(visit: Visit) -> Done:
-    request = pb.CheckTransactionRequest(transaction_id=visit.parsed("id", values.identity, b""))
+    request = pb.CheckTransactionRequest(transaction_id=visit.parsed("id", parsing.identity, b""))
     if sessions := (await visit.admin.check_transaction(request, visit.principal)).sessions:
         return Done(
             _address(visit), f"The check is on its way; the group has {counted(sessions, 'producer')} connected."
@@ -79,7 +79,7 @@ async def _ask_decide(commit: bool, visit: Visit) -> Prompt:
 
 async def _decide(commit: bool, visit: Visit) -> Done:
     request = pb.DecideTransactionRequest(
-        transaction_id=visit.parsed("id", values.identity, b""),
+        transaction_id=visit.parsed("id", parsing.identity, b""),
         commit=commit,
         operator=clipped(visit.principal.name, OPERATOR_BYTES_MAX) or visit.text("operator"),
         reason=visit.text("reason"),

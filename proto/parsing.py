@@ -1,0 +1,163 @@
+"""Parse values as people write them, for the client, the command line, the settings and the console.
+
+docs/values.md lists the forms. This module uses only the standard library.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+
+DURATION_MS_MAX = 36_525 * 86_400_000
+SIZE_BYTES_MAX = 2**63 - 1
+RATE_MAX = 1_000_000_000
+TEXT_MAX = 100
+TIME_HINT = 'Write for example "2h ago", "2031-05-06 07:08" (local time), "2031-05-06T07:08:09Z", or Unix seconds.'
+
+_UNITS_MS = {
+    name: ms
+    for names, ms in (
+        ("ms msec millisecond milliseconds", 1),
+        ("s sec secs second seconds", 1_000),
+        ("m min mins minute minutes", 60_000),
+        ("h hr hrs hour hours", 3_600_000),
+        ("d day days", 86_400_000),
+        ("w week weeks", 604_800_000),
+    )
+    for name in names.split()
+}
+_UNITS_BYTES = dict.fromkeys(("b", "byte", "bytes"), 1) | {
+    prefix + suffix: base**power
+    for power, prefix in enumerate("kmgtp", start=1)
+    for suffix, base in (("b", 1_000), ("ib", 1_024), ("i", 1_024))
+}
+_WHOLE_NUMBER = re.compile(r"\+?(\d{1,100}|\d{1,3}(?:[,_\s]\d{3}){1,5})(?:\.0)?")
+_QUANTITY = re.compile(r"(\d+(?:\.\d+)?)\s*([a-z]+)\s*")
+_AMBIGUOUS_POINT = re.compile(r"(?<![\d.])[1-9]\d{0,2}\.\d{3}(?!\d)")
+_UNIX_SECONDS = re.compile(r"@?([0-9]{10}(?:\.[0-9]+)?)")
+_UNIX_MS = re.compile(r"@?([0-9]{13})")
+_DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+_ZONE = re.compile(r" ?(?:(?:utc|gmt|z)|(?:utc|gmt)?([+-][0-9:]{2,5}))\Z")
+
+
+class ParseError(ValueError):
+    """A text is not a value of the expected kind. The message quotes it and says what to write."""
+
+
+def whole_number(text: str) -> int | None:
+    """Return a whole number, which may have thousands separators, or None."""
+    match = _WHOLE_NUMBER.fullmatch(text.strip())
+    return int(re.sub(r"\D", "", match[1])) if match else None
+
+
+def reject_ambiguous_point(text: str) -> None:
+    """Raise ParseError for a number such as 1.500, which means 1500 in many languages."""
+    if number := _AMBIGUOUS_POINT.search(text):
+        raise ParseError(f"the point in {number[0]} could be a decimal point or a thousands separator")
+
+
+def duration(text: str) -> int:
+    """Return the milliseconds of a duration such as 500ms, 1.5s or 1h30m; 0 needs no unit. Raises ParseError."""
+    found = 0 if text.strip() == "0" else _rounded(_total(text, _UNITS_MS))
+    if found is None:
+        raise ParseError(f"{text!r} is not a duration; write for example 500ms, 10s, 10m, 1h30m or 7d.")
+    if found > DURATION_MS_MAX:
+        raise ParseError(f"{text!r} is longer than 100 years.")
+    return found
+
+
+def size(text: str) -> int:
+    """Return the bytes of a size such as 4096, 64MiB or 1.5GB. Raises ParseError."""
+    found = whole_number(text)
+    if found is None and _QUANTITY.fullmatch(text.strip().lower()):
+        reject_ambiguous_point(text)
+        found = _rounded(_total(text, _UNITS_BYTES))
+    if found is None:
+        raise ParseError(f"{text!r} is not a size; write for example 4096, 64MiB or 10GB.")
+    if found > SIZE_BYTES_MAX:
+        raise ParseError(f"{text!r} is more than {SIZE_BYTES_MAX} bytes.")
+    return found
+
+
+def byte_rate(text: str) -> int:
+    """Return the bytes per second of a size, which may end in /s. Raises ParseError."""
+    return size(re.sub(r"/[sS]\Z", "", text.rstrip()))
+
+
+def rate(text: str) -> int:
+    """Return messages per second, such as 500 or 10,000/s. `off` and 0 mean no limit. Raises ParseError."""
+    plain = text.strip().lower().removesuffix("/s")
+    found = 0 if plain in ("off", "none") else whole_number(plain)
+    if found is None or found > RATE_MAX:
+        raise ParseError(f"{text!r} is not a whole number of messages per second up to {RATE_MAX:,}, or `off`.")
+    return found
+
+
+def moment(text: str) -> int:
+    """Return the Unix milliseconds, at least 1, of a time such as `2h ago` or 2031-05-06T07:08. Raises ParseError."""
+    plain = " ".join(text.lower().split())
+    found = _unix_ms(plain) if len(plain) <= TEXT_MAX else None
+    if found is None:
+        raise ParseError(f"{text!r} is not a time. {TIME_HINT}")
+    return max(round(found), 1)
+
+
+def identity(text: str) -> bytes:
+    """Return the 16 bytes of a transaction id or message id, written as 32 hexadecimal digits. Raises ParseError."""
+    if not re.fullmatch(r"[0-9A-Fa-f]{32}", text):
+        raise ParseError(f"{text!r} is not an id; an id is 32 hexadecimal digits.")
+    return bytes.fromhex(text)
+
+
+def place(text: str) -> bytes:
+    """Return a position in a list, as an earlier command printed it. Raises ParseError."""
+    try:
+        return bytes.fromhex(text)
+    except ValueError:
+        raise ParseError(f"{text!r} is not a place that an earlier command printed.") from None
+
+
+def _total(text: str, units: Mapping[str, int]) -> float | None:
+    """Return the sum of one or more numbers, each with one of `units`."""
+    plain = text.strip().lower()
+    if len(plain) > TEXT_MAX or _QUANTITY.sub("", plain):
+        return None
+    parts = _QUANTITY.findall(plain)
+    if not parts or any(unit not in units for _, unit in parts):
+        return None
+    return sum((float(number) if "." in number else int(number)) * units[unit] for number, unit in parts)
+
+
+def _rounded(total: float | None) -> int | None:
+    """Never round to 0, which often means "no limit"."""
+    return None if total is None or (total and not round(total)) else round(total)
+
+
+def _unix_ms(text: str) -> float | None:
+    if text == "now":
+        return time.time() * 1_000
+    if text in ("today", "yesterday"):
+        day = datetime.now().astimezone().date() - timedelta(days=text == "yesterday")
+        return _iso_ms(day.isoformat())
+    if match := _UNIX_SECONDS.fullmatch(text):
+        return float(match[1]) * 1_000
+    if match := _UNIX_MS.fullmatch(text):
+        return int(match[1])
+    if _DATE.match(text):
+        return _iso_ms(text)
+    ago_ms = _total(text.removeprefix("-").removesuffix("ago"), _UNITS_MS)
+    return None if ago_ms is None else time.time() * 1_000 - ago_ms
+
+
+def _iso_ms(text: str) -> float | None:
+    date, rest = text[:10], _ZONE.sub(lambda zone: zone[1] or "+00:00", text[10:])
+    zone_only = not rest or rest[0] in "+-"
+    # fromisoformat needs a two-digit hour, and would read a zone right after the date as a time of day.
+    clock = f"00:00{rest}" if zone_only else re.sub(r"\A([0-9]):", r"0\1:", rest[1:])
+    try:
+        found = datetime.fromisoformat(f"{date}T{clock}")
+        return found.timestamp() * 1_000 if zone_only or rest[0] in "t _" else None
+    except (ValueError, OverflowError):
+        return None

@@ -1,0 +1,44 @@
+"""The client, the command line and the settings read durations and sizes alike."""
+
+import click
+import pytest
+
+from tallymq import ConfigurationError, Retry
+from tallymq.cli import values
+from tallymq.proto import parsing
+from tallymq.service.config.loading import load
+from tallymq.types import duration_ms
+
+DURATIONS = {"500ms": 500, "1.5s": 1_500, "5 Min": 300_000, "1h30m": 5_400_000, " 1 hour 30 min ": 5_400_000}
+SIZES = {"4096": 4_096, "4,096": 4_096, "512 bytes": 512, "64MiB": 2**26, "1gi": 2**30, "1.5 GB": 1_500_000_000}
+
+
+@pytest.mark.parametrize(("text", "ms"), DURATIONS.items())
+def test_a_duration_means_the_same_everywhere(text: str, ms: int) -> None:
+    setting = load(None, {}, {"dead_letters_kept_ms": text}).dead_letters_kept_ms
+    assert [duration_ms("delay", text), Retry(1, text).backoff_ms_min, values.duration(text), setting] == [ms] * 4
+
+
+@pytest.mark.parametrize(("text", "size"), SIZES.items())
+def test_a_size_means_the_same_everywhere(text: str, size: int) -> None:
+    assert values.size(text) == values.byte_rate(f"{text}/s") == size
+    assert load(None, {}, {"free_bytes_min": text}).free_bytes_min == size
+
+
+def test_the_smallest_and_the_largest_values() -> None:
+    assert [parsing.duration(text) for text in ("0", "0s", "0.6ms", "36525d")] == [0, 0, 1, parsing.DURATION_MS_MAX]
+    assert [parsing.size(text) for text in ("0", f"{2**63 - 1}B")] == [0, parsing.SIZE_BYTES_MAX]
+
+
+@pytest.mark.parametrize("text", ["", "10", "m", "-1s", "1,5s", "1h30", "0.1ms", "2 months", "36526d", "1s" * 51])
+def test_what_is_no_duration_is_rejected(text: str) -> None:
+    with pytest.raises(click.BadParameter, match=r"not a duration|100 years"):
+        values.duration(text)
+    with pytest.raises(ConfigurationError, match=r"not a duration|100 years"):
+        duration_ms("delay", text)
+
+
+@pytest.mark.parametrize("text", ["", "MiB", "-1", "1G", "1.500GB", "0.1B", "1MB1KB", "1MB/s", "9" * 30, "9" * 5_000])
+def test_what_is_no_size_is_rejected(text: str) -> None:
+    with pytest.raises(click.BadParameter, match=r"not a size|more than|thousands separator"):
+        values.size(text)
