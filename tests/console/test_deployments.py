@@ -17,6 +17,19 @@ async def test_the_sign_in_form_is_not_offered_where_the_key_would_travel_in_pla
             assert ('name="credential"' in page, "only over TLS or loopback" in page) == (is_tls, not is_tls)
 
 
+async def test_cookies_are_secure_if_the_browser_used_https_to_a_proxy(tmp_path):
+    async with http_node(tmp_path, http_hosts="mq.example") as http:
+        for headers, is_secure, is_bound in [
+            ({}, False, False),
+            ({"X-Forwarded-Proto": "http"}, False, False),
+            ({"X-Forwarded-Proto": "HTTPS, http"}, True, True),
+            ({"Forwarded": "for=192.0.2.1;proto=https, proto=http"}, True, True),
+            ({"Origin": "https://mq.example", "Sec-Fetch-Site": "same-origin"}, True, False),
+        ]:
+            cookie = (await http.send("GET /console/login", headers=headers)).headers["Set-Cookie"]
+            assert ("; Secure" in cookie, cookie.startswith("__Host-")) == (is_secure, is_bound), headers
+
+
 async def test_a_node_of_the_first_release_is_not_reported_as_down(tmp_path, monkeypatch):
     async def outdated(*_):
         raise Refused(Error.UPGRADE_UNFINISHED)

@@ -34,9 +34,16 @@ def round_robin(folder: Path, servers: Sequence[Node]) -> Iterator[Proxy]:
     proxy = Proxy(f"127.0.0.1:{port}", folder / "haproxy.txt")
     # Take the page's configuration up to the first server of the gRPC section.
     text = re.search(r"```haproxy\n(.*?)^ +server ", PAGE.read_text("utf-8"), re.DOTALL | re.MULTILINE)[1] + LOGGING
-    text = re.sub(r"^( +bind) \S+", rf"\1 {proxy.address}", text, flags=re.MULTILINE)
+    text = re.sub(r"^( +bind) .*", rf"\1 {proxy.address} proto h2", text, flags=re.MULTILINE)
     text += "".join(f"    server {one.name} {one.client_address} port {one.metrics_port}\n" for one in servers)
-    (folder / "haproxy.cfg").write_text(text, "utf-8")
-    command = [program_path("haproxy"), "-db", "-n", "256", "-f", folder / "haproxy.cfg"]
-    with listening(command, port, proxy.log):
+    with haproxy(folder, text, port):
         yield proxy
+
+
+@contextmanager
+def haproxy(folder: Path, configuration: str, port: int) -> Iterator[None]:
+    """Run HAProxy with this configuration, which listens on `port`."""
+    (folder / "haproxy.cfg").write_text(configuration, "utf-8")
+    command = [program_path("haproxy"), "-db", "-n", "256", "-f", folder / "haproxy.cfg"]
+    with listening(command, port, folder / "haproxy.txt"):
+        yield

@@ -19,7 +19,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.fronts.http.api import Api
 from tallymq.service.fronts.http.console.mount import is_console
-from tallymq.service.fronts.http.guard import CALLER, Guard, is_cross_origin
+from tallymq.service.fronts.http.guard import CALLER, Guard
 from tallymq.service.fronts.http.pages import PAGE_PATHS, Pages
 from tallymq.service.fronts.http.problems import MethodNotAllowed, problem_response
 from tallymq.service.fronts.http.proxy import Proxy
@@ -107,7 +107,7 @@ class HttpFront:
                 caller = self._guard.caller_of(request, any_origin=True)
                 assert isinstance(request.protocol, Connection)
                 with request.protocol.uncounted():
-                    return await serve(request, caller, is_cross_origin(request))
+                    return await serve(request, caller, self._guard.is_cross_origin(request))
             request[CALLER] = self._guard.caller_of(request, allows_links=is_console(request))
             response = await _routed(request, handler)
         except Refused as refused:

@@ -50,7 +50,7 @@ class Guard:
                 return Caller(source, scheme == "https", unquote(name), int(issued or 0))
         self._check_host(request)
         is_link = allows_links and request.method == "GET" and request.headers.get("Sec-Fetch-Dest") == "document"
-        if not (is_link or any_origin) and is_cross_origin(request):
+        if not (is_link or any_origin) and self.is_cross_origin(request):
             raise Refused(Error.CROSS_ORIGIN)
         is_tls = request.get_extra_info("sslcontext") is not None
         if self._needs_tls and not is_tls:
@@ -65,11 +65,25 @@ class Guard:
         if is_plain and not is_loopback(request.get_extra_info("sockname", ("",))[0]):
             raise Refused(Error.TLS_REQUIRED)
 
+    def is_cross_origin(self, request: web.Request) -> bool:
+        """Return whether a browser sent a request on behalf of another site. Other clients send neither header."""
+        site, origin = request.headers.get("Sec-Fetch-Site", "none"), request.headers.get("Origin")
+        if site not in ("same-origin", "none"):
+            return True
+        authority = (origin or "").lower().partition("://")[2]
+        if origin is None or authority == request.headers.get("Host", "localhost").lower():
+            return False
+        # A proxy may have changed Host. The browser knows the address that it used, and no page can set this header.
+        # The name must still be one of ours, because such a proxy hides DNS rebinding from `_check_host`.
+        return site != "same-origin" or not self._is_known(_host_of(authority))
+
+    def _is_known(self, host: str) -> bool:
+        return is_loopback(host) or (not self._is_local_only and (is_ip(host) or host in self._hosts))
+
     def _check_host(self, request: web.Request) -> None:
         """Reject DNS rebinding, in which a web page points its own name at this server. An IP address has no DNS."""
-        found = _HOST.fullmatch(request.headers.get("Host", "localhost").lower())
-        host = (found[1] or found[2]) if found else ""
-        if not (is_loopback(host) or (not self._is_local_only and (is_ip(host) or host in self._hosts))):
+        host = _host_of(request.headers.get("Host", "localhost"))
+        if not self._is_known(host):
             raise Refused(Error.UNKNOWN_HOST, host)
         if self._is_local_only and any(name in request.headers for name in _PROXY_HEADERS):
             raise Refused(Error.UNKNOWN_HOST, "the request came through a proxy")
@@ -81,8 +95,7 @@ def supervisor_claim(secret: str, caller: Caller) -> str:
     return f"{secret} {quote(caller.certified_name)} {caller.source} {scheme} {caller.issued_ms}"
 
 
-def is_cross_origin(request: web.Request) -> bool:
-    """Return whether a browser sent a request on behalf of another site. Other clients send neither header."""
-    site, origin = request.headers.get("Sec-Fetch-Site", "none"), request.headers.get("Origin")
-    is_own = origin is None or origin.lower().partition("://")[2] == request.headers.get("Host", "localhost").lower()
-    return site not in ("same-origin", "none") or not is_own
+def _host_of(authority: str) -> str:
+    """Return the name or IP address in HOST or HOST:PORT, or "" if it is malformed."""
+    found = _HOST.fullmatch(authority.lower())
+    return (found[1] or found[2]) if found else ""

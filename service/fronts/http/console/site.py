@@ -150,6 +150,12 @@ async def _bounded(seconds: float, work: Callable[[], Awaitable[_Result]]) -> _R
         raise refused from None
 
 
+def _is_forwarded_https(request: web.Request) -> bool:
+    """Return whether the first proxy reports HTTPS. Anyone can claim that, so it only makes cookies stricter."""
+    forwarded = request.forwarded[0].get("proto", "") if request.forwarded else ""
+    return request.headers.get("X-Forwarded-Proto", forwarded).partition(",")[0].strip().lower() == "https"
+
+
 class _Exchange:
     """The arguments and cookies of one request, and what the frame around its page shows."""
 
@@ -161,10 +167,13 @@ class _Exchange:
         self.section: str | None = None
         self.has_session = False
         self._core = core
-        self._is_tls = request[CALLER].is_tls
+        is_https = request[CALLER].is_tls or _is_forwarded_https(request)
+        # A proxy may say nothing. The form that starts a session still names its scheme, but a page's request does
+        # not, so the cookies' names cannot depend on that.
+        self._is_secure = is_https or request.headers.get("Origin", "").startswith("https://")
         # Browsers share cookies between the ports of a host, and each server has its own sessions.
         port = request.get_extra_info("sockname", ("", 0))[1]
-        self._prefix = f"{'__Host-' if self._is_tls else ''}tallymq_{port}_"
+        self._prefix = f"{'__Host-' if is_https else ''}tallymq_{port}_"
         self._csrf = self.cookie("csrf") if _TOKEN.fullmatch(self.cookie("csrf")) else secrets.token_urlsafe(32)
 
     def cookie(self, name: str) -> str:
@@ -218,5 +227,5 @@ class _Exchange:
 
     def _set_cookie(self, response: web.Response, name: str, value: str) -> None:
         """Set a cookie until the browser closes, or delete it if `value` is empty."""
-        age = None if value else 0
-        response.set_cookie(self._prefix + name, value, max_age=age, secure=self._is_tls, httponly=True, samesite="Lax")
+        name, age = self._prefix + name, None if value else 0
+        response.set_cookie(name, value, max_age=age, secure=self._is_secure, httponly=True, samesite="Lax")

@@ -49,6 +49,21 @@ async def test_a_load_balancer_is_accepted_by_its_configured_name(tmp_path: Path
         assert (await http.send("GET /v1/topics", headers={"Host": "third.example"})).problem == (421, "UNKNOWN_HOST")
 
 
+async def test_where_a_proxy_changes_the_host_only_the_browser_can_vouch_for_an_origin(tmp_path: Path) -> None:
+    async with http_node(tmp_path, http_hosts="mq.example") as http:
+        for host in (f"127.0.0.1:{http.port}", "mq.example"):
+            for origin, site, status in [
+                ("https://mq.example:8443", "same-origin", 200),
+                ("https://mq.example:8443", "same-site", 403),
+                ("https://mq.example:8443", "none", 403),
+                ("https://mq.example:8443", "", 403),
+                ("https://rebound.example", "same-origin", 403),
+                ("null", "same-origin", 403),
+            ]:
+                headers = {"Host": host, "Origin": origin} | ({"Sec-Fetch-Site": site} if site else {})
+                assert (await http.send("GET /v1/topics", headers=headers)).status == status, headers
+
+
 async def test_the_api_needs_tls_and_a_certificate_where_scrapers_need_neither(tmp_path: Path, made: Authority) -> None:
     async with http_node(tmp_path, operators="alice", **tls_options(made, requires_certificate=True)) as http:
         plain = http.url.replace("https:", "http:")
