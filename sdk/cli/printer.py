@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TextIO
 
 from tallymq._base.formats import plain_text
 from tallymq.cli.failure import Failure
+from tallymq.proto.json_numbers import with_string_forms
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -78,7 +79,7 @@ class Printer:
 
     def entry_line(self, item: Item, text: str) -> str:
         """Return the line that `entry` prints."""
-        return json.dumps(item, ensure_ascii=self._ascii) if self.for_programs else text
+        return json.dumps(with_string_forms(item), ensure_ascii=self._ascii) if self.for_programs else text
 
     def lines(self, item: Item, columns: Sequence[Column]) -> None:
         """Print one thing for people, a line for each column."""
@@ -145,7 +146,7 @@ class Printer:
         return (getattr(self.out, "encoding", None) or "").lower().replace("-", "") != "utf8"
 
     def _json(self, data: object) -> None:
-        self._write(json.dumps(data, indent=2, ensure_ascii=self._ascii))
+        self._write(json.dumps(with_string_forms(data), indent=2, ensure_ascii=self._ascii))
 
     def _write(self, line: str) -> None:
         self.out.write(line + "\n")

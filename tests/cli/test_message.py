@@ -149,6 +149,7 @@ def test_get_shows_what_is_stored(tallymq: Tallymq, server: Canned) -> None:
         "born_time": None,
         "compression": "none",
         "plain_bytes": 2,
+        "plain_bytes_str": "2",
         "body": None,
         "body_base64": "/wA=",
     }

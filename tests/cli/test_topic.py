@@ -17,6 +17,7 @@ TOPIC_JSON = {
     "priority": False,
     "retention_ms": 86_400_000,
     "retention_bytes": 10 * 2**20,
+    "retention_bytes_str": "10485760",
     "dedup_window_ms": None,
     "class": "normal",
     "max_rate": None,

@@ -19,7 +19,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from tallymq import Tally, Tls
 from tallymq.cli.authority import Authority
 from tallymq.proto.access_keys import digest_of, generate_key
-from tallymq.proto.api.batches import RECORD_BYTES_MAX
+from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tests.console.api import Api
 from tests.console.browser import Console, address_of, chromium
 from tests.support.gateways import running_gateways

@@ -205,7 +205,8 @@ SIGNATURE = Signature(Outbox.store)
 def write_to_log(record: AuditRecord) -> None:
     """Write a record to the node's log."""
     fields = {name: value for name, value in asdict(record).items() if value and name not in _NOT_LOGGED}
-    (log.warning if record.denied else log.info)("audit", **fields)
+    # Readers of JSON may round the id, which is far above 2^53.
+    (log.warning if record.denied else log.info)("audit", **fields, id_str=str(record.id))
 
 
 _NOT_LOGGED = frozenset({"time_ms", "last_time_ms", "tenant", "denied"})

@@ -16,7 +16,7 @@ from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.fronts.http import transcoding
 from tallymq.service.fronts.http.dead_letters import across_queues
 from tallymq.service.fronts.http.deliveries import listed
-from tallymq.service.fronts.http.messages import CheckedMessage
+from tallymq.service.fronts.http.messages import CheckedMessage, StringForm
 from tallymq.service.fronts.http.routes import Call, Route
 
 _METHODS = admin_pb2.DESCRIPTOR.services_by_name["Admin"].methods_by_name
@@ -34,6 +34,7 @@ class BrowseReply(Struct):
 
     messages: list[BrowsedMessage]
     next_offset: int
+    next_offset_str: StringForm
 
 
 def _browsed(reply: frames_pb2.BrowseReply | frames_pb2.FindMessagesReply) -> BrowseReply:
@@ -47,7 +48,7 @@ def _browsed(reply: frames_pb2.BrowseReply | frames_pb2.FindMessagesReply) -> Br
         )
         for each in listed(reply.deliveries)
     ]
-    return BrowseReply(found, reply.next_offset)
+    return BrowseReply(found, reply.next_offset, str(reply.next_offset))
 
 
 class FindMessagesReply(BrowseReply):
@@ -57,7 +58,7 @@ class FindMessagesReply(BrowseReply):
 
 
 def _found(reply: frames_pb2.FindMessagesReply) -> FindMessagesReply:
-    return FindMessagesReply(_browsed(reply).messages, reply.next_offset, reply.end_offset)
+    return FindMessagesReply(_browsed(reply).messages, reply.next_offset, str(reply.next_offset), reply.end_offset)
 
 
 async def _run(call: Call, name: str, request: object) -> object:

@@ -44,6 +44,10 @@ Key = Annotated[str, Meta(description="One key always goes to one queue.")]
 DeliveryTime = Annotated[UInt63, Meta(description="Unix ms before which it is not delivered, at most 366 days ahead.")]
 Priority = Annotated[int, Meta(ge=0, le=9, description="On a topic with priorities, higher ones are delivered first.")]
 RequestId = Annotated[str, Meta(description="A retry with the same value is stored once.")]
+StringForm = Annotated[
+    str,
+    Meta(pattern="^[0-9]{1,19}$", description="The same number in decimal digits, which JavaScript does not round."),
+]
 
 _Form = TypeVar("_Form", bound="Content")
 _KNOWN_HEADERS = {name.lower() for name in PUBLISH_HEADERS}
@@ -109,6 +113,7 @@ class ReceivedMessage(CheckedMessage):
     offset: int
     key_hash: str
     fencing_token: int
+    fencing_token_str: StringForm
     outbox_id: str
     replay_epoch: int
     inbox_id: str
@@ -159,6 +164,8 @@ def to_json(message: StoredMessage, form: type[_Form]) -> _Form:
     """Return the JSON form of a message."""
     fields = fields_of(message)
     del fields["body"]
+    if isinstance(message, Received):
+        fields["fencing_token_str"] = str(message.fencing_token)
     return form(**fields, **body_fields(message.body))
 
 

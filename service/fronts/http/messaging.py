@@ -270,9 +270,15 @@ async def _receive(call: Call) -> ReceiveReply | web.Response | None:
     if form == "json":
         return ReceiveReply([messages.to_json(each, ReceivedMessage) for each in received])
     if form == "cloudevents-batch":
-        events = [cloud_events.structured(each) | {"tallymqreceipt": each.receipt} for each in received]
+        events = [_batched_event(each) for each in received]
         return web.Response(body=msgspec.json.encode(events), content_type=cloud_events.BATCH_TYPE)
     return _structured_response(received[0]) if received else None
+
+
+def _batched_event(message: Received) -> dict[str, object]:
+    """Return an event with what a single one has in its response's headers."""
+    event = cloud_events.structured(message) | {"tallymqreceipt": message.receipt}
+    return event | ({"tallymqfencingtoken": str(message.fencing_token)} if message.fencing_token else {})
 
 
 def _structured_response(message: Received) -> web.Response:

@@ -1,13 +1,13 @@
 """Derives JSON types from the descriptors of proto/admin.proto, and converts between them and protobuf.
 
 Unlike protobuf's own JSON mapping, it writes ids in hex as the CLI does, 64-bit integers as numbers, enums as short
-lower-case words, and records in the readable form of the messaging routes.
+lower-case words, and records in the readable form of the messaging routes. See `json_numbers` for large integers.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from functools import cache
 from importlib.resources import files
 from typing import Annotated, Any, Literal
@@ -18,9 +18,11 @@ from google.protobuf.message import Message
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from tallymq.proto import messaging_pb2
+from tallymq.proto.json_numbers import STRING_FORMS
 from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
-from tallymq.service.fronts.http.messages import Content, body_fields
+from tallymq.service.fronts.http.messages import Content, StringForm, body_fields
+from tallymq.service.fronts.http.problems import malformed
 from tallymq.service.fronts.http.routes import Arguments, UInt32, UInt63
 
 Descriptor = Any
@@ -50,12 +52,13 @@ def comments() -> dict[str, str]:
     return found
 
 
-def request_type(name: str, fields: Iterable[Descriptor], required: Collection[str] = ()) -> type[Struct]:
+def request_type(name: str, fields: Collection[Descriptor], required: Collection[str] = ()) -> type[Struct]:
     """Return the JSON type that holds these fields of a request."""
     members = [
         (each.name, _described(each, _request_field_type(each)), msgspec.NODEFAULT if each.name in required else UNSET)
         for each in fields
     ]
+    members += [(STRING_FORMS[each.name], StringForm, UNSET) for each in fields if each.name in STRING_FORMS]
     return msgspec.defstruct(name, members, bases=(Arguments,), kw_only=True)
 
 
@@ -65,12 +68,13 @@ def reply_type(descriptor: Descriptor) -> type[Struct]:
     if descriptor is _RECORD:
         return Content
     members = [(each.name, _described(each, _reply_field_type(each))) for each in descriptor.fields]
+    members += [(STRING_FORMS[each.name], StringForm) for each in descriptor.fields if each.name in STRING_FORMS]
     return msgspec.defstruct(descriptor.name, members, namespace={"__doc__": comments().get(descriptor.name)})
 
 
 def fill(message: Message, given: Struct) -> None:
     """Set the fields of a request that the caller gave. Raises Refused."""
-    for name, value in msgspec.structs.asdict(given).items():
+    for name, value in _values(given).items():
         field: Descriptor = message.DESCRIPTOR.fields_by_name[name]
         if value is UNSET:
             continue
@@ -88,6 +92,20 @@ def fill(message: Message, given: Struct) -> None:
             setattr(message, name, _from_hex(name, value) if field.type == field.TYPE_BYTES else value)
 
 
+def _values(given: Struct) -> dict[str, Any]:
+    """Return the fields of a request, with each string form in the place of its number. Raises Refused."""
+    values = msgspec.structs.asdict(given)
+    for name, string_form in STRING_FORMS.items():
+        if (text := values.pop(string_form, UNSET)) is UNSET:
+            continue
+        if text.endswith("\n") or int(text) >= 2**63:
+            raise malformed(f"{string_form} is not a number below 2^63")
+        # A program that sends back a reply with another number may not know the string form.
+        if values[name] is UNSET or float(values[name]) == float(text):
+            values[name] = int(text)
+    return values
+
+
 def to_json(message: Any) -> object:  # noqa: ANN401 - any protobuf message
     """Return a message as `reply_type` describes it."""
     if message.DESCRIPTOR is _RECORD:
@@ -100,6 +118,8 @@ def to_json(message: Any) -> object:  # noqa: ANN401 - any protobuf message
         else:
             is_absent = field.message_type is not None and not message.HasField(field.name)
             reply[field.name] = None if is_absent else _value_to_json(field, value)
+        if field.name in STRING_FORMS:
+            reply[STRING_FORMS[field.name]] = str(value)
     return reply
 
 
@@ -152,7 +172,7 @@ def _reply_field_type(field: Descriptor) -> Any:  # noqa: ANN401 - a type
     elif field.type in _HEX_TYPES or field.type == field.TYPE_STRING:
         kind = str
     else:
-        kind = bool if field.type == field.TYPE_BOOL else int
+        kind = {field.TYPE_BOOL: bool, field.TYPE_UINT32: UInt32}.get(field.type, int)
     return list[kind] if field.is_repeated else kind
 
 

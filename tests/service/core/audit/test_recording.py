@@ -128,6 +128,7 @@ async def test_without_a_leader_of_shard_0_a_decision_is_logged_and_stored_later
     with capture_logs() as lines:
         await force(instant)
     assert [each["result"] for each in lines if each["event"] == "audit"] == ["STARTED", "OK"]
+    assert all(each["id_str"] == str(each["id"]) for each in lines if each["event"] == "audit")
     assert stored(instant) == []
     instant.host.lead(0, "node-1")
     assert [(each.action, each.result) for each in await flushed(instant)] == [("decide_transaction", "OK")]

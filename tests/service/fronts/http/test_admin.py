@@ -24,7 +24,8 @@ async def test_topics_and_groups_are_created_read_and_deleted(http: Http) -> Non
     made = await http.ok("PUT /v1/topics/shop/eu", json={"settings": {"order": "key", "retention_ms": 60_000}})
     assert made["topic"]["settings"].items() >= {"order": "key", "retention_ms": 60_000, "retention_bytes": 0}.items()
     changed = await http.ok("PATCH /v1/topics/shop/eu", json={"queue_count": 8, "retention_bytes": 1 << 30})
-    assert changed["topic"]["settings"] == made["topic"]["settings"] | {"retention_bytes": 1 << 30}
+    retention = {"retention_bytes": 1 << 30, "retention_bytes_str": "1073741824"}
+    assert changed["topic"]["settings"] == made["topic"]["settings"] | retention
     assert len((await http.ok("GET /v1/topics/shop%2Feu"))["topic"]["queues"]) == 8
     assert [each["name"] for each in (await http.ok("GET /v1/topics?after=orders&limit=5"))["topics"]] == ["shop/eu"]
     assert (await http.send("PUT /v1/topics/shop/eu")).problem == (409, "TOPIC_EXISTS")
