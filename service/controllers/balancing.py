@@ -70,7 +70,7 @@ class LeaderBalancer:
         self._interval_ms = interval_ms
         self._silent_ms_max = silent_ms_max
         self._random = random
-        self._alarm = Alarm(cluster.now_ms)
+        self._alarm = Alarm(cluster.now_ms, self._balance, log.bind(work="balancing"))
         # Peers connected since the last round. A flapping node would make its shards unavailable each time.
         self._stable: frozenset[str] = frozenset()
         # Remaining cooldown rounds of nodes and of shards.
@@ -80,11 +80,11 @@ class LeaderBalancer:
     def start(self) -> None:
         """Start balancing."""
         if self._interval_ms:
-            self._alarm.start(self._balance, log.bind(work="balancing"))
+            self._alarm.start()
 
     def stop(self) -> None:
         """Stop balancing."""
-        self._alarm.close()
+        self._alarm.stop()
 
     def peer_disconnected(self, node: str) -> None:
         """Forget what was observed about a disconnected node."""

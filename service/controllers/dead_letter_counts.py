@@ -32,7 +32,7 @@ class DeadLetterCounts:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._alarm = Alarm(lambda: cluster.metadata.clock_ms)
+        self.alarm = Alarm(lambda: cluster.metadata.clock_ms, self.refresh, log)
         self._by_shard: dict[int, Counter[tuple[str, str]]] = {}
 
     def by_pair(self) -> Counter[tuple[str, str]]:
@@ -51,17 +51,9 @@ class DeadLetterCounts:
         largest = self.by_pair().most_common(SHOWN_MAX)
         return [({"group": group, "topic": topic}, count) for (group, topic), count in largest if count]
 
-    def start(self) -> None:
-        """Start scanning."""
-        self._alarm.start(self.refresh, log)
-
-    def stop(self) -> None:
-        """Stop scanning."""
-        self._alarm.close()
-
     def began_to_lead(self) -> None:
         """Scan soon, because the previous leader no longer reports the shard."""
-        self._alarm.set_due(self._cluster.metadata.clock_ms + TAKEOVER_MS)
+        self.alarm.set_due(self._cluster.metadata.clock_ms + TAKEOVER_MS)
 
     async def refresh(self) -> None:
         """Scan once, in time slices."""
@@ -78,4 +70,4 @@ class DeadLetterCounts:
                 await self._cluster.query_slice.pause()
         self._by_shard = by_shard
         pause_ms = int(PAUSE_FACTOR * (now_s() - began_s) * 1_000)
-        self._alarm.set_due(self._cluster.metadata.clock_ms + min(max(INTERVAL_MS, pause_ms), INTERVAL_MS_MAX))
+        self.alarm.set_due(self._cluster.metadata.clock_ms + min(max(INTERVAL_MS, pause_ms), INTERVAL_MS_MAX))

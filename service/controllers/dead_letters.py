@@ -36,11 +36,7 @@ class ShardDeadLetters:
         self._kept_ms = kept_ms
         self._lock = lock
         self._after = b""
-        self.alarm = Alarm(lambda: shard.clock_ms)
-
-    def start(self) -> None:
-        """Scan now and every `INTERVAL_MS`."""
-        self.alarm.start(self._scan, log.bind(work="dead letters", shard=self._shard.number))
+        self.alarm = Alarm(lambda: shard.clock_ms, self._scan, log.bind(work="dead letters", shard=shard.number))
 
     async def _scan(self) -> None:
         """Scan all group positions. After an error the next scan resumes from the same page."""
@@ -88,12 +84,12 @@ class DeadLetters:
 
     def start(self) -> None:
         """Start scanning."""
-        self.counts.start()
+        self.counts.alarm.start()
         for each in self._shards:
-            each.start()
+            each.alarm.start()
 
     def stop(self) -> None:
         """Stop scanning."""
-        self.counts.stop()
+        self.counts.alarm.stop()
         for each in self._shards:
-            each.alarm.close()
+            each.alarm.stop()

@@ -39,21 +39,13 @@ class GroupExpiry:
     def __init__(self, cluster: Cluster, router: Router) -> None:
         self._cluster = cluster
         self._router = router
-        self._alarm = Alarm(cluster.now_ms)
+        self.alarm = Alarm(cluster.now_ms, self._scan, log.bind(work="group expiry"))
         self._settled_ms = 0
         """When groups may expire, by the metadata shard's clock; 0 before this node's first scan as its leader."""
 
-    def start(self) -> None:
-        """Start scanning."""
-        self._alarm.start(self._scan, log.bind(work="group expiry"))
-
-    def stop(self) -> None:
-        """Stop scanning."""
-        self._alarm.close()
-
     def wake(self) -> None:
         """Scan within the interval, because the groups or the leadership changed."""
-        self._alarm.set_due(self._cluster.now_ms() + INTERVAL_MS)
+        self.alarm.set_due(self._cluster.now_ms() + INTERVAL_MS)
 
     async def _scan(self) -> None:
         metadata = self._cluster.metadata

@@ -50,18 +50,10 @@ class Monitor:
         self._lags = lags
         self._dead = dead
         self._samples = admin.samples
-        self._alarm = Alarm(cluster.now_ms)
+        self.alarm = Alarm(cluster.now_ms, self.sample, log)
         self._now_s = asyncio.get_running_loop().time
         self._before: _Totals | None = None
         admin.flows = self._flows
-
-    def start(self) -> None:
-        """Start sampling."""
-        self._alarm.start(self.sample, log)
-
-    def stop(self) -> None:
-        """Stop sampling."""
-        self._alarm.close()
 
     async def sample(self) -> None:
         """Record the interval since the last call. The first call only reads the counters."""
@@ -71,7 +63,7 @@ class Monitor:
             self._traffic.tick(self._now_s())
         self._before = now
         # The margin keeps a timer that fires early from sampling twice.
-        self._alarm.set_due((now_ms + INTERVAL_MS * 11 // 10) // INTERVAL_MS * INTERVAL_MS)
+        self.alarm.set_due((now_ms + INTERVAL_MS * 11 // 10) // INTERVAL_MS * INTERVAL_MS)
 
     def _totals(self) -> _Totals:
         traffic = self._traffic

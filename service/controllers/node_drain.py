@@ -22,19 +22,11 @@ class NodeDrain:
     def __init__(self, cluster: Cluster, *, has_ca_key: bool) -> None:
         self._cluster = cluster
         self._has_ca_key = has_ca_key
-        self._alarm = Alarm(cluster.now_ms)
-
-    def start(self) -> None:
-        """Start watching."""
-        self._alarm.start(self._transfer_all, log.bind(work="draining"))
-
-    def stop(self) -> None:
-        """Stop watching."""
-        self._alarm.close()
+        self.alarm = Alarm(cluster.now_ms, self._transfer_all, log.bind(work="draining"))
 
     def wake(self) -> None:
         """React to a new layout or a new leadership."""
-        self._alarm.ring()
+        self.alarm.ring()
 
     async def _transfer_all(self) -> None:
         cluster = self._cluster
@@ -43,7 +35,7 @@ class NodeDrain:
         leading = Counter(shard.leader for shard in cluster.shards.values())
         chosen = successors({shard.number: self._candidates(shard) for shard in led}, leading)
         await asyncio.gather(*(cluster.shards[number].transfer(node) for number, node in chosen.items()))
-        self._alarm.set_due(cluster.now_ms() + RETRY_MS)
+        self.alarm.set_due(cluster.now_ms() + RETRY_MS)
 
     def _candidates(self, shard: Shard) -> list[str]:
         cluster = self._cluster

@@ -7,7 +7,6 @@ that it is complete. Nothing here depends on the client that started the operati
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Sequence
 
 import structlog
@@ -63,11 +62,7 @@ class ShardPlacement:
         self._cluster = cluster
         self._absences = absences
         self._shard = shard
-        self.alarm = Alarm(cluster.now_ms)
-
-    async def run(self) -> None:
-        """Make the next change whenever one is needed, until cancelled."""
-        await self.alarm.serve(self._step, log.bind(work="placement", shard=self._shard.number))
+        self.alarm = Alarm(cluster.now_ms, self._step, log.bind(work="placement", shard=shard.number))
 
     async def _step(self) -> None:
         shard, view = self._shard, self._cluster.metadata.view
@@ -191,31 +186,28 @@ class PlacementController:
         self._shards = {
             number: ShardPlacement(cluster, shard, self.absences) for number, shard in cluster.shards.items()
         }
-        self._ending = Alarm(lambda: cluster.metadata.clock_ms)
-        self._watching = Alarm(cluster.now_ms)
+        self._ending = Alarm(lambda: cluster.metadata.clock_ms, self._end, log.bind(work="ending operations"))
+        self._watching = Alarm(cluster.now_ms, self._watch, log.bind(work="watching leaders"))
         # The operation being cancelled, and since when the node that it restores has lacked disk space.
         self._disk_full = (0, 0)
         self._registry: tuple[Sequence[NodeInfo], OperationInfo | None] = ((), None)
-        self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
         """Start the loops."""
-        loop = asyncio.get_running_loop()
-        self._tasks = [loop.create_task(each.run()) for each in self._shards.values()]
-        self._tasks.append(loop.create_task(self._ending.serve(self._end, log.bind(work="ending operations"))))
-        self._watching.start(self._watch, log.bind(work="watching leaders"))
+        for each in self._shards.values():
+            each.alarm.start()
+        self._ending.start()
+        self._watching.start()
 
     def add_shard(self, shard: Shard) -> None:
         """Start the loop of a new shard."""
         added = self._shards[shard.number] = ShardPlacement(self._cluster, shard, self.absences)
-        self._tasks.append(asyncio.create_task(added.run()))
+        added.alarm.start()
 
     def stop(self) -> None:
         """Stop the loops."""
-        for task in self._tasks:
-            task.cancel()
         for alarm in (self._ending, self._watching, *(each.alarm for each in self._shards.values())):
-            alarm.close()
+            alarm.stop()
 
     def metadata_changed(self) -> None:
         """Wake all shards if the registry changed. Topic and group changes are far more frequent and are ignored."""

@@ -39,19 +39,20 @@ class Exchange:
         self._ledger = ledger
         self._connections = connections
         self._rpc = rpc
-        self._measuring, self._reporting = Alarm(cluster.now_ms), Alarm(cluster.now_ms)
+        self._measuring = Alarm(cluster.now_ms, self._measure, log.bind(work="measuring usage"))
+        self._reporting = Alarm(cluster.now_ms, self._report, log.bind(work="reporting usage"))
         rpc.register(METHOD, SIGNATURE, lambda _peer, **arguments: self.answer(**arguments))
 
     def start(self) -> None:
         """Load the quotas, and start measuring and reporting."""
         self._enforcer.reload()
-        self._measuring.start(self._measure, log.bind(work="measuring usage"))
-        self._reporting.start(self._report, log.bind(work="reporting usage"))
+        self._measuring.start()
+        self._reporting.start()
 
     def stop(self) -> None:
         """Stop the background work."""
-        self._measuring.close()
-        self._reporting.close()
+        self._measuring.stop()
+        self._reporting.stop()
 
     def metadata_changed(self) -> None:
         """Put changed quotas in force."""

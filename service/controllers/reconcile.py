@@ -60,22 +60,22 @@ class Reconciler:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._changes = Alarm(cluster.now_ms)
-        self._alarm = Alarm(cluster.now_ms)
+        self._changes = Alarm(cluster.now_ms, self._compare_changes, log.bind(work="reconciling changes"))
+        self._alarm = Alarm(cluster.now_ms, self._compare_all, log.bind(work="reconciling shards"))
         self._synced = _Synced()
         self.removal = Removal(cluster, on_removed=self._alarm.ring)
 
     def start(self) -> None:
         """Start reconciling."""
-        self.removal.start()
-        self._changes.start(self._compare_changes, log.bind(work="reconciling changes"))
-        self._alarm.start(self._compare_all, log.bind(work="reconciling shards"))
+        self.removal.alarm.start()
+        self._changes.start()
+        self._alarm.start()
 
     def stop(self) -> None:
         """Stop reconciling."""
-        self.removal.stop()
-        self._changes.close()
-        self._alarm.close()
+        self.removal.alarm.stop()
+        self._changes.stop()
+        self._alarm.stop()
 
     def wake(self) -> None:
         """Run a full sweep and a removal pass soon, because this node has started to lead another shard."""

@@ -48,18 +48,18 @@ class Registry:
         self._cluster = cluster
         self._bootstrap_members = tuple(bootstrap_members)
         self._has_members = has_members
-        self._alarm = Alarm(cluster.now_ms)
+        self._alarm = Alarm(cluster.now_ms, self._register, log.bind(work="registry"))
         self._absent_since_s: dict[str, float] = {}
         self._newest: Sequence[OperationInfo] | None = None
 
     def start(self) -> None:
         """Start maintaining the registry."""
         self.refresh()
-        self._alarm.start(self._register, log.bind(work="registry"))
+        self._alarm.start()
 
     def stop(self) -> None:
         """Stop maintaining the registry."""
-        self._alarm.close()
+        self._alarm.stop()
 
     def wake(self) -> None:
         """React to a metadata change, or to this node becoming the metadata leader."""

@@ -50,21 +50,13 @@ class Removal:
     def __init__(self, cluster: Cluster, on_removed: Callable[[], None]) -> None:
         self._cluster = cluster
         self._on_removed = on_removed
-        self._alarm = Alarm(cluster.now_ms)
+        self.alarm = Alarm(cluster.now_ms, self._remove, log.bind(work="removal"))
         self._pause_ms = POLL_MS
-
-    def start(self) -> None:
-        """Start removing."""
-        self._alarm.start(self._remove, log.bind(work="removal"))
-
-    def stop(self) -> None:
-        """Stop removing."""
-        self._alarm.close()
 
     def wake(self) -> None:
         """Run soon, because the metadata changed or this node has started to lead another shard."""
         self._pause_ms = POLL_MS
-        self._alarm.ring()
+        self.alarm.ring()
 
     async def _remove(self) -> None:
         """Remove what can be removed here, and poll again while a topic's other queues are pending."""
@@ -73,7 +65,7 @@ class Removal:
             for topic in page:
                 if topic.deleting:
                     await self._try(self._remove_topic(topic, metadata_index))
-                    self._alarm.set_due(self._cluster.now_ms() + pause_ms)
+                    self.alarm.set_due(self._cluster.now_ms() + pause_ms)
             await asyncio.sleep(0)
         for entries in group_pages(self._cluster.metadata):
             deleted = [entry for entry in entries if entry.deletion]
@@ -83,7 +75,7 @@ class Removal:
                         await self._try(self._remove_group(shard, entry))
                 await asyncio.sleep(0)
             await asyncio.sleep(0)
-        self._alarm.set_due(self._cluster.now_ms() + SWEEP_MS)
+        self.alarm.set_due(self._cluster.now_ms() + SWEEP_MS)
 
     async def _try(self, work: Awaitable[None]) -> None:
         """Run one removal. If it fails, retry in a second without blocking the others."""
@@ -92,7 +84,7 @@ class Removal:
         except Refused as refused:
             # Debug level: a leaderless shard can make this repeat every second for days.
             log.debug("removal failed and will be retried", error=refused.name)
-            self._alarm.set_due(self._cluster.now_ms() + RETRY_MS)
+            self.alarm.set_due(self._cluster.now_ms() + RETRY_MS)
 
     async def _remove_topic(self, topic: TopicInfo, metadata_index: int) -> None:
         for queue, number in enumerate(topic.queue_shards):

@@ -37,27 +37,19 @@ class Resets:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._alarm = Alarm(cluster.now_ms)
+        self.alarm = Alarm(cluster.now_ms, self._advance_all, log.bind(work="resets"))
         self._pause_ms = POLL_MS
-
-    def start(self) -> None:
-        """Start carrying out resets."""
-        self._alarm.start(self._advance_all, log.bind(work="resets"))
-
-    def stop(self) -> None:
-        """Stop carrying out resets."""
-        self._alarm.close()
 
     def wake(self) -> None:
         """Run soon."""
         self._pause_ms = POLL_MS
-        self._alarm.ring()
+        self.alarm.ring()
 
     async def _advance_all(self) -> None:
         pause_ms, self._pause_ms = self._pause_ms, min(2 * self._pause_ms, RETRY_MS)
         last = None
         while page := resets.pending(self._cluster.metadata.view, last, PAGE):
-            self._alarm.set_due(self._cluster.now_ms() + pause_ms)
+            self.alarm.set_due(self._cluster.now_ms() + pause_ms)
             for last in page:
                 try:
                     await self._advance(last)

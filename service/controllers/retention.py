@@ -46,7 +46,7 @@ class ShardRetention:
         self._shard = shard
         self._interval_ms = interval_ms
         self._batches_max = min(batches_max, APPLY_COST_MAX)
-        self.alarm = Alarm(lambda: shard.clock_ms)
+        self.alarm = Alarm(lambda: shard.clock_ms, self._scan, log.bind(work="retention", shard=shard.number))
         self.trimmed_batches = 0
         # The current scan's position, duration and held messages so far, and the last scan's held messages.
         self._after = _FIRST
@@ -58,10 +58,6 @@ class ShardRetention:
     def held(self) -> int | None:
         """Expired messages that a group has not finished, as of the last scan; None if this node has not scanned."""
         return self._held if self._shard.is_leader else None
-
-    async def run(self) -> None:
-        """Trim expired messages at every interval, until cancelled."""
-        await self.alarm.serve(self._scan, log.bind(work="retention", shard=self._shard.number))
 
     async def _scan(self) -> None:
         """Scan all queues. After an error the next scan resumes after the failed queue, so that none is starved."""
@@ -108,7 +104,6 @@ class Retention:
     def __init__(self, cluster: Cluster, interval_ms: int, batches_max: int) -> None:
         self._build = partial(ShardRetention, cluster, interval_ms=interval_ms, batches_max=batches_max)
         self._shards = [self._build(shard) for shard in cluster.shards.values()]
-        self._tasks: list[asyncio.Task[None]] = []
 
     @property
     def trimmed_batches(self) -> int:
@@ -122,17 +117,15 @@ class Retention:
 
     def start(self) -> None:
         """Start scanning."""
-        loop = asyncio.get_running_loop()
-        self._tasks = [loop.create_task(each.run()) for each in self._shards]
+        for each in self._shards:
+            each.alarm.start()
 
     def add_shard(self, shard: Shard) -> None:
         """Start scanning a new shard."""
         self._shards.append(added := self._build(shard))
-        self._tasks.append(asyncio.create_task(added.run()))
+        added.alarm.start()
 
     def stop(self) -> None:
         """Stop scanning."""
-        for task in self._tasks:
-            task.cancel()
         for each in self._shards:
-            each.alarm.close()
+            each.alarm.stop()

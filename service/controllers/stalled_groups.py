@@ -60,7 +60,7 @@ class StalledGroups:
         self._lags = lags
         self._router = router
         self._traffic = traffic
-        self._alarm = Alarm(cluster.now_ms)
+        self.alarm = Alarm(cluster.now_ms, self.refresh, log)
         self._silent_ms: dict[str, int] = {}
         """Since when the checks of each producer group have gone unanswered, in shard time."""
         self._idle_ms: dict[str, int] = {}
@@ -78,14 +78,6 @@ class StalledGroups:
             lambda: _samples(self.idle_consumers),
         )
 
-    def start(self) -> None:
-        """Start scanning."""
-        self._alarm.start(self.refresh, log)
-
-    def stop(self) -> None:
-        """Stop scanning."""
-        self._alarm.close()
-
     async def refresh(self) -> None:
         """Scan once, in time slices."""
         began_ms = self._cluster.now_ms()
@@ -98,7 +90,7 @@ class StalledGroups:
         self.silent_producers = self._longest(self._silent_ms)
         self._idle_ms = await self._find_idle()
         self.idle_consumers = self._longest(self._idle_ms)
-        self._alarm.set_due(self._cluster.now_ms() + min(max(INTERVAL_MS, PAUSE_FACTOR * took_ms), INTERVAL_MS_MAX))
+        self.alarm.set_due(self._cluster.now_ms() + min(max(INTERVAL_MS, PAUSE_FACTOR * took_ms), INTERVAL_MS_MAX))
 
     async def _find_silent(self, shard: Shard, found: dict[str, int]) -> None:
         after = None

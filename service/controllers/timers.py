@@ -5,8 +5,6 @@ Due times are compared with the shard's clock, not the system clock, which may h
 
 from __future__ import annotations
 
-import asyncio
-
 import structlog
 
 from tallymq.service.core.alarm import Alarm
@@ -28,13 +26,9 @@ class ShardTimers:
     """Fires the timers of one shard while this node leads it."""
 
     def __init__(self, cluster: Cluster, shard: Shard) -> None:
-        self.alarm = Alarm(lambda: shard.clock_ms)
+        self.alarm = Alarm(lambda: shard.clock_ms, self._expire_due, log.bind(work="timers", shard=shard.number))
         self._cluster = cluster
         self._shard = shard
-
-    async def run(self) -> None:
-        """Fire due timers until cancelled."""
-        await self.alarm.serve(self._expire_due, log.bind(work="timers", shard=self._shard.number))
 
     async def _expire_due(self) -> None:
         if not self._shard.is_leader:
@@ -57,24 +51,21 @@ class Timers:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._shards = {number: ShardTimers(cluster, shard) for number, shard in cluster.shards.items()}
-        self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
         """Start firing timers."""
-        loop = asyncio.get_running_loop()
-        self._tasks = [loop.create_task(shard.run()) for shard in self._shards.values()]
+        for shard in self._shards.values():
+            shard.alarm.start()
 
     def add_shard(self, shard: Shard) -> None:
         """Start firing the timers of a new shard."""
         added = self._shards[shard.number] = ShardTimers(self._cluster, shard)
-        self._tasks.append(asyncio.create_task(added.run()))
+        added.alarm.start()
 
     def stop(self) -> None:
         """Stop firing timers."""
-        for task in self._tasks:
-            task.cancel()
         for shard in self._shards.values():
-            shard.alarm.close()
+            shard.alarm.stop()
 
     def due(self, shard: int, due_ms: int) -> None:
         """Note that a timer of a shard was set for `due_ms`."""

@@ -15,21 +15,25 @@ RETRY_MS = 1_000
 
 
 class Alarm:
-    """Wakes one task at the earliest time set, or at once when rung. Times are Unix milliseconds."""
+    """A component that runs `work` at the earliest time set, or at once when rung. Times are Unix milliseconds."""
 
-    def __init__(self, now_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, now_ms: Callable[[], int], work: Callable[[], Awaitable[None]], log: FilteringBoundLogger
+    ) -> None:
         self._now_ms = now_ms
+        self._work = work
+        self._log = log
         self._rung = asyncio.Event()
         self._due_ms = 0
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
 
     def ring(self) -> None:
-        """Wake the waiter now."""
+        """Run the work soon."""
         self._rung.set()
 
     def set_due(self, due_ms: int) -> None:
-        """Wake the waiter at `due_ms`, unless it wakes earlier anyway. 0 means never."""
+        """Run the work at `due_ms`, unless it runs earlier anyway. 0 means never."""
         if due_ms == 0 or (self._timer is not None and self._due_ms <= due_ms):
             return
         self._cancel()
@@ -37,17 +41,11 @@ class Alarm:
         self._due_ms = due_ms
         self._timer = asyncio.get_running_loop().call_later(delay_ms / 1_000, self._fire)
 
-    async def wait(self) -> None:
-        """Return once rung or due, and reset the alarm."""
-        await self._rung.wait()
-        self._rung.clear()
-        self._cancel()
+    def start(self) -> None:
+        """Run `serve` in a task that `stop` cancels."""
+        self._task = asyncio.get_running_loop().create_task(self.serve())
 
-    def start(self, work: Callable[[], Awaitable[None]], log: FilteringBoundLogger) -> None:
-        """Run `serve` in a task that `close` cancels."""
-        self._task = asyncio.get_running_loop().create_task(self.serve(work, log))
-
-    async def serve(self, work: Callable[[], Awaitable[None]], log: FilteringBoundLogger) -> None:
+    async def serve(self) -> None:
         """Run `work` now and whenever the alarm goes off, until cancelled. Retry a failure after `RETRY_MS`.
 
         A failure is logged once until the work succeeds or fails differently: a disk may be full for days, and a node
@@ -56,23 +54,24 @@ class Alarm:
         logged = ""
         self.ring()
         while True:
-            await self.wait()
+            await self._rung.wait()
+            self._rung.clear()
+            self._cancel()
             try:
-                await work()
+                await self._work()
                 logged = ""
             except Refused as refused:
                 if logged != refused.name:
-                    log.info("background work is delayed", error=refused.name)
+                    self._log.info("background work is delayed", error=refused.name)
                 logged = refused.name
                 self.set_due(self._now_ms() + RETRY_MS)
-            except Exception as error:
-                # Whatever failed, the due work must still be retried.
+            except Exception as error:  # noqa: BLE001 - whatever failed, the due work must be retried
                 if logged != repr(error):
-                    log.exception("background work failed")
+                    self._log.exception("background work failed")
                 logged = repr(error)
                 self.set_due(self._now_ms() + RETRY_MS)
 
-    def close(self) -> None:
+    def stop(self) -> None:
         """Cancel the timer and the task."""
         if self._task is not None:
             self._task.cancel()

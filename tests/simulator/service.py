@@ -77,7 +77,7 @@ class Service:
         self._asked: set[asyncio.Task[object]] = set()
         self._loop.run(self._build_parts)
         self._loop.call_soon(self._reconcile.start)
-        self._loop.call_soon(self._parts.resets.start)
+        self._loop.call_soon(self._parts.resets.alarm.start)
 
     def _build_parts(self) -> None:
         parts = self._parts = Parts(self._cluster, SETTINGS, Metrics(), self._chance)

@@ -41,7 +41,7 @@ class GroupLags:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._alarm = Alarm(lambda: cluster.metadata.clock_ms)
+        self.alarm = Alarm(lambda: cluster.metadata.clock_ms, self.refresh, log)
         self._shown: list[GroupLag] = []
         self._warnings = LogThrottle()
         self._drain = DrainEstimator()
@@ -53,14 +53,6 @@ class GroupLags:
     def shown(self) -> list[GroupLag]:
         """The result of the last scan, oldest lag first; empty unless this node leads the metadata shard."""
         return self._shown if self._cluster.metadata.is_leader else []
-
-    def start(self) -> None:
-        """Start scanning."""
-        self._alarm.start(self.refresh, log)
-
-    def stop(self) -> None:
-        """Stop scanning."""
-        self._alarm.close()
 
     async def refresh(self) -> None:
         """Scan all topics, yielding to the event loop after each queue."""
@@ -75,7 +67,7 @@ class GroupLags:
         self._shown, self.scanned_ms = shown, began_ms
         now_ms = metadata.clock_ms
         pause_ms = min(max(INTERVAL_MS, PAUSE_FACTOR * (now_ms - began_ms)), INTERVAL_MS_MAX)
-        self._alarm.set_due(now_ms + pause_ms)
+        self.alarm.set_due(now_ms + pause_ms)
 
     async def _lags_of(self, topic: TopicInfo) -> list[GroupLag]:
         """Return the lagging groups of a topic, ignoring queues whose shard cannot be queried."""

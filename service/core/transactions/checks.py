@@ -72,19 +72,19 @@ class Checks:
         for node in self._cluster.host.service_peers():
             self.relay.peer_connected(node)
         for shard in self._shards.values():
-            self._tasks.start(shard.run())
+            shard.alarm.start()
 
     def add_shard(self, shard: Shard) -> None:
         """Start the scheduler of a new shard."""
         added = self._shards[shard.number] = self._build(shard)
-        self._tasks.start(added.run())
+        added.alarm.start()
 
     def stop(self) -> None:
         """Stop the schedulers and the relay."""
         self._tasks.cancel()
         self.relay.close()
         for shard in self._shards.values():
-            shard.alarm.close()
+            shard.alarm.stop()
 
     def due(self, shard: int, check_queue: CheckQueue, due_ms: int) -> None:
         """Note that a check of a shard becomes due at `due_ms`."""

@@ -78,7 +78,7 @@ class Resolver:
     """Sends one shard's RPCs while this node leads it. On a follower it only scans."""
 
     def __init__(self, cluster: Cluster, shard: Shard, rpc: ResolutionClient, random: Random) -> None:
-        self.alarm = Alarm(lambda: shard.clock_ms)
+        self.alarm = Alarm(lambda: shard.clock_ms, self._work, log.bind(work="cross-shard", shard=shard.number))
         self._cluster = cluster
         self._shard = shard
         self._rpc = rpc
@@ -94,7 +94,7 @@ class Resolver:
     async def run(self) -> None:
         """Send RPCs as they become due, until cancelled."""
         with self._tasks:
-            await self.alarm.serve(self._work, log.bind(work="cross-shard", shard=self._shard.number))
+            await self.alarm.serve()
 
     async def _work(self) -> None:
         if self._shard.is_leader:
@@ -213,7 +213,7 @@ class Resolvers:
         self._tasks.cancel()
         self._rpc.close()
         for shard in self._shards.values():
-            shard.alarm.close()
+            shard.alarm.stop()
 
     def peer_disconnected(self, node: str) -> None:
         """Fail the RPCs in flight to a peer, so that they are retried with the current leaders."""

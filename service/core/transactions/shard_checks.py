@@ -68,7 +68,7 @@ class ShardChecks:
     def __init__(
         self, cluster: Cluster, shard: Shard, producers: Producers, metrics: Metrics, random: Random, orphan_ms: int
     ) -> None:
-        self.alarm = Alarm(lambda: shard.clock_ms)
+        self.alarm = Alarm(lambda: shard.clock_ms, self._work, log.bind(work="checks", shard=shard.number))
         self._cluster = cluster
         self._shard = shard
         self._producers = producers
@@ -173,10 +173,6 @@ class ShardChecks:
         self._work_soon()
 
     # Scheduling
-
-    async def run(self) -> None:
-        """Send checks as they become due, until cancelled."""
-        await self.alarm.serve(self._work, log.bind(work="checks", shard=self._shard.number))
 
     async def _work(self) -> None:
         if not self._shard.is_leader:

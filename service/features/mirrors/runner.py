@@ -50,11 +50,11 @@ class MirrorRunner:
         self._links: dict[Mirror, Link] = {}
         self._copiers: dict[_Stream, tuple[Copier, asyncio.Task[None]]] = {}
         self._tasks = Tasks()
-        self._alarm = Alarm(cluster.now_ms)
+        self._alarm = Alarm(cluster.now_ms, self._reconcile, log.bind(work="mirrors"))
 
     def start(self) -> None:
         """Start copying."""
-        self._alarm.start(self._reconcile, log.bind(work="mirrors"))
+        self._alarm.start()
 
     def wake(self, _shard: int, /) -> None:
         """Follow a change of the metadata or of this node's leaderships."""
@@ -62,7 +62,7 @@ class MirrorRunner:
 
     def stop(self) -> None:
         """Stop copying."""
-        self._alarm.close()
+        self._alarm.stop()
         self._run_only(set())
 
     def progress(self) -> list[tuple[str, int, Progress]]:

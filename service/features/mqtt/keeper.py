@@ -43,7 +43,7 @@ class MqttKeeper:
         self._cluster = cluster
         self._store = store
         self._publisher = Publisher(core, waits=False)
-        self._alarm = Alarm(lambda: cluster.metadata.clock_ms)
+        self._alarm = Alarm(lambda: cluster.metadata.clock_ms, self._work, log)
         self._tasks = Tasks(lambda error: log.error("publishing a will failed", exc_info=error))
         self._term = 0
         self._may_have_deleted_topic = True
@@ -54,11 +54,11 @@ class MqttKeeper:
 
     def start(self) -> None:
         """Start the background work."""
-        self._alarm.start(self._work, log)
+        self._alarm.start()
 
     def stop(self) -> None:
         """Stop the background work."""
-        self._alarm.close()
+        self._alarm.stop()
         self._tasks.cancel()
 
     def wake(self, shard: int, /) -> None:

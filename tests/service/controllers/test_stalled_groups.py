@@ -55,7 +55,7 @@ async def test_a_lagging_group_is_idle_once_its_consumers_have_been_gone_for_a_w
     clock.put(500_000)
     now_s += 400
     # Keep the periodic scan from measuring the lag again.
-    instant.node.parts.group_lags.stop()
+    instant.node.parts.group_lags.alarm.stop()
     await instant.node.parts.stalled_groups.refresh()
     assert not instant.node.parts.stalled_groups.idle_consumers, "the lag was measured before the consumer left"
     assert [*(await report(instant)).idle_consumers] == [admin.StalledGroup(group="bank", duration_ms=400_000)]

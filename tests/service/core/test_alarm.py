@@ -18,7 +18,6 @@ from tests.support.waiting import until
 
 async def test_work_that_failed_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(alarm_module, "RETRY_MS", 1)
-    alarm = Alarm(lambda: 0)
     # As on a disk that stays full for days. Each reason is logged once.
     errors: list[Exception] = [*[Refused(Error.DISK_FULL)] * 3, Refused(Error.OVERLOADED), *[ValueError("a bug")] * 3]
     done = asyncio.Event()
@@ -28,8 +27,9 @@ async def test_work_that_failed_is_tried_again(monkeypatch: pytest.MonkeyPatch) 
             raise errors.pop(0)
         done.set()
 
-    with structlog.testing.capture_logs() as logs, Tasks() as tasks:
-        tasks.start(alarm.serve(work, structlog.get_logger("tests").bind(work="tests", shard=3)))
+    with structlog.testing.capture_logs() as logs:
+        alarm = Alarm(lambda: 0, work, structlog.get_logger("tests").bind(work="tests", shard=3))
+        alarm.start()
         async with asyncio.timeout(60):
             await done.wait()
     assert [(line["event"], line["log_level"], line["shard"]) for line in logs] == [
@@ -37,7 +37,7 @@ async def test_work_that_failed_is_tried_again(monkeypatch: pytest.MonkeyPatch) 
         ("background work is delayed", "info", 3),
         ("background work failed", "error", 3),
     ]
-    alarm.close()
+    alarm.stop()
 
 
 async def test_tasks_end_with_their_owner_and_their_errors_are_reported() -> None:

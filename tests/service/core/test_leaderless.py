@@ -99,14 +99,14 @@ async def test_a_blocked_deletion_backs_off_and_does_not_flood_the_log(
 ) -> None:
     removal = lacking.node.parts.reconcile.removal
     await lacking.host.shards[0].propose(DeleteTopic(TOPIC))
-    removal.stop()
+    removal.alarm.stop()
     removal.wake()
     cluster = copy(lacking.node.parts.cluster)
     cluster.now_ms = lambda: 0
     pauses_ms: list[int] = []
     monkeypatch.setattr(removal, "_cluster", cluster)
     monkeypatch.setattr(removal, "wake", lambda: None)
-    monkeypatch.setattr(removal._alarm, "set_due", pauses_ms.append)
+    monkeypatch.setattr(removal.alarm, "set_due", pauses_ms.append)
     with capture_logs() as said:
         for _ in range(6):
             await removal._remove()

@@ -119,7 +119,7 @@ async def test_the_lag_of_many_groups_is_read_in_slices(
     for number in range(GROUPS):
         await instant.messaging.Fetch(fetch(consumer_group=f"group-{number}", records_max=1), timeout=SECONDS)
     lags, places = instant.node.parts.group_lags, looked(lookup, "visible_ms")
-    lags.stop()
+    lags.alarm.stop()
     assert await most_in_one_iteration(places, lags.refresh()) == 2
     assert len(lags.shown) == GROUPS
 

@@ -234,7 +234,7 @@ async def compared(node: Running, name: str = "another") -> None:
 
 async def test_reverted_settings_reach_every_shard_at_once(instant: Running) -> None:
     # A full reconciliation runs only occasionally.
-    instant.node.parts.reconcile._alarm.close()
+    instant.node.parts.reconcile._alarm.stop()
     shards = instant.host.shards
     for lease_ms in (30_000, 5_000, 30_000):
         await shards[0].propose(replace(SETTINGS, lease_ms=lease_ms))
@@ -258,7 +258,7 @@ async def test_settings_reverted_during_a_sweep_reach_every_shard(
     reconcile, shards = instant.node.parts.reconcile, instant.host.shards
     compare = reconcile._compare
     other = replace(SETTINGS, lease_ms=5_000)
-    reconcile._alarm.close()
+    reconcile._alarm.stop()
     monkeypatch.setattr(reconcile, "_try_to_adopt", settled_at_once)
 
     async def compare_while_they_change(settled: object, alarm: object) -> None:
