@@ -26,7 +26,8 @@ SERVER_FOLDERS = ("/usr/sbin", "/usr/local/go/bin")
 ROOT = Path(__file__).resolve().parents[1]
 # Created by `make python312`, with the client, SQLAlchemy, Django and aiosqlite installed.
 PYTHON312 = ROOT / "build" / "python312" / "bin" / "python"
-RELEASED_COMMIT = "f879a525"
+RELEASES = ("f879a525", "8beba8fb")
+FIRST_RELEASE, LATEST_RELEASE = RELEASES[0], RELEASES[-1]
 SKIPPED_BY_MARK = pytest.StashKey[bool]()
 SAMPLE_SEED = os.environ.get("SAMPLE_SEED", "0")
 
@@ -90,11 +91,11 @@ def missing_fork() -> str | None:
 
 @functools.cache
 def missing_release() -> str | None:
-    """Check for the released commit, which a shallow clone or a source archive lacks."""
+    """Check for the released commits, which a shallow clone or a source archive lacks."""
     git = find_program("git")
-    command = [git, "cat-file", "-e", RELEASED_COMMIT]
+    command = [git, "show", "--no-patch", *RELEASES, "--"]
     found = git and subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode == 0
-    return None if found else f"needs commit {RELEASED_COMMIT} in the git history"
+    return None if found else f"needs the commits {', '.join(RELEASES)} in the git history"
 
 
 # The only marks that may skip a test. pyproject.toml registers each.

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import RELEASED_COMMIT
+from tests.conftest import FIRST_RELEASE
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -69,5 +69,5 @@ def test_transfers_are_measured_beside_an_outbox_table(tmp_path: Path) -> None:
 
 @pytest.mark.needs_release
 def test_the_sdk_of_an_earlier_commit_is_measured(tmp_path: Path) -> None:
-    rows = bench(tmp_path, "--only", "sdk,handler", "--commit", RELEASED_COMMIT)
+    rows = bench(tmp_path, "--only", "sdk,handler", "--commit", FIRST_RELEASE)
     assert [row["operations_per_s"] > 0 for row in rows] == [True, True]

@@ -15,7 +15,7 @@ import pytest
 
 from tallymq.cli.program import main
 from tests.compatibility.releases import export, python_environment
-from tests.conftest import RELEASED_COMMIT
+from tests.conftest import FIRST_RELEASE
 from tests.support.gateways import running_gateways
 from tests.support.operating import END_S, TOPIC, Joining, Operated, operating
 from tests.support.waiting import wait_for
@@ -147,7 +147,7 @@ def test_a_cluster_grows_under_load_while_a_drained_node_is_down(tmp_path):
 @pytest.mark.soak
 @pytest.mark.needs_release
 def test_three_nodes_grow_to_six_and_four_shards_to_twelve_under_load(tmp_path):
-    released = export(RELEASED_COMMIT, tmp_path / "release")
+    released = export(FIRST_RELEASE, tmp_path / "release")
     with (
         operating(tmp_path, balance_interval_ms=BALANCE_MS) as operated,
         running_gateways(operated.cluster) as (gateway,),

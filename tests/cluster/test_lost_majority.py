@@ -13,7 +13,7 @@ import pytest
 
 from tallymq import Refused, Tally
 from tests.compatibility.releases import export, python_environment
-from tests.conftest import RELEASED_COMMIT, ROOT
+from tests.conftest import FIRST_RELEASE, ROOT
 from tests.support.gateways import running_gateways
 from tests.support.machine import typed
 from tests.support.nodes import Cluster
@@ -82,7 +82,7 @@ class Ledger:
         self.db = stack.enter_context(closing(sqlite3.connect(database, timeout=END_S)))
         self.db.executescript(typed("tallymq migrate sqlite").stdout)
         self.db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE applied (number, token)")
-        released = python_environment(export(RELEASED_COMMIT, operated.folder / "release"))
+        released = python_environment(export(FIRST_RELEASE, operated.folder / "release"))
         command = [sys.executable, Path(__file__).with_name("inbox_client.py"), url, database]
         stack.callback(stack.enter_context(subprocess.Popen(command, env=released, stdin=subprocess.PIPE)).kill)
         self.producer = stack.enter_context(Tally(url, group="shop", timeout_s=END_S))

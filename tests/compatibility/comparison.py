@@ -82,6 +82,10 @@ def _counterparts(old: list, new: list) -> Iterator[tuple[list, list | None]]:
             yield parameter, by_name.get(name) if by_name.get(name) is by_position.get(position) else None
 
 
+def bases(kind: type) -> list[str]:
+    return [base.__name__ for base in kind.__mro__[1:-1]]
+
+
 def signature(function, *, bound: bool = False) -> list[list[str]]:
     """Describe a callable's parameters for a "calls" fact. `bound` drops `self`."""
     parameters = list(inspect.signature(function).parameters.values())[bound:]

@@ -10,7 +10,7 @@ from tests.compatibility.releases import RECORDINGS, export, run_python
 
 def record_surface(code: dict[str, str], scratch: Path, output: Path) -> None:
     pyproject = Path(code["PYTHONPATH"]).parent / "pyproject.toml"
-    run_python(code, "-m", "tests.compatibility.surface", pyproject, scratch, output / "surface.json")
+    run_python(code, "-m", "tests.compatibility.surface", pyproject, scratch, output / "surface.json.xz")
 
 
 PARTS = {"surface": record_surface, "directories": directories.record, "tables": tables.record}

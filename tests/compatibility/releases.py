@@ -10,21 +10,28 @@ import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.conftest import ROOT
+import pytest
+
+from tests.conftest import RELEASES, ROOT
 
 RECORDINGS = Path(__file__).parent / "recordings"
 PROGRAM_S = 300
 
 
 def recordings(pattern: str) -> list[Path]:
-    """Return the recorded files of every release that match `pattern`."""
-    found = sorted(RECORDINGS.glob(f"*/{pattern}"))
+    """Return the recorded files that match `pattern`, from the first release to the latest."""
+    found = [path for release in RELEASES for path in sorted((RECORDINGS / release).glob(pattern))]
     assert found, f"no release has a recording {pattern}"
     return found
 
 
 def recording_id(path: Path) -> str:
     return f"{path.parent.name}-{path.name.partition('.')[0]}"
+
+
+def latest_in_ci(paths: list[Path]) -> list:
+    """Return test parameters for recordings, of which all but the last run only in `make soak`."""
+    return [pytest.param(path, id=recording_id(path), marks=[pytest.mark.soak] * (path != paths[-1])) for path in paths]
 
 
 def export(commit: str, folder: Path) -> dict[str, str]:

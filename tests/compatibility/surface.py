@@ -1,13 +1,16 @@
 """Writes the public surface of whichever TallyMQ Python imports: `surface.py PYPROJECT FOLDER OUTPUT`."""
 
 import json
+import lzma
+import os
 import re
 import sys
 import tomllib
 from pathlib import Path
 
 from tests.compatibility.surface_declared import declared
-from tests.compatibility.surface_observed import observed
+from tests.compatibility.surface_features import features
+from tests.compatibility.surface_observed import observed, three_nodes
 
 
 def packaging(pyproject: Path) -> dict:
@@ -22,9 +25,12 @@ def packaging(pyproject: Path) -> dict:
 
 def main(pyproject: Path, folder: Path, output: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
-    surface = packaging(pyproject) | declared() | observed(folder)
+    os.environ["XDG_CONFIG_HOME"] = str(folder / "config")
+    with three_nodes(folder) as machine:
+        surface = packaging(pyproject) | declared() | observed(machine)
+        surface |= features(folder / "features", machine.client_address)
     lines = [f"{json.dumps(name)}: {json.dumps(fact)}" for name, fact in sorted(surface.items())]
-    output.write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")
+    output.write_bytes(lzma.compress(("{\n" + ",\n".join(lines) + "\n}\n").encode()))
 
 
 if __name__ == "__main__":

@@ -12,19 +12,22 @@ import typing
 import click
 
 from tests.compatibility import internals
-from tests.compatibility.comparison import signature
+from tests.compatibility.comparison import bases, signature
 from tests.proto import fingerprint
 
 # Public names besides each module's __all__.
 MODULES = {
     "tallymq": "",
+    "tallymq.admin": "",
     "tallymq.cli": "",
     "tallymq.databases.schema": "statements",
     "tallymq.django": "",
     "tallymq.exceptions": "AlreadyCommitted AlreadyDecided AlreadyRolledBack ClosedError ConfigurationError "
     "DecodeError ForkedHandleError HandleExpired MemoryFull OutcomeUnknown Refused SimulatedCrash StaleAttempt "
     "TallyError Unavailable UnknownTopic",
-    "tallymq.types": "Body Decision HalfMessage Headers Message MessageOptions Receipt Reject Retry RetryLater Tls Way",
+    "tallymq.types": "Body Decision DeliveryPath Duration Encoder HalfMessage Headers Message MessageOptions Receipt "
+    "Reject Retry RetryLater SubscribeOptions Time Tls Way",
+    "tallymq.tracing": "",
     "tallymq.memory": "",
 }
 # Further import paths. Only their existence is recorded.
@@ -34,16 +37,25 @@ ALIASES = {
     "tallymq.django.management.commands.tallymq_worker": "Command",
     "tallymq.proto.admin_pb2": "DESCRIPTOR",
     "tallymq.proto.admin_pb2_grpc": "AdminStub",
+    "tallymq.proto.broker_pb2": "DESCRIPTOR",
+    "tallymq.proto.broker_pb2_grpc": "BrokerStub",
     "tallymq.proto.messaging_pb2": "DESCRIPTOR",
     "tallymq.proto.messaging_pb2_grpc": "MessagingStub",
+    "tallymq.receiving": "AsyncReceivedMessage AsyncReceiver ReceivedMessage Receiver",
 }
-# Only the client creates these, so their constructors are internal.
-NOT_CONSTRUCTED = {"AsyncHalf", "AsyncTransaction", "Half", "Sent", "Transaction"}
+# Only the client creates these, so their constructors are internal. So are those in tallymq.admin.
+NOT_CONSTRUCTED = {
+    "AsyncHalf", "AsyncReceivedMessage", "AsyncReceiver", "AsyncTransaction", "Half", "ReceivedMessage", "Receiver",
+    "Sent", "Transaction",
+}  # fmt: skip
 # The instance attributes of these hold internal objects and are not documented.
 OPAQUE = {"AsyncTally", "Tally"}
 # Called only by the client's own modules, despite their names.
 HOOKS = {"channels", "forked"}
-PROTOCOL_METHODS = {"__enter__", "__exit__", "__aenter__", "__aexit__", "__call__", "__iter__", "__len__"}
+PROTOCOL_METHODS = {
+    "__enter__", "__exit__", "__aenter__", "__aexit__", "__call__", "__iter__", "__aiter__", "__next__", "__anext__",
+    "__len__",
+}  # fmt: skip
 EXCEPTION_FACTS = ("code", "name", "definite", "retryable")
 
 
@@ -89,9 +101,9 @@ def _class(key: str, kind: type) -> dict:
         keys = {"at_least": sorted(kind.__annotations__)}
         return found | {f"{key} keys": keys, f"{key} required keys": {"at_most": sorted(kind.__required_keys__)}}
     if issubclass(kind, BaseException):
-        found[f"{key} bases"] = {"at_least": [base.__name__ for base in kind.__mro__[1:-1]]}
+        found[f"{key} bases"] = {"at_least": bases(kind)}
         found |= {f"{key}.{name} value": getattr(kind, name) for name in EXCEPTION_FACTS if hasattr(kind, name)}
-    if kind.__name__ not in NOT_CONSTRUCTED:
+    if kind.__name__ not in NOT_CONSTRUCTED and not key.startswith("python tallymq.admin."):
         found[f"{key}()"] = {"calls": [signature(kind.__init__, bound=True)]}
     ours = [base for base in reversed(kind.__mro__) if base.__module__.partition(".")[0] in ("tallymq", "tests")]
     for base in ours:
@@ -100,7 +112,7 @@ def _class(key: str, kind: type) -> dict:
                 continue
             member = getattr(kind, name, None)
             if inspect.isfunction(member) or inspect.ismethod(member):
-                is_plain = inspect.isfunction(inspect.getattr_static(kind, name))
+                is_plain = not isinstance(inspect.getattr_static(kind, name), staticmethod | classmethod)
                 found |= _function(f"{key}.{name}", member, bound=is_plain)
             else:
                 found[f"{key}.{name}"] = "attribute"

@@ -2,7 +2,6 @@
 
 import contextlib
 import gc
-import io
 import json
 import re
 import subprocess
@@ -13,8 +12,9 @@ from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
 
-import tallymq.cli
-from tallymq import Decision, Reject, Tally
+from tallymq import Decision, Reject, Tally, exceptions
+from tests.compatibility.cli import Cli, succeeds
+from tests.compatibility.comparison import bases
 from tests.support.nodes import Node
 from tests.support.ports import free_port, free_port_before
 from tests.support.waiting import wait_for
@@ -56,43 +56,23 @@ def metrics(key: str, page: str) -> dict:
     return found
 
 
-class Cli:
-    """Runs `tallymq` in this process, which saves a start for each command, and notes what it prints."""
+class NotingCli(Cli):
+    """Notes the shape of what each command prints."""
 
     def __init__(self, server: str) -> None:
-        self.server = server
+        super().__init__(server)
         self.found: dict = {}
-
-    def call(self, *words: str) -> tuple[int, object]:
-        """Return the exit code and the JSON that was printed, or else the JSON error."""
-        out, errors = io.TextIOWrapper(io.BytesIO()), io.StringIO()
-        code = None
-        with contextlib.redirect_stdout(out), contextlib.redirect_stderr(errors):
-            try:
-                tallymq.cli.main(["--server", self.server, "-o", "json", *words])
-            except SystemExit as end:
-                code = end.code
-        out.seek(0)
-        text = out.read()
-        if words[:2] == ("message", "tail"):
-            return code, [json.loads(line) for line in text.splitlines()]
-        error = next((line for line in errors.getvalue().splitlines() if line.startswith('{"error"')), "null")
-        return code, json.loads(text or error)
 
     def note(self, line: str, *more: object, until=lambda code, _: code != UNAVAILABLE):
         """Run a command until its result is settled and record it under `line`. `more` varies between runs."""
-
-        def attempt():
-            result = self.call(*line.split(), *map(str, more))
-            return result if until(*result) else None
-
-        code, printed = wait_for(f"tallymq {line}", attempt)
+        code, printed = self.repeat(line, *more, until=until)
         self.found |= {f"output `{line}` exit code": code} | json_shape(f"output `{line}`", printed)
         return printed
 
 
-def observed(folder: Path) -> dict:
-    """Start three nodes, use every command against them and read their metrics."""
+@contextlib.contextmanager
+def three_nodes(folder: Path) -> Iterator[Node]:
+    """Start a supervisor of three nodes without waiting for it."""
     ports = free_port_before(100, 200), free_port_before(100, 200), free_port_before(1, 101, 201)
     machine = Node("machine", folder, *ports)
     machine.arguments = [
@@ -102,22 +82,28 @@ def observed(folder: Path) -> dict:
         "--set=balance_interval_ms=0", "--set=retention_interval_ms=100", "--set=orphan_after_ms=0",
     ]  # fmt: skip
     machine.start()
-    cli = Cli(machine.client_address)
     try:
-        found = _offline(cli, folder)
-        machine.wait_ready()
-        _messages(cli)
-        _transactions(cli)
-        _groups(cli)
-        _cluster(cli)
-        found |= _pages(machine)
-        _deletions(cli)
+        yield machine
     finally:
         machine.stop()
+
+
+def observed(machine: Node) -> dict:
+    """Use the commands for messages and membership against three nodes, and read their metrics."""
+    cli = NotingCli(machine.client_address)
+    found = _offline(cli, machine.folder)
+    machine.wait_ready()
+    _messages(cli)
+    _transactions(cli)
+    _groups(cli)
+    _cluster(cli)
+    found |= _pages(machine)
+    _deletions(cli)
+    _growth(cli)
     return found | cli.found
 
 
-def _offline(cli: Cli, folder: Path) -> dict:
+def _offline(cli: NotingCli, folder: Path) -> dict:
     for line in ("explain TMQ-TXN-003", "explain NO_SUCH_CODE", "migrate sqlite", "migrate postgresql --alembic"):
         cli.note(line)
     cli.note("topic create")
@@ -127,15 +113,18 @@ def _offline(cli: Cli, folder: Path) -> dict:
     for error in cli.call("explain")[1]:
         facts = ", ".join(f"{name}={error[name]}" for name in ("status", "definite", "retryable", "exit_code"))
         found[f"error {error['code']}"] = f"{error['name']}: {facts}"
+        if kind := getattr(exceptions, error["name"].title().replace("_", ""), None):
+            found[f"python tallymq.exceptions.{kind.__name__} bases"] = {"at_least": bases(kind)}
     server = [sys.executable, "-m", "tallymq.service"]
-    usage = subprocess.run([*server, "--help"], capture_output=True, text=True, check=True).stdout
-    for flag, value in re.findall(r"(?<![\w-])(--[a-z-]+)( [A-Z]+)?", usage.partition("\n\n")[0]):
-        found[f"tallymqd {flag}"] = "a value" if value else "no value"
+    for command in ((), ("recover",), ("restore",)):
+        usage = subprocess.run([*server, *command, "--help"], capture_output=True, text=True, check=True).stdout
+        for flag, value in re.findall(r"(?<![\w-])(--[a-z-]+)( [A-Z]+)?", usage.partition("\n\n")[0]):
+            found[" ".join(("tallymqd", *command, flag))] = "a value" if value else "no value"
     wrong = subprocess.run([*server, "--set=no_such_setting=1"], cwd=folder, capture_output=True, check=False)
     return found | {"tallymqd exit code for wrong settings": wrong.returncode}
 
 
-def _messages(cli: Cli) -> None:
+def _messages(cli: NotingCli) -> None:
     cli.note("topic create orders --queues 2 --order key --retention-bytes 1GiB")
     cli.note("topic create spare")
     sent = cli.note("message publish orders hello --key k --tag t --search-key s --header name=value")
@@ -146,7 +135,7 @@ def _messages(cli: Cli) -> None:
     cli.note("topic create orders --queues 3")
 
 
-def _transactions(cli: Cli) -> None:
+def _transactions(cli: NotingCli) -> None:
     with Tally(f"tally://{cli.server}", group="shop", check_after_s=3600) as tally:
         tally.check("orders")(lambda _: Decision.COMMIT)
         tally.start()
@@ -164,7 +153,7 @@ def _transactions(cli: Cli) -> None:
         cli.note("transaction show", third, until=lambda code, shown: code == 0 and shown["state"] == "committed")
 
 
-def _groups(cli: Cli) -> None:
+def _groups(cli: NotingCli) -> None:
     def reject(_message):
         raise Reject("unwanted")
 
@@ -178,10 +167,7 @@ def _groups(cli: Cli) -> None:
     cli.note("group show billing")
 
 
-def _cluster(cli: Cli) -> None:
-    def succeeds(code, _printed):
-        return code == 0
-
+def _cluster(cli: NotingCli) -> None:
     cli.note("cluster health", until=succeeds)
     cli.note("node remove node-3 --dry-run", until=succeeds)
     cli.note("node replace node-3 node-5 --dry-run", until=succeeds)
@@ -197,7 +183,7 @@ def _cluster(cli: Cli) -> None:
     cli.note("bench publish --duration 1s --warm-up 0s --rate 20 --processes 1 --repeats 1", until=succeeds)
 
 
-def _read(port: int, path: str) -> str:
+def read(port: int, path: str) -> str:
     with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as reply:
         return reply.read().decode()
 
@@ -206,18 +192,28 @@ def _pages(machine: Node) -> dict:
     port = machine.metrics_port
     # Samples of these appear only after a leader's first periodic scan.
     periodic = ("tallymq_group_lag_messages{", "tallymq_retention_held_messages{")
-    wait_for("periodic metrics", lambda: all(map(_read(port, "/metrics").__contains__, periodic)), pause_s=0.25)
+    wait_for("periodic metrics", lambda: all(map(read(port, "/metrics").__contains__, periodic)), pause_s=0.25)
     machine.wait_ready()
-    found = metrics("supervisor metric", _read(port, "/metrics"))
+    found = metrics("supervisor metric", read(port, "/metrics"))
     found = {name: fact for name, fact in found.items() if "_process_" in name or "_shard_leads" in name}
     for distance in (1, 101, 201):
-        found |= metrics("metric", _read(port + distance, "/metrics"))
-    verdict, details = _read(port + 1, "/health").splitlines()
+        found |= metrics("metric", read(port + distance, "/metrics"))
+    verdict, details = read(port + 1, "/health").splitlines()
     return found | {"/health first line": verdict} | json_shape("/health", json.loads(details))
 
 
-def _deletions(cli: Cli) -> None:
+def _deletions(cli: NotingCli) -> None:
     cli.note("group dead-letters billing orders --delete --yes")
     cli.note("group delete billing")
     cli.note("group delete billing --yes")
     cli.note("topic delete spare missing --yes")
+
+
+def _growth(cli: NotingCli) -> None:
+    # Draining a node that leads nothing would have no steps.
+    leader = cli.run("shard show 1", until=lambda shard: shard["leader"])["leader"]
+    cli.note("node drain --yes", leader, until=succeeds)
+    cli.note("node undrain", leader, until=succeeds)
+    cli.note("shard add 1 --dry-run", until=succeeds)
+    for line in ("shard set-replication-factor 3 --dry-run", "shard add 1 --yes --no-wait", "shard moves --wait"):
+        cli.note(line, until=succeeds)

@@ -11,7 +11,7 @@ import pytest
 
 from tallymq import Tally
 from tests.compatibility.releases import export, python_environment
-from tests.conftest import RELEASED_COMMIT
+from tests.conftest import FIRST_RELEASE
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster
 
@@ -28,7 +28,7 @@ def start_client(stack, code, url, group):
 
 
 def test_running_clients_follow_added_queues_and_priorities(tmp_path):
-    released = export(RELEASED_COMMIT, tmp_path / "release")
+    released = export(FIRST_RELEASE, tmp_path / "release")
     with Cluster.create(tmp_path, 3, SMALL, tls=False) as cluster, ExitStack() as stack:
         cluster.start()
         (gateway,) = stack.enter_context(running_gateways(cluster, 1))

@@ -7,7 +7,7 @@ import pytest
 from tallymq import Tally, exceptions
 from tests.compatibility.releases import export
 from tests.compatibility.test_rolling_upgrade import CURRENT, SETTINGS
-from tests.conftest import RELEASED_COMMIT
+from tests.conftest import FIRST_RELEASE
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 def test_what_the_release_stored_can_be_cancelled_and_redriven_after_the_upgrade(tmp_path):
     with Cluster.create(tmp_path, 1, SETTINGS) as cluster:
         (node,) = cluster.nodes
-        node.environment = export(RELEASED_COMMIT, tmp_path / "release")
+        node.environment = export(FIRST_RELEASE, tmp_path / "release")
         cluster.start()
         cluster.create_topic("orders", order="key")
         with Tally(cluster.url) as tally:

@@ -6,7 +6,7 @@ from tallymq import Tally
 from tallymq.exceptions import UpgradeUnfinished
 from tests.compatibility.releases import export
 from tests.compatibility.test_rolling_upgrade import SETTINGS
-from tests.conftest import RELEASED_COMMIT
+from tests.conftest import FIRST_RELEASE
 from tests.support.nodes import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 def test_the_client_fails_against_a_released_node(tmp_path):
     with Cluster.create(tmp_path, 1, SETTINGS) as cluster:
-        cluster.nodes[0].environment = export(RELEASED_COMMIT, tmp_path / "release")
+        cluster.nodes[0].environment = export(FIRST_RELEASE, tmp_path / "release")
         cluster.start()
         cluster.create_topic("orders", queue_count=1)
         with Tally(cluster.url) as tally:

@@ -10,7 +10,7 @@ from tallymq.databases.schema import statements
 from tests.compatibility import traffic
 from tests.compatibility.releases import export, python_environment
 from tests.compatibility.wire import Wire
-from tests.conftest import RELEASED_COMMIT
+from tests.conftest import FIRST_RELEASE
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -95,7 +95,7 @@ def spread_leaders(cluster):
 
 
 def test_a_rolling_upgrade_loses_nothing_and_delivers_nothing_rolled_back(tmp_path):
-    released = export(RELEASED_COMMIT, tmp_path / "release")
+    released = export(FIRST_RELEASE, tmp_path / "release")
     with (
         Cluster.create(tmp_path, 3, SETTINGS) as cluster,
         Client("released", released, cluster.url, tmp_path) as old,

@@ -7,7 +7,7 @@ from tallymq.proto import broker_pb2 as pb
 from tallymq.proto import broker_pb2_grpc
 from tests.compatibility.releases import export
 from tests.compatibility.test_rolling_upgrade import CURRENT, SETTINGS, restart, spread_leaders
-from tests.conftest import RELEASED_COMMIT
+from tests.conftest import FIRST_RELEASE
 from tests.support.nodes import CALL_S, Cluster
 from tests.support.waiting import wait_for
 
@@ -27,7 +27,7 @@ def outcome(method, request):
 def test_it_fails_by_name_during_a_rolling_upgrade_and_loses_nothing(tmp_path):
     with Cluster.create(tmp_path, 3, SETTINGS) as cluster:
         entry, old, _ = cluster.nodes
-        old.environment = export(RELEASED_COMMIT, tmp_path / "release")
+        old.environment = export(FIRST_RELEASE, tmp_path / "release")
         cluster.start()
         cluster.create_topic("orders", queue_count=3)
         spread_leaders(cluster)

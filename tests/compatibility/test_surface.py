@@ -2,32 +2,37 @@
 
 import enum
 import json
+import lzma
 import sys
 from dataclasses import dataclass
 from typing import NotRequired, TypedDict, overload
 
 import click
+import msgspec
 import pytest
 
 from tests.compatibility.comparison import breaks
-from tests.compatibility.releases import recording_id, recordings, run_python
+from tests.compatibility.releases import latest_in_ci, recording_id, recordings, run_python
+from tests.compatibility.schemas import schema_facts
 from tests.compatibility.surface_declared import command, python_object
 from tests.compatibility.surface_observed import json_shape, metrics
-from tests.conftest import RELEASED_COMMIT, ROOT
+from tests.conftest import RELEASES, ROOT
 from tests.support.nodes import Node
 
-SURFACES = recordings("surface.json")
+SURFACES = recordings("surface.json*")
 
 
 def load(path):
-    return json.loads(path.read_text(encoding="utf-8"))
+    content = path.read_bytes()
+    return json.loads(lzma.decompress(content) if path.suffix == ".xz" else content)
 
 
 @pytest.fixture(scope="module")
 def current(tmp_path_factory):
     folder = tmp_path_factory.mktemp("surface")
-    run_python({}, "-m", "tests.compatibility.surface", ROOT / "pyproject.toml", folder, folder / "surface.json")
-    return load(folder / "surface.json")
+    output = folder / "surface.json.xz"
+    run_python({}, "-m", "tests.compatibility.surface", ROOT / "pyproject.toml", folder, output)
+    return load(output)
 
 
 @pytest.mark.parametrize("recording", SURFACES, ids=recording_id)
@@ -37,15 +42,25 @@ def test_everything_that_a_release_offered_is_still_there(recording, current):
     assert not found, "\n".join(found)
 
 
-def test_the_latest_release_is_recorded():
-    assert RELEASED_COMMIT in [path.parent.name for path in SURFACES]
+def test_every_release_is_recorded():
+    assert tuple(path.parent.name for path in SURFACES) == RELEASES
 
 
-@pytest.mark.parametrize("recording", SURFACES, ids=recording_id)
+def test_the_output_of_every_command_of_the_latest_release_is_recorded():
+    released = load(SURFACES[-1])
+    paths = [name.split()[2:-1] for name in released if name.startswith("cli tallymq ") and name.endswith(" requires")]
+    commands = [path for path in paths if not any(other[:-1] == path for other in paths if other)]
+    lines = [name.split("`")[1].split() for name in released if name.startswith("output `")]
+    unused = [" ".join(path) for path in commands if not any(line[: len(path)] == path for line in lines)]
+    assert unused == ["completion", "worker"], "only these two print no JSON"
+
+
+@pytest.mark.parametrize("recording", latest_in_ci(SURFACES))
 def test_a_node_starts_with_every_released_variable(recording, tmp_path):
     released = load(recording)
     node = Node("node-1", tmp_path, arguments=[f"--data={tmp_path / 'data'}"])
     settings = [name.removesuffix(" variable") for name in released if name.endswith(" variable")]
+    settings = [name for name in settings if not name.startswith("setting upstream")]  # only for gateways
     node.environment = {released[f"{name} variable"]: str(released[f"{name} default"]) for name in settings} | {
         "TALLYMQ_LISTEN": node.client_address,
         "TALLYMQ_LISTEN_PEERS": node.peer_address,
@@ -191,6 +206,31 @@ def test_changes_to_commands(expected, name, parameters):
 )
 def test_changes_to_json(expected, new):
     assert is_break(json_shape, {"state": "ready", "queues": [{"lag": 1, "leader": None}]}, new) is expected
+
+
+def struct(*fields, **options):
+    return msgspec.defstruct("Other", fields, **options)
+
+
+@pytest.mark.parametrize(
+    ("breaks_input", "breaks_output", "new"),
+    [
+        (False, False, struct(("token", int), ("tag", str, ""))),
+        (False, True, struct(("token", int | str))),
+        (True, False, struct(("token", int), ("tag", str))),
+        (True, True, struct(("token", str))),
+        (True, True, struct(("fence", int))),
+        (True, True, struct(("token", int), array_like=True)),
+    ],
+)
+def test_changes_to_schemas(breaks_input, breaks_output, new):
+    for is_input, expected in ((True, breaks_input), (False, breaks_output)):
+
+        def describe(key, kind, is_input=is_input):
+            schema = msgspec.json.schema(list[kind])
+            return schema_facts(key, schema, schema, is_input=is_input)
+
+        assert is_break(describe, msgspec.defstruct("Lease", [("token", int)]), new) is expected
 
 
 @pytest.mark.parametrize(

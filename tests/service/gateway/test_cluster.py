@@ -5,7 +5,7 @@ import pytest
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2_grpc
 from tallymq.proto import messaging_pb2 as pb
 from tests.compatibility.releases import export
-from tests.conftest import RELEASED_COMMIT
+from tests.conftest import FIRST_RELEASE
 from tests.service.running import SECONDS, batch, bodies
 from tests.support.gateways import create_gateway, running_gateways
 from tests.support.machine import machine
@@ -121,7 +121,7 @@ def test_a_local_cluster_takes_a_gateway_without_certificates(tmp_path):
 def test_it_says_that_a_released_node_is_too_old_and_serves_once_that_is_upgraded(tmp_path):
     with Cluster.create(tmp_path, 1, SMALL) as cluster, Cluster([gateway := create_gateway(cluster)]):
         (node,) = cluster.nodes
-        node.environment = export(RELEASED_COMMIT, tmp_path / "release") | {"PYTHONSAFEPATH": "1"}
+        node.environment = export(FIRST_RELEASE, tmp_path / "release") | {"PYTHONSAFEPATH": "1"}
         gateway.start()
         cluster.start()
         wait_for("the reason", lambda: "older version that needs an upgrade" in gateway.tail())

@@ -1,0 +1,55 @@
+"""The calls between nodes and gateways, as they travel. `python -m tests.compatibility.surface_peers` is `tallymqd`,
+except that it writes the schema of each call that it serves into the folder $PEER_CALLS.
+"""
+
+import inspect
+import json
+import os
+import runpy
+from pathlib import Path
+from typing import get_type_hints
+
+import msgspec
+
+from tests.compatibility.internals import Rpc
+from tests.compatibility.schemas import schema_facts
+
+PROGRAM = ("-m", "tests.compatibility.surface_peers")
+
+
+def peer_calls(folder: Path) -> dict:
+    """Describe the calls that were written into `folder`, and the queries about a shard."""
+    # Imported late, because a gateway must not load what these need.
+    from tests.proto.questions import QUERIES
+
+    schemas = {f"peer call {path.stem}": json.loads(path.read_bytes()) for path in folder.iterdir()}
+    for name, query in QUERIES:
+        hints = get_type_hints(query)
+        _, *arguments = inspect.signature(query).parameters
+        schemas[f"peer query {name}"] = _schemas(tuple[*(hints[each] for each in arguments)], hints["return"])
+    found = {}
+    for key, parts in schemas.items():
+        for part, schema in parts.items():
+            # A node receives both from nodes of an earlier version.
+            found |= schema_facts(f"{key} {part}", schema, schema, is_input=True)
+    return found
+
+
+def _schemas(arguments: object, result: object) -> dict:
+    return {"arguments": msgspec.json.schema(arguments), "result": msgspec.json.schema(result)}
+
+
+def main() -> None:
+    register = Rpc.register
+
+    def note_and_register(rpc, method, signature, *rest, **options):
+        schemas = _schemas(signature.arguments.type, signature.result.type)
+        Path(os.environ["PEER_CALLS"], f"{method}.json").write_bytes(msgspec.json.encode(schemas))
+        return register(rpc, method, signature, *rest, **options)
+
+    Rpc.register = note_and_register
+    runpy.run_module("tallymq.service", run_name="__main__")
+
+
+if __name__ == "__main__":
+    main()
