@@ -14,8 +14,8 @@ from tallymq.raftlog.errors import RaftLogError
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
 from tallymq.service.bootstrap.joining import JoinArguments, check_join, join, parse_join_arguments
-from tallymq.service.config.loading import SettingsError, canonical_key, is_gateway, load
-from tallymq.service.config.settings import SETTINGS, ServerSettings
+from tallymq.service.config.loading import FEATURE_SETTINGS, SETTINGS, SettingsError, canonical_key, is_gateway, load
+from tallymq.service.config.settings import ServerSettings
 from tallymq.service.config.text import trimmed
 from tallymq.service.config.values import BadValue, read_path
 from tallymq.service.server import gateway_program
@@ -23,6 +23,7 @@ from tallymq.service.server.local_cluster import check_not_local_cluster
 from tallymq.service.server.program import FAILURE, USAGE, Supervisor, complain, ignore_hangups
 
 DATA_DEFAULT = next(str(setting.default) for setting in SETTINGS if setting.key == "data")
+FEATURE_LISTENERS = [each for each in FEATURE_SETTINGS if each.kind == "address"]
 OPTION_KEYS = (
     "node",
     "data",
@@ -31,7 +32,7 @@ OPTION_KEYS = (
     "listen_metrics",
     "listen_http",
     "listen_rocketmq_tls",
-    "listen_mqtt",
+    *(each.key for each in FEATURE_LISTENERS),
     "insecure",
     "processes",
     "gateway",
@@ -174,7 +175,9 @@ def _add_settings_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--listen-metrics", metavar="HOST:PORT", help="metrics and health (127.0.0.1:7072)")
     parser.add_argument("--listen-http", metavar="HOST:PORT", help="the HTTP API (with the metrics, if on loopback)")
     parser.add_argument("--listen-rocketmq-tls", metavar="HOST:PORT", help="a TLS port for RocketMQ clients")
-    parser.add_argument("--listen-mqtt", metavar="HOST:PORT", help="a port for MQTT clients")
+    for each in FEATURE_LISTENERS:
+        meaning = each.meaning[0].lower() + each.meaning[1:].partition(".")[0]
+        parser.add_argument(f"--{each.key.replace('_', '-')}", metavar="HOST:PORT", help=meaning)
     parser.add_argument("--processes", metavar="N", help="run a cluster of N node processes on this machine (1)")
     parser.add_argument(
         "--insecure", action="store_const", const="true", help="allow listening beyond loopback without TLS"

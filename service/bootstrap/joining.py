@@ -29,8 +29,8 @@ from tallymq.service.auth.tokens import SECRET_BYTES, Token, TokenUnreadable, pa
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed, ask, confirm_membership
 from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
 from tallymq.service.config.addresses import ANYWHERE
-from tallymq.service.config.loading import SettingsError, http_keys, is_loopback, load, unreadable
-from tallymq.service.config.settings import AGREED, SETTINGS, Address, MemberSetting, ServerSettings
+from tallymq.service.config.loading import SETTINGS, SettingsError, http_keys, is_loopback, load, unreadable
+from tallymq.service.config.settings import AGREED, Address, MemberSetting, ServerSettings
 from tallymq.service.config.text import trimmed
 from tallymq.service.config.values import (
     BadValue,

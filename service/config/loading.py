@@ -18,10 +18,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from tallymq.service.config.settings import (
+    CORE_SETTINGS,
     GATEWAY_DEFAULTS,
     GATEWAY_KEYS,
     GATEWAY_ONLY,
-    SETTINGS,
     Address,
     MemberSetting,
     ServerSettings,
@@ -29,7 +29,10 @@ from tallymq.service.config.settings import (
 )
 from tallymq.service.config.text import encoding_of, plain_key, plain_toml
 from tallymq.service.config.values import MEMBER_KEYS, BadValue, is_in_use_literally, parse_value
+from tallymq.service.features import FEATURES
 
+FEATURE_SETTINGS = tuple(setting for feature in FEATURES for setting in feature.settings)
+SETTINGS = CORE_SETTINGS + FEATURE_SETTINGS
 PREFIX = "TALLYMQ_"
 SUPERVISOR_SECRET = PREFIX + "SUPERVISOR_SECRET"
 """The variable with which the supervisor of `--processes` tells its nodes how to recognize its HTTP requests."""
@@ -77,7 +80,8 @@ def load(file: Path | None, environment: Mapping[str, str], options: Mapping[str
         defaults["node"] = _gateway_name(given["listen"].value if "listen" in given else defaults["listen"])
     values = {**defaults, **{key: each.value for key, each in given.items()}}
     warnings = tuple(each.warning for each in given.values() if each.warning)
-    settings = ServerSettings(**values, explicit_keys=frozenset(given), warnings=warnings)
+    of_features = {setting.key: values.pop(setting.key) for setting in FEATURE_SETTINGS}
+    settings = ServerSettings(**values, of_features=of_features, explicit_keys=frozenset(given), warnings=warnings)
     if "heartbeat_ms" not in given:
         # Shortening the election timeout should not require changing the heartbeat too.
         settings = replace(settings, heartbeat_ms=min(settings.heartbeat_ms, settings.election_ms_min // 2))
@@ -112,7 +116,7 @@ def _collect(file: Path | None, environment: Mapping[str, str], options: Mapping
 def _check_role(given: Mapping[str, Given]) -> None:
     """Reject a node's settings on a gateway, and a gateway's on a node."""
     for key, each in given.items():
-        if _says_gateway(given) and key not in GATEWAY_KEYS:
+        if _says_gateway(given) and key not in GATEWAY_KEYS and _BY_KEY[key] not in FEATURE_SETTINGS:
             raise SettingsError(
                 f"{each.where}: {_BY_KEY[key].name} is a setting of nodes; leave it out for a gateway, which holds no "
                 "data and follows the rules of the nodes"
@@ -302,7 +306,7 @@ def listening_keys(settings: ServerSettings) -> list[str]:
 
 def client_keys(settings: ServerSettings) -> list[str]:
     """Return the keys of the listeners for clients, except those for HTTP."""
-    return grpc_keys(settings) + (["listen_mqtt"] if settings.listen_mqtt else [])
+    return [*grpc_keys(settings), *settings.feature_listeners]
 
 
 def grpc_keys(settings: ServerSettings) -> list[str]:
@@ -328,7 +332,7 @@ def api_key(settings: ServerSettings) -> str:
 
 def is_public(settings: ServerSettings) -> bool:
     """Return whether clients on other machines can reach an API."""
-    addresses = (settings.listen, settings.listen_http, settings.listen_rocketmq_tls, settings.listen_mqtt)
+    addresses = (settings.listen_http, *map(settings.value, client_keys(settings)))
     return any(each and not is_loopback(each.host) for each in addresses)
 
 
@@ -392,7 +396,7 @@ def _check_ports(settings: ServerSettings) -> None:
     """Reject one address for two listeners. Port 0 (any free port) may repeat."""
     taken: dict[object, str] = {}
     for key in listening_keys(settings):
-        address = getattr(settings, key)
+        address = settings.value(key)
         if address.port and address in taken:
             raise _Contradiction(
                 (taken[address], key), f"{taken[address]} and {key} are both {address}: give each a port of its own"
@@ -420,7 +424,7 @@ def _check_files(settings: ServerSettings) -> None:
     if settings.client_ca is not None and settings.server_certificate is None:
         raise _Contradiction(("client_ca",), "client_ca needs server_certificate")
     for setting in SETTINGS:
-        path = getattr(settings, setting.key)
+        path = settings.value(setting.key)
         if setting.unit == "PEM" and path is not None and (problem := unreadable(path)):
             raise _Contradiction((setting.key,), f"{setting.key}: {problem}")
 
@@ -430,7 +434,7 @@ def _check_jwt(settings: ServerSettings) -> None:
     is_complete = (
         settings.jwt_issuer and settings.jwt_audience and bool(settings.jwt_keys) != bool(settings.jwt_keys_url)
     )
-    if not is_complete and any(getattr(settings, key) for key in keys):
+    if not is_complete and any(settings.value(key) for key in keys):
         raise _Contradiction(keys, "JWTs need jwt_issuer, jwt_audience, and either jwt_keys or jwt_keys_url")
     if re.match("https?:/", str(settings.jwt_keys)):
         raise _Contradiction(("jwt_keys",), "jwt_keys is a file; a URL goes into jwt_keys_url")
@@ -452,7 +456,7 @@ def _check_secure(settings: ServerSettings) -> None:
     """Reject listening beyond loopback without TLS."""
     advice = "configure certificates (`tallymq certs` creates them) or pass --insecure"
     for key in (*client_keys(settings), *http_keys(settings)):
-        address = getattr(settings, key)
+        address = settings.value(key)
         if not is_loopback(address.host) and settings.server_certificate is None:
             raise _Contradiction((key,), f"{key} is {address}, beyond loopback, without TLS: {advice}")
     if len(settings.members) > 1 and settings.peer_certificate is None:

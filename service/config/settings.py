@@ -1,9 +1,10 @@
-"""Every setting of the server, declared once: default, unit, limits, environment variable and meaning."""
+"""The settings of the server, each declared once. A feature declares its own, and `loading.SETTINGS` lists all."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from tallymq.raftlog.membership import NODES_MAX
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN
@@ -75,7 +76,7 @@ def _integer(key: str, default: int, unit: str, low: int, high: int, meaning: st
     return Setting(key, "integer", default, unit, meaning, low, high, reason=reason)
 
 
-SETTINGS: tuple[Setting, ...] = (
+CORE_SETTINGS: tuple[Setting, ...] = (
     Setting("node", "text", "node-1", "", "Name of this node. It cannot change."),
     Setting("cluster", "text", "tallymq", "", "Name of the cluster; nodes of other clusters are rejected."),
     Setting("data", "path", "./tallymq-data", "", "Data directory."),
@@ -85,9 +86,6 @@ SETTINGS: tuple[Setting, ...] = (
     Setting("listen_http", "address", "", "", "Where the HTTP API is served instead, with /metrics and /health."),
     Setting("http_hosts", "hosts", "", "", "Further names by which clients reach the HTTP API, as a load balancer's."),
     Setting("listen_rocketmq_tls", "address", "", "", "A further port for RocketMQ clients, always with TLS."),
-    Setting("listen_mqtt", "address", "", "", "Where MQTT clients connect. It also enables /mqtt on the HTTP API."),
-    Setting("mqtt_catch_all", "text", "mqtt", "", "Topic for MQTT topics whose first level names none; or `none`."),
-    _integer("mqtt_connections_max", 20_000, "connections", 1, 1_000_000, "MQTT connections; each is an open file."),
     Setting("advertise", "address", "", "", "Where clients reach this node, if not at `listen`."),
     Setting("members", "members", "", "", "The bootstrap members; they never change. None for a single node."),
     Setting("joins", "flag", False, "", "The node joined later: `members` only locates the cluster."),
@@ -114,8 +112,6 @@ SETTINGS: tuple[Setting, ...] = (
     Setting("jwt_keys_url", "string", "", "", "Instead, the HTTPS URL of the issuer's JWKS."),
     Setting("jwt_tenant_claim", "string", "", "", "A claim that every token must have, and that names its tenant."),
     Setting("secrets_key", "path", "", "", "Keys that encrypt signing keys and mirrors' secrets; same on all nodes."),
-    Setting("webhook_targets", "targets", "", "", "Where this server may send webhooks; without any, it sends none."),
-    Setting("webhook_ca", "path", "", "PEM", "Authorities of webhook endpoints, besides the system's."),
     _integer("login_failures_per_second", 20, "logins/s", 0, 1_000_000, "Per client host; further ones wait. 0: any."),
     Setting("peer_certificate", "path", "", "PEM", "Certificate of this node for peers; its CN is the node's name."),
     Setting("peer_key", "path", "", "PEM", "Its private key."),
@@ -231,13 +227,11 @@ GATEWAY_KEYS = (
     *GATEWAY_ONLY,
     *("gateway", "node", "cluster", "listen", "listen_metrics", "advertise", "insecure", "drain_ms_max", "log_level"),
     *("server_certificate", "server_key", "client_ca", "client_certificate_required", "login_failures_per_second"),
-    *("webhook_targets", "webhook_ca"),
     *("peer_certificate", "peer_key", "peer_ca"),
     *("listen_http", "http_hosts", "http_requests_max", "listen_rocketmq_tls"),
-    *("listen_mqtt", "mqtt_catch_all", "mqtt_connections_max"),
     *("connections_max", "sessions_max", "subscriptions_max", "produce_frames_max", "produce_bytes_max"),
 )
-"""The settings that a gateway accepts."""
+"""The settings that a gateway accepts, besides those of features."""
 GATEWAY_DEFAULTS = {"listen": "127.0.0.1:7080", "listen_metrics": "127.0.0.1:7082"}
 """These differ from a node's, so that both can run on one machine."""
 
@@ -277,9 +271,6 @@ class ServerSettings:
     listen_http: Address | None
     http_hosts: tuple[str, ...]
     listen_rocketmq_tls: Address | None
-    listen_mqtt: Address | None
-    mqtt_catch_all: str
-    mqtt_connections_max: int
     advertise: Address | None
     members: tuple[MemberSetting, ...]
     joins: bool
@@ -298,8 +289,6 @@ class ServerSettings:
     jwt_keys_url: str
     jwt_tenant_claim: str
     secrets_key: Path | None
-    webhook_targets: tuple[str, ...]
-    webhook_ca: Path | None
     login_failures_per_second: int
     peer_certificate: Path | None
     peer_key: Path | None
@@ -348,14 +337,18 @@ class ServerSettings:
     snapshot_bytes_per_second: int
     drain_ms_max: int
     log_level: str
+    of_features: dict[str, Any] = field(hash=False)
+    """The settings that features declare, by key."""
     explicit_keys: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     """The keys that were set explicitly."""
     warnings: tuple[str, ...] = field(default=(), compare=False, repr=False)
     """What the operator should know about how the values were read."""
 
+    def value(self, key: str) -> Any:  # noqa: ANN401 - any setting
+        """Return a setting of the core or of a feature."""
+        return self.of_features[key] if key in self.of_features else getattr(self, key)
 
-assert [each.name for each in fields(ServerSettings)] == [
-    *(setting.key for setting in SETTINGS),
-    "explicit_keys",
-    "warnings",
-]
+    @property
+    def feature_listeners(self) -> dict[str, Address]:
+        """Where features listen for clients, by key."""
+        return {key: each for key, each in self.of_features.items() if isinstance(each, Address)}

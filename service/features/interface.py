@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
-    from tallymq.service.config.settings import ServerSettings
+    from tallymq.service.config.settings import ServerSettings, Setting
     from tallymq.service.core.access import Authorizer
     from tallymq.service.core.api import Core
     from tallymq.service.core.broker import Broker
@@ -32,6 +32,8 @@ class Feature:
     subjects: tuple[str, ...]
     """The wire names of its operations, without their last part."""
     key_prefix: bytes = b""
+    settings: tuple[Setting, ...] = ()
+    """Nodes and gateways accept them. An address is a listener for clients, and gets the same checks as `listen`."""
     front_setting: str = ""
     connections_setting: str = ""
     """Limits the front's connections, which share a shortage of open files with those of the other fronts."""

@@ -47,7 +47,7 @@ async def refuse_unusable_address(listen: Address, key: str) -> None:
 def check_host_names(settings: ServerSettings) -> None:
     """Raise SettingsError if a name to listen on does not resolve. A start finds that out by binding."""
     for key in listening_keys(settings):
-        address = getattr(settings, key)
+        address = settings.value(key)
         try:
             if not is_ip(address.host):
                 socket.getaddrinfo(address.host, address.port)

@@ -52,7 +52,7 @@ class Front(Protocol):
 
 def build_fronts(settings: ServerSettings, pages: Pages) -> tuple[GrpcFront, list[Front]]:
     """Return the gRPC front, whose address identifies the node to clients, and the list of all fronts."""
-    features = [each for each in FEATURES if each.front_setting and getattr(settings, each.front_setting)]
+    features = [each for each in FEATURES if each.front_setting and settings.value(each.front_setting)]
     connections, http_files = _share_files(settings, features)
     each = max(connections["connections_max"] // len(grpc_keys(settings)), 1)
     services = [*native_services(settings), simple_service(settings), rocketmq_service(settings)]
@@ -74,7 +74,7 @@ def _share_files(settings: ServerSettings, features: Sequence[Feature]) -> tuple
     gRPC comes first in a shortage, unless a feature has connections too: then all are cut in proportion.
     """
     keys = ["connections_max", *(each.connections_setting for each in features if each.connections_setting)]
-    limits: dict[str, int] = {key: getattr(settings, key) for key in keys}
+    limits: dict[str, int] = {key: settings.value(key) for key in keys}
     wanted = sum(limits.values()) + FILES_PER_HTTP_REQUEST * settings.http_requests_max
     files = min(raise_file_limit(wanted + sum(each.extra_files for each in features)), wanted)
     shares = {}

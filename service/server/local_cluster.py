@@ -21,8 +21,8 @@ from tallymq.raftlog.membership import nodes_max
 from tallymq.service.auth.certificates import expiry_ms
 from tallymq.service.bootstrap.files import FOLDER, SETTINGS_FILE, settings_text, write
 from tallymq.service.config.addresses import ANYWHERE
-from tallymq.service.config.loading import PREFIX, SettingsError, client_keys, http_keys, load, read_document
-from tallymq.service.config.settings import SETTINGS, Address, MemberSetting, ServerSettings
+from tallymq.service.config.loading import PREFIX, SETTINGS, SettingsError, client_keys, http_keys, load, read_document
+from tallymq.service.config.settings import Address, MemberSetting, ServerSettings
 
 PORTS_APART = 100
 """Distance between the ports of consecutive nodes."""
@@ -69,7 +69,7 @@ def nodes_of(settings: ServerSettings) -> tuple[ServerSettings, ...]:
         )
         for place in range(settings.processes)
     )
-    certificates = data / FOLDER
+    certificates, listeners = data / FOLDER, settings.feature_listeners
     nodes = tuple(
         replace(
             settings,
@@ -79,7 +79,7 @@ def nodes_of(settings: ServerSettings) -> tuple[ServerSettings, ...]:
             listen=member.client,
             listen_peers=member.peer,
             listen_rocketmq_tls=settings.listen_rocketmq_tls and _shifted(settings.listen_rocketmq_tls, place),
-            listen_mqtt=settings.listen_mqtt and _shifted(settings.listen_mqtt, place),
+            of_features=settings.of_features | {key: _shifted(each, place) for key, each in listeners.items()},
             # Only the supervisor reads these; it serves the combined page at `listen_metrics`.
             listen_metrics=_shifted(Address("127.0.0.1", settings.listen_metrics.port + 1), place),
             members=members,
@@ -162,7 +162,7 @@ def _check_ports(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> N
     taken = {getattr(settings, key).port: key for key in http_keys(settings)}
     for node in nodes:
         for key in (*client_keys(node), "listen_peers", "listen_metrics"):
-            port, usage = getattr(node, key).port, f"{key} of {node.node}"
+            port, usage = node.value(key).port, f"{key} of {node.node}"
             if port in taken or port > 65_535:
                 other = f"also {taken[port]}" if port in taken else "above 65,535"
                 raise SettingsError(
@@ -220,8 +220,8 @@ def _values(settings: ServerSettings) -> dict[str, object]:
     defaults = _defaults()
     values: dict[str, object] = {}
     for setting in SETTINGS:
-        value = getattr(settings, setting.key)
-        if setting.kind == "members" or (value == getattr(defaults, setting.key) and setting.key not in FIXED):
+        value = settings.value(setting.key)
+        if setting.kind == "members" or (value == defaults.value(setting.key) and setting.key not in FIXED):
             continue
         if setting.kind in ("names", "hosts", "targets"):
             value = ",".join(value)

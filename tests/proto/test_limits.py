@@ -225,7 +225,7 @@ LIST_MAX = {
     "AddGrantsRequest.grants": access.GRANTS_MAX, "RemoveGrantsRequest.grants": access.GRANTS_MAX,
     "Participants.halves": validation.PARTICIPANTS_MAX,
 }  # fmt: skip
-SHARDS_MAX = next(setting.high for setting in settings.SETTINGS if setting.key == "shards")
+SHARDS_MAX = next(setting.high for setting in settings.CORE_SETTINGS if setting.key == "shards")
 FILTERED = ("SubscribeStart", "FetchRequest", "ClaimFilterRequest", "ReadRequest", "GroupOptions")
 SELECTIONS = [f"{verb}DeadLettersRequest" for verb in ("Browse", "Redrive", "Discard")]
 KEYED = ("CreateUser", "AddUserKey", "SetAuthMode")

@@ -85,7 +85,7 @@ class Administration:
         self.backups = BackupAdmin(cluster, authorizer)
         self.delayed = DelayedAdmin(cluster, authorizer)
         self.tenants = TenantAdmin(cluster, authorizer)
-        self.webhooks = WebhookAdmin(cluster, authorizer, open_secrets(settings), settings.webhook_targets)
+        self.webhooks = WebhookAdmin(cluster, authorizer, open_secrets(settings), settings.value("webhook_targets"))
         self.dead_letters = DeadLetterAdmin(cluster, authorizer)
         self.access = AccessAdmin(cluster, authorizer, open_secrets(settings))
         self.nodes = NodeAdmin(cluster, authorizer, settings, group_lags, can_sign=identity.can_sign)

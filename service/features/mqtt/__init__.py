@@ -8,6 +8,7 @@ topics to topics, and `epochs` adapts a session after a recovery.
 The leader of shard 0 holds the `store`, which the sessions reach through `calls`, and runs the `keeper`.
 """
 
+from tallymq.service.config.settings import Setting
 from tallymq.service.features.interface import Feature
 from tallymq.txn.model import keys
 
@@ -15,6 +16,19 @@ FEATURE = Feature(
     __name__,
     subjects=("mqtt",),
     key_prefix=keys.MQTT,
+    settings=(
+        Setting("listen_mqtt", "address", "", "", "Where MQTT clients connect. It also enables /mqtt on the HTTP API."),
+        Setting("mqtt_catch_all", "text", "mqtt", "", "Topic for MQTT topics whose first level names none; or `none`."),
+        Setting(
+            "mqtt_connections_max",
+            "integer",
+            20_000,
+            "connections",
+            "MQTT connections; each is an open file.",
+            1,
+            10**6,
+        ),
+    ),
     front_setting="listen_mqtt",
     connections_setting="mqtt_connections_max",
 )

@@ -4,12 +4,19 @@ The leader of shard 0 gives each webhook to one server (`assignment`), whose `wo
 the core: a consumer (`delivery`, with its `breaker`) or a check session (`checks`). `front` sends the HTTP requests.
 """
 
+from tallymq.service.config.settings import Setting
 from tallymq.service.features.interface import Feature
 from tallymq.txn.metadata.webhook import CONCURRENCY_SUM_MAX
 
 FEATURE = Feature(
     __name__,
     subjects=("admin.webhooks", "admin.webhooks.assigner"),
+    settings=(
+        Setting(
+            "webhook_targets", "targets", "", "", "Where this server may send webhooks; without any, it sends none."
+        ),
+        Setting("webhook_ca", "path", "", "PEM", "Authorities of webhook endpoints, besides the system's."),
+    ),
     front_setting="webhook_targets",
     extra_files=CONCURRENCY_SUM_MAX,
 )

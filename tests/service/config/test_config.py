@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tallymq.service.__main__ import read_settings
-from tallymq.service.config.loading import SettingsError, load
-from tallymq.service.config.settings import SETTINGS, Address
+from tallymq.service.config.loading import SETTINGS, SettingsError, load
+from tallymq.service.config.settings import Address
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -70,7 +70,7 @@ def test_every_setting_can_be_given_in_the_environment(setting) -> None:
         keys = "jwt_keys" if setting.key == "jwt_keys" else "jwt_keys_url"
         other = {key: values["string"] for key in ("jwt_issuer", "jwt_audience", keys) if key != setting.key}
     settings = load(None, {setting.variable: values[setting.kind]}, other)
-    assert getattr(settings, setting.key) != load(None, {}, {}).__getattribute__(setting.key)
+    assert settings.value(setting.key) != load(None, {}, {}).value(setting.key)
 
 
 @pytest.mark.parametrize(

@@ -64,8 +64,8 @@ def test_every_source_accepts_the_same_forms(tmp_path, monkeypatch, key):
     monkeypatch.setenv("HOME", "/users/ann")
     expected, texts = FORMS[key]
     for text in texts:
-        assert getattr(load(None, {f"TALLYMQ_{key.upper()}": text}, {}), key) == expected, text
-        assert getattr(load(None, {}, {key: text}), key) == expected, text
+        assert load(None, {f"TALLYMQ_{key.upper()}": text}, {}).value(key) == expected, text
+        assert load(None, {}, {key: text}).value(key) == expected, text
         assert getattr(from_bytes(tmp_path, f"{key} = '{text.strip()}'".encode()), key) == expected, text
 
 

@@ -49,8 +49,7 @@ class MqttFront:
 
     async def bind(self) -> None:
         """Take the port. Raises StartFailedError or SettingsError."""
-        listen = self._settings.listen_mqtt
-        assert listen is not None
+        listen = self._settings.feature_listeners["listen_mqtt"]
         self._use_tls(self._tls_context())
         try:
             await self._acceptor.start(listen.host, listen.port)
@@ -64,7 +63,7 @@ class MqttFront:
 
     async def start(self, core: Core, /) -> None:
         """Serve clients."""
-        catch_all = self._settings.mqtt_catch_all
+        catch_all = self._settings.value("mqtt_catch_all")
         self._hub = Hub(core, "" if catch_all == NO_CATCH_ALL else catch_all)
         core.metrics.gauge("tallymq_mqtt_connections", "Open MQTT connections", lambda: [({}, len(self._open))])
         log.info("serving MQTT", port=self._acceptor.port, tls=self._acceptor.tls is not None)

@@ -31,18 +31,18 @@ class WebhookFront:
             raise SettingsError(
                 f"webhook_targets: only a gateway with a certificate gets the secrets of webhooks; {MAKE_CERTIFICATE}"
             )
-        if settings.webhook_ca is not None:
+        if (ca := settings.value("webhook_ca")) is not None:
             try:
-                self._tls.load_verify_locations(settings.webhook_ca)
+                self._tls.load_verify_locations(ca)
             except OSError as error:
-                raise SettingsError(f"webhook_ca {settings.webhook_ca} cannot be used: {error.strerror}") from None
+                raise SettingsError(f"webhook_ca {ca} cannot be used: {error.strerror}") from None
 
     def follow_certificates(self, _files: FileGroup, /) -> None:
         """Do nothing: it presents no certificate."""
 
     async def start(self, core: Core, /) -> None:
         """Run the webhooks that are assigned to this server."""
-        targets = self._settings.webhook_targets
+        targets = self._settings.value("webhook_targets")
         self._worker = Worker(core, targets, partial(HttpEndpoint, AllowList(targets), self._tls, resolver=Resolver()))
         self._worker.start()
 

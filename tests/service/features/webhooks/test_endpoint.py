@@ -28,7 +28,7 @@ class Resolver:
 
 
 async def ask(url, targets="127.0.0.1", timeout_ms=60_000, tls=None):
-    allowed = allow_list.AllowList(load(None, {}, {"webhook_targets": targets}).webhook_targets)
+    allowed = allow_list.AllowList(load(None, {}, {"webhook_targets": targets}).value("webhook_targets"))
     job = Job(Webhook("shop", "", url, "", 1, timeout_ms, 0, NO_SECRET), b"key", b"")
     endpoint = HttpEndpoint(allowed, tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), job, Resolver())
     try:
