@@ -1,8 +1,8 @@
-"""Storing the messages that a mirror has read from another site.
+"""Stores the messages that a mirror has read from its source.
 
-The copies and the position after them are written together, and only if the position is still the one that they were
-read from. So no retry and no former leader can store a message twice. Copies bypass the hold queues: they are already
-in key order, and a local transaction in doubt has no order relative to them.
+One command stores the messages and advances the mirror's position, with a compare-and-set on the position's version. A
+retry or a former leader therefore cannot store a message twice. Replicated messages bypass the hold queues: they are
+already in key order, and they are unordered relative to local transactions in doubt.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from tallymq.txn.model.types import Reference
 
 
 def position_of(draft: Draft, topic_id: int, number: int, site: str) -> MirrorPosition:
-    """Return how far a stream of a site is copied."""
+    """Return the replication progress for a stream of the source `site`."""
     return draft.get(keys.mirror_position_key(topic_id, number, site), MirrorPosition) or MirrorPosition(site)
 
 
 def store(draft: Draft, command: StoreCopies, batch_first: int) -> Done | Rejection:
-    """Append copies under their original ids; `batch_first` is the number of the first batch within the entry."""
+    """Append replicated batches under their original IDs. `batch_first` numbers the first within the Raft entry."""
     append_visible(draft)
     state = queue.find_by_id(draft, command.topic, command.topic_id, command.queue)
     if isinstance(state, Rejection):

@@ -1,4 +1,4 @@
-"""The definitions of mirrors. Their positions are stored with the queues, so they outlive a definition."""
+"""Mirror definitions in the metadata shard. Progress is stored with the queues, and survives a deletion."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def mirrors(draft: Draft) -> list[Mirror]:
 
 
 def conflict(draft: Draft, wanted: Mirror) -> str:
-    """Return why a mirror cannot be stored, or "". It may replace one of its name if it copies at least as much."""
+    """Return why a mirror cannot be stored, or "". A replacement must keep the source, topics and groups."""
     existing = mirrors(draft)
     for each in existing:
         if each.name != wanted.name:
@@ -41,7 +41,7 @@ def put(draft: Draft, command: PutMirror) -> Done | Rejection:
 
 
 def delete(draft: Draft, command: DeleteMirror) -> Done | Rejection:
-    """Delete a mirror. What it has copied stays."""
+    """Delete a mirror. The messages that it has replicated stay."""
     key = keys.mirror_key(command.name)
     if draft.get(key, Mirror) is None:
         return Rejection.UNKNOWN_MIRROR

@@ -264,7 +264,7 @@ class DeleteMirror(BaseCommand, frozen=True, tag=131):
 
 
 class StoreCopies(BaseCommand, frozen=True, tag=132):
-    """Store messages of a stream of `site` and the checkpoints after them, if its position still has `version`.
+    """Store messages mirrored from `site` and advance the checkpoints, if the position's version is still `version`.
 
     `copies` has an item for each batch.
     """

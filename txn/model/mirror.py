@@ -1,7 +1,7 @@
-"""The values of mirroring. A *site* is a cluster, identified by its name.
+"""The stored values of mirrors, which replicate topics from a source cluster to a target cluster.
 
-Each queue is copied to the queue with the same number. On a key-ordered topic, an original queue and those that were
-split from it are copied together, as one *stream*. Any other queue is a stream of its own.
+A *site* is a cluster, identified by its name. A *stream* is the unit of replication: one queue or, in a key-ordered
+topic, an original queue with the queues that were split from it. A stream has the same number at both sites.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from tallymq.txn.model.types import Struct
 
 
 class Mirror(Struct, frozen=True):
-    """Metadata shard of the target: what to copy from the site `source`, and how to reach it.
+    """A mirror's definition, in the target's metadata shard: what to replicate from `source`, and how to connect.
 
     `tls_ca` and `tls_certificate` are PEM. `sealed_secrets` is the credential and the private key, encrypted.
     """
@@ -26,7 +26,7 @@ class Mirror(Struct, frozen=True):
 
 
 class Origin(Struct, frozen=True):
-    """Where a run of messages was published: its queue there, the offset after it, and when it became visible."""
+    """The site and queue where a batch was first published, with its end offset and its visible time there."""
 
     site: str
     queue: int
@@ -35,7 +35,7 @@ class Origin(Struct, frozen=True):
 
 
 class Copy(Struct, frozen=True):
-    """The origin of a copied batch, and the id of its first message. The others have the following positions."""
+    """A replicated batch's origin and the ID of its first message. The other IDs have consecutive positions."""
 
     origin: Origin
     instance: int
@@ -44,9 +44,10 @@ class Copy(Struct, frozen=True):
 
 
 class Checkpoint(Struct, frozen=True):
-    """How far a source queue is copied: the next offset, and when the message before it became visible.
+    """The next offset to read from a source queue, and the visible time of the last message read.
 
-    The source has since lost the copied messages that became visible from `lost_from_time_ms` to `lost_until_ms`.
+    If the source was restored from a backup, it may have lost messages that were already replicated. Their visible
+    times lie between `lost_from_time_ms` and `lost_until_ms`.
     """
 
     queue: int
@@ -57,9 +58,10 @@ class Checkpoint(Struct, frozen=True):
 
 
 class MirrorPosition(Struct, frozen=True):
-    """How far a stream of a site is copied. `version` counts its changes, and `stored_ms` is the time of the last copy.
+    """The target's replication progress for one stream of the source `site`.
 
-    `missed` counts the messages that the source's retention deleted before they were read.
+    `version` is incremented with each update, for compare-and-set. `stored_ms` is when the last batch was stored.
+    `missed` counts the messages that the source's retention deleted before the mirror read them.
     """
 
     site: str
@@ -71,7 +73,10 @@ class MirrorPosition(Struct, frozen=True):
 
 
 class Finished(Struct, frozen=True):
-    """A group has finished a stream's messages from `site` that precede both the time and their checkpoint."""
+    """A consumer group's progress on the messages of a stream that were first published at `site`.
+
+    It has finished those that became visible before `before_time_ms` and precede their queue's checkpoint.
+    """
 
     group: str
     site: str

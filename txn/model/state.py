@@ -157,7 +157,7 @@ class QueueState(Struct, frozen=True):
     redriven_until: int = 0
     """The offset after the last entry that is for one group only. Leases from there on need not look for any."""
     mirrored: bool = False
-    """Whether a mirror has ever copied to the stream that begins with this queue."""
+    """Whether a mirror has ever written to this queue or to one that was split from it."""
 
 
 class Source(Struct, frozen=True):
@@ -172,7 +172,7 @@ class Source(Struct, frozen=True):
     first_position: int
     priorities: bytes = b""
     origin: Origin | None = None
-    """Set for a mirror's copy, whose identity and position are those of the original."""
+    """Set for a mirrored batch, which keeps the identity and position of the original."""
 
 
 class Redrive(Struct, frozen=True):

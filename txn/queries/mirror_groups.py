@@ -1,8 +1,8 @@
-"""Translates a group's position between sites, whose offsets differ.
+"""Translates a consumer group's position from the source to the target, where messages have other offsets.
 
-Every site has the messages of one origin in the order of their visible times there. So the source describes a position
-by one time per origin, and the target moves its cursor past the messages that this covers. Both err on the side of
-delivering a message again.
+At every site, the messages of one origin are ordered by their visible time at that origin. The source therefore reports
+a timestamp for each origin, and the target advances the group's cursor over the messages that are older. In doubt, both
+leave a message unfinished: it may be delivered twice, but is never skipped.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from tallymq.txn.model.state import CursorState, QueueState
 from tallymq.txn.queries.mirror_stream import Stream
 
 ENTRIES_MAX = 1_024
-"""The most entries of a queue that one step examines."""
+"""The limit on the queue entries that one query scans."""
 SITES_MAX = 16
 ALL_MS = (1 << 63) - 1
 """As `Finished.before_time_ms`: the group has finished everything up to the checkpoints."""
 
 
 def finished(draft: Draft, stream: Stream, group: str, site: str, own: tuple[Checkpoint, ...]) -> list[Finished]:
-    """At the source `site`: return what a group has finished, by origin. `own` is how far the caller has read."""
+    """At the source `site`: return a group's progress for each origin. `own` is the mirror's read position."""
     cursors = {number: _cursor(draft, group, queue, number) for number, queue in stream.items()}
     if not any(cursors.values()):
         return []
@@ -49,7 +49,7 @@ def finished(draft: Draft, stream: Stream, group: str, site: str, own: tuple[Che
 def _oldest_unfinished(
     draft: Draft, queue_id: bytes, watermark: int, site: str, copied: Sequence[MirrorPosition]
 ) -> Iterator[tuple[str, int]]:
-    """Yield each origin that may have messages from `watermark` on, with a lower bound of their times."""
+    """Yield each origin that may have messages at or after `watermark`, and a lower bound of their visible times."""
     sought: set[str] = set()
     for count, entry in enumerate(entries_at(draft, queue_id, watermark)):
         if count == 0:
@@ -67,7 +67,7 @@ def _oldest_unfinished(
 def advance_command(
     draft: Draft, queue: QueueState, number: int, group: str, site: str, by_origin: Mapping[str, Finished]
 ) -> AdvanceGroup | None:
-    """At the target `site`: return the command that moves a group past the next finished messages, if there are any."""
+    """At the target `site`: return a command that skips messages that the group finished at the source, or None."""
     found = _cursor(draft, group, queue, number)
     if found is None or found[1].clearing_from:
         return None
@@ -79,7 +79,7 @@ def advance_command(
         if entry.redrive is not None:
             is_done = entry.redrive.group_number != keys.group_number_of(cursor_id)
         else:
-            # An operator who has moved the group back wants these messages again, including those copied since.
+            # After a reset, older messages must be delivered again, even those that were replicated later.
             is_after_reset = min(entry.visible_ms, origin.visible_time_ms) > cursor.reset_ms
             is_done = is_after_reset and _covers(by_origin.get(origin.site), origin, is_original=origin.site == site)
         if not is_done:
@@ -91,7 +91,7 @@ def advance_command(
 
 
 def _covers(done: Finished | None, origin: Origin, *, is_original: bool) -> bool:
-    """Return whether a run is finished. A copy is not if its origin may have lost the original."""
+    """Return whether `done` includes a batch. It excludes a replica whose original may have been lost in a restore."""
     if done is None or origin.visible_time_ms >= done.before_time_ms:
         return False
     return any(

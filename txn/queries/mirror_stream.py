@@ -1,7 +1,7 @@
-"""Reads a stream for a mirror, at the source.
+"""Reads a stream at the source of a mirror.
 
-The queues of a stream are merged by visible time, and in a tie the lower queue comes first. A key only ever moves to a
-higher queue, so this keeps key order, and a site's copies are stored in the order of their origin's times.
+The queues of a stream are merged by visible time, then by queue number. A split moves a key only to a higher queue
+number, so the merge preserves key order. It also means that a target stores messages in order of visible time.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Stream = dict[int, QueueState]
 
 
 class Run(NamedTuple):
-    """`size` adjacent records of an entry's batch, from number `record` on. They end before `end_offset`."""
+    """`size` consecutive records of a queue entry's batch, starting at `record` and ending before `end_offset`."""
 
     visible_ms: int
     queue: int
@@ -36,12 +36,12 @@ class Run(NamedTuple):
 
     @property
     def is_copied(self) -> bool:
-        """Whether mirrors copy it. Leaving out copies prevents loops, and redriven messages are for one local group."""
+        """Whether to replicate it. Replicas are excluded to prevent loops, and redrives because they are local."""
         return self.entry.source.origin is None and self.entry.redrive is None
 
 
 def stream_of(draft: Draft, topic: str, topic_id: int, root: int) -> Stream:
-    """Return the queues of a stream by number, or nothing if it is not fully created or is being deleted."""
+    """Return a stream's queues by number. The result is empty while they are being created or deleted."""
     first = draft.get(keys.queue_key(topic, root), QueueState)
     numbers = (
         [root] if first is None or first.split is None else range(root, first.split.queue_count, first.queue_count)
@@ -56,9 +56,9 @@ def stream_of(draft: Draft, topic: str, topic_id: int, root: int) -> Stream:
 
 
 def resume(draft: Draft, stream: Stream, known: Sequence[Checkpoint]) -> tuple[dict[int, Checkpoint], int]:
-    """Return where to continue on each queue, and how many unread messages retention has deleted.
+    """Return the checkpoint to read from for each queue, and how many unread messages retention has deleted.
 
-    The view must be linearizable, or a stale one would pass for a restored cluster.
+    The view must be linearizable: a stale replica looks like a cluster that was restored from a backup.
     """
     found = {each.queue: each if each.queue in stream else _rewound(each, 0, 0) for each in known}
     missed = 0
@@ -69,14 +69,14 @@ def resume(draft: Draft, stream: Stream, known: Sequence[Checkpoint]) -> tuple[d
             missed += queue.first_offset - checkpoint.offset
             checkpoint = replace(checkpoint, offset=queue.first_offset)
             if 0 < checkpoint.visible_time_ms < (draft.get(keys.EPOCH, EpochState) or EpochState()).epoch:
-                # Retention has deleted the entries that would show which copied messages survived the restore.
+                # The source was restored, and retention has since deleted the entries that show what it lost.
                 checkpoint = _rewound(checkpoint, queue.first_offset, 0)
         elif (
             checkpoint.offset > queue.next_offset
             or _visible_ms(draft, queue_id, checkpoint.offset - 1) != checkpoint.visible_time_ms
         ):
-            # The source was restored, or its topic recreated. What has survived is older than the checkpoint and was
-            # copied. What was published since is newer.
+            # The source was restored, or the topic recreated, so offsets have changed. Continue by time instead:
+            # messages up to the checkpoint's time are already replicated, and later ones are new.
             offset = offset_at(draft, queue_id, queue, checkpoint.visible_time_ms + 1)
             last_ms = _visible_ms(draft, queue_id, offset - 1) if offset > queue.first_offset else 0
             checkpoint = _rewound(checkpoint, offset, last_ms)

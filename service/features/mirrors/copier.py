@@ -1,4 +1,4 @@
-"""Copies one stream. All its progress is in the shard, so the copier of the next leader simply continues."""
+"""Replicates one stream at the target. Its progress is stored in the shard, so a new leader resumes from there."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ from tallymq.txn.model.types import Batch
 from tallymq.txn.queries.mirror_groups import ALL_MS, advance_command
 
 IDLE_S = 5.0
-"""How long a read waits for messages."""
+"""The long-poll timeout of a read."""
 GROUPS_S = 1.0
-"""How often the positions of groups are read while they may be moving."""
+"""The interval for reading the groups' positions while they have unfinished messages."""
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 3.0
 
 log = structlog.get_logger("tallymq.service.features.mirrors")
@@ -43,7 +43,7 @@ log = structlog.get_logger("tallymq.service.features.mirrors")
 
 @dataclass
 class Target:
-    """What the copiers of a node share. `grow(topic, queue_count)` adds queues."""
+    """The state that all copiers of a node share. `grow(topic, queue_count)` adds queues to a topic."""
 
     cluster: Cluster
     admission: Admission
@@ -54,7 +54,7 @@ class Target:
 
 
 class Copier:
-    """Reads a page from the source, stores it, and moves the groups, until it is cancelled."""
+    """Repeatedly reads a page from the source, stores it, and advances the mirrored consumer groups."""
 
     def __init__(self, target: Target, mirror: Mirror, topic: TopicInfo, queue: int) -> None:
         self._target = target
@@ -69,7 +69,7 @@ class Copier:
         self._wait_s = self._groups_due_s = 0.0
 
     def progress(self) -> Progress:
-        """Return the stream's state. While the source is silent, the lag grows with the time since its last reply."""
+        """Return the stream's progress. While the source does not reply, the lag includes the time since it did."""
         silent_s = monotonic() - self._copied_s
         is_current = not self._lag_messages and silent_s < self._wait_s + 1
         lag_ms = 0 if is_current else self._lag_ms + int(silent_s * 1_000)
@@ -77,7 +77,7 @@ class Copier:
         return Progress(self._topic.name, position.copied, position.missed, self._lag_messages, lag_ms, self._error)
 
     async def run(self) -> None:
-        """Copy forever. A failure is logged once, and retried."""
+        """Replicate until cancelled. Retry failures with backoff, and log each kind once in a row."""
         pause_s, logged = RETRY_S_MIN, ""
         while True:
             try:
@@ -138,7 +138,7 @@ class Copier:
         found = []
         for each in encoded:
             await self._cluster.query_slice.pause()
-            # The source has validated the records as its settings demand, and rejecting one would block the stream.
+            # The source has already accepted these records. Rejecting one here would block the stream forever.
             check_batch(each, validate_records=False)
             hashes = hashes_of_keys(each.topic, each.records) if self._topic.ordered_by_key else ()
             found.append(describe_batch(each, self._queue, first_count(self._topic), hashes))
@@ -155,7 +155,7 @@ class Copier:
 
 
 def decode_batch(topic: str, records: bytes) -> EncodedBatch:
-    """Return a batch of the source with the lengths of its records. Raises Refused."""
+    """Return a batch from the source with its record lengths. Raises Refused if it is malformed."""
     try:
         lengths = list(map(len, frames_pb2.RawRecordBatch.FromString(records).records))
     except DecodeError:

@@ -1,7 +1,7 @@
 """A mirror's gRPC connection to its source.
 
-It connects only to the configured servers, and asks them to forward. So the source may be behind gateways or a load
-balancer, and cannot redirect the mirror and its credential elsewhere.
+It connects only to the configured servers, which forward each call to the leader. The source may therefore be behind
+gateways or a load balancer, and cannot redirect the mirror, with its credential, to another address.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tallymq.txn.model.mirror import Mirror
 
 DESCRIBE_S = 30.0
 READ_S = 300.0
-"""Long enough for full pages on a slow link. Pings detect a dead one sooner."""
+"""Long enough for full pages on a slow link. Keepalive pings detect a dead connection sooner."""
 
 _OPTIONS = (
     *CHANNEL_OPTIONS,
@@ -39,7 +39,7 @@ _UNREACHABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 class GrpcLink:
-    """Implements `Link`. It stays with one server until that fails."""
+    """Implements `Link`. It uses one server, and fails over to the next after an error."""
 
     def __init__(self, mirror: Mirror, login: Login) -> None:
         self._servers = mirror.servers
@@ -51,7 +51,7 @@ class GrpcLink:
         self._metadata = tuple((key, value) for key, value in metadata.items() if value)
 
     async def describe(self, topic: str, groups: tuple[str, ...]) -> SourceTopic:
-        """Return a topic. It fails before the operator's call times out, so that the operator learns the reason."""
+        """Describe a topic. The timeout is shorter than the operator's, so that the operator sees the cause."""
         timeout_s = min(time_left_s() or DESCRIBE_S, DESCRIBE_S) / (len(self._servers) + 1)
         request = admin_pb2.GetMirrorSourceRequest(topic=topic, groups=groups)
         return struct_of(SourceTopic, await self._call("GetMirrorSource", request, timeout_s))
@@ -77,7 +77,7 @@ class GrpcLink:
             else:
                 self._current = number
                 return reply
-        # A server's own answer says more than another's silence.
+        # Prefer an error that a server returned to a connection failure.
         raise Refused(Error.MIRROR_SOURCE_FAILED, min(failures)[1])
 
 

@@ -1,4 +1,4 @@
-"""What the two sites of a mirror exchange, and what an operator sees of it."""
+"""The requests and replies between a mirror's target and source, its status, and its credentials."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PAGE_BYTES_MAX = 1 << 20
 
 
 class SourceTopic(Struct, frozen=True):
-    """A topic of the cluster `site`. `key_queues` is the first queue count of a key-ordered topic, otherwise 0."""
+    """A topic of the cluster `site`. `key_queues` is a key-ordered topic's original queue count, otherwise 0."""
 
     site: str
     queue_count: int
@@ -41,7 +41,7 @@ class SourceTopic(Struct, frozen=True):
         return self.key_queues or self.queue_count
 
     def check_target(self, topic: TopicInfo) -> None:
-        """Raise Refused unless a local topic puts each key and priority into the same stream."""
+        """Raise Refused unless the local topic maps keys and priorities to streams as the source does."""
         here, there = SourceTopic.of("", topic)._kind(), self._kind()
         if here != there:
             raise Refused(Error.MIRROR_TOPIC_DIFFERS, f"{topic.name} is {there} at {self.site}, but {here} here")
@@ -64,7 +64,7 @@ class Read(Struct, frozen=True):
 
 
 class CopiedBatch(Struct, frozen=True):
-    """An encoded RecordBatch, and where it comes from."""
+    """An encoded RecordBatch with its origin and its checksum."""
 
     copy: Copy
     records: bytes
@@ -72,7 +72,7 @@ class CopiedBatch(Struct, frozen=True):
 
 
 class Page(Struct, frozen=True):
-    """The reply to a `Read`. The lag is the number and the age of the messages after `checkpoints`."""
+    """The reply to a `Read`. The lag is the count and the age of the messages that remain after `checkpoints`."""
 
     topic: SourceTopic
     checkpoints: tuple[Checkpoint, ...]
@@ -84,7 +84,7 @@ class Page(Struct, frozen=True):
 
 
 class Progress(Struct, frozen=True):
-    """The state of one stream, or the sum for a topic. `error` is why the last attempt failed, or ""."""
+    """The progress of one stream, or the total for a topic. `error` is why the last attempt failed, or ""."""
 
     topic: str
     copied: int = 0
@@ -126,7 +126,7 @@ class Link(Protocol):
     """A connection to a mirror's source. Its calls raise Refused MIRROR_SOURCE_FAILED."""
 
     async def describe(self, topic: str, groups: tuple[str, ...]) -> SourceTopic:
-        """Return a topic, if the mirror may read it and the positions of these groups."""
+        """Describe a topic. The source checks that the mirror may read it and the positions of these groups."""
 
     async def read(self, request: Read) -> Page:
         """Return the next page of a stream."""

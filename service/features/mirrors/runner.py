@@ -1,4 +1,4 @@
-"""Keeps a copier running for each mirrored stream on the shards that this node leads, and reports their progress."""
+"""Runs a copier for each mirrored stream on the shards that this node leads, and reports their progress."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Mirror
 
 IN_FLIGHT_BYTES_MAX = 64 << 20
-"""Divided among a node's copiers. A page exceeds its share only if it has a single batch."""
+"""The total size of the pages that a node's copiers request. Only a page of one batch may exceed its share."""
 
 log = structlog.get_logger("tallymq.service.features.mirrors")
 
@@ -33,7 +33,7 @@ class _Stream(NamedTuple):
 
 
 class MirrorRunner:
-    """The copiers of one node. Those of one mirror share a connection."""
+    """The copiers of one node. All copiers of a mirror share one connection."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class MirrorRunner:
         self._alarm.start()
 
     def wake(self, _shard: int, /) -> None:
-        """Follow a change of the metadata or of this node's leaderships."""
+        """Start or stop copiers after a change of the metadata or of a leader."""
         self._alarm.ring()
 
     def stop(self) -> None:
@@ -66,7 +66,7 @@ class MirrorRunner:
         self._run_only(set())
 
     def progress(self) -> list[tuple[str, int, Progress]]:
-        """Return the mirror, queue and state of each stream that is copied here."""
+        """Return the mirror, queue and progress of each stream that this node replicates."""
         return [(each.mirror.name, each.queue, copier.progress()) for each, (copier, _) in self._copiers.items()]
 
     def by_topic(self) -> dict[tuple[str, str], Progress]:

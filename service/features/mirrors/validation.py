@@ -24,7 +24,7 @@ PEM_BYTES_MAX = 32 << 10
 
 
 def checked_mirror(mirror: Mirror, login: Login) -> Mirror:
-    """Return a mirror with plain addresses and without repeated names. Raises Refused."""
+    """Return the definition with normalized addresses and without duplicate names. Raises Refused."""
     check_name(mirror.name, "name")
     check_items(len(mirror.servers), 1, SERVERS_MAX, "servers")
     check_items(len(mirror.topics), 1, TOPICS_MAX, "topics")

@@ -1,4 +1,4 @@
-"""Converts mirroring's structs to and from the messages of admin.proto, whose fields have the same names."""
+"""Converts the structs of mirrors to and from the messages of admin.proto that have the same field names."""
 
 from __future__ import annotations
 
