@@ -1,8 +1,8 @@
 """The TallyMQ server: everything that talks to clients or depends on a clock.
 
-A front decodes a request and calls `core.broker.Broker`. The core authorizes and validates it, proposes a command to
-the right shard, and returns the result. The state machine makes all decisions about messages. The server remembers only
-who is waiting, and clients restore that after a restart.
+A front decodes a request and calls an operation of the core. The core authorizes and validates it, proposes a command
+to the right shard, and returns the result. The state machine makes all decisions about messages. The server remembers
+only who is waiting, and clients restore that after a restart.
 
 Invariants:
 
@@ -17,8 +17,8 @@ Invariants:
 - Logs contain only the node's own lines and no client data. That is why gRPC's logging is off below: it would print a
   client's GOAWAY text verbatim.
 
-Reading order: `server.node`, `server.wiring`, `core.broker`, `fronts.native.messaging`, then `core.produce`,
-`core.consume`, `core.transactions`, `core.admin` and `controllers`.
+Reading order: `server.node`, `server.wiring`, `core.operations`, `core.broker`, `fronts.native.messaging`, then
+`core.produce`, `core.consume`, `core.transactions`, `core.admin` and `controllers`.
 """
 
 import os

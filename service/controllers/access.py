@@ -16,6 +16,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
+from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.replica_queries import access_revision
 from tallymq.service.core.tasks import Tasks
 from tallymq.txn.model.access import AccessKey
@@ -110,10 +111,10 @@ SIGNATURE = Signature(PolicyKeeper.known_revision)
 class Recovery:
     """Looks for the file that `tallymq auth recover` writes, and deletes it once the administrator has the new key."""
 
-    def __init__(self, data_directory: Path, admin: AccessAdmin) -> None:
+    def __init__(self, data_directory: Path, call: Calls) -> None:
         self._request = data_directory / RECOVERY_FILE
         self._error = data_directory / RECOVERY_ERROR_FILE
-        self._admin = admin
+        self._call = call
 
     async def run(self) -> None:
         """Serve requests until cancelled. One that cannot be served for lack of a leader is retried."""
@@ -126,7 +127,7 @@ class Recovery:
     async def _serve(self, content: bytes) -> None:
         try:
             name, key_id, digest = read_recovery(content)
-            await self._admin.recover_administrator(SYSTEM, name, AccessKey(key_id, digest))
+            await self._call(AccessAdmin.recover_administrator, SYSTEM, name, AccessKey(key_id, digest))
             log.warning("an administrator was recovered through the data directory", user=name, key=key_id)
         except Refused as refused:
             if refused.row.retryable:

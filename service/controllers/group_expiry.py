@@ -12,12 +12,11 @@ import structlog
 
 from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.alarm import Alarm
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import Usage
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.forwarding.methods import METHODS
 from tallymq.service.core.forwarding.router import Router
+from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.replica_queries import group_pages
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.model.commands import ExpireGroup
@@ -73,13 +72,11 @@ class GroupExpiry:
         return found
 
     async def _ask(self, node: str, names: list[str]) -> Usage:
-        method = METHODS[Broker.group_usage]
         try:
-            usage: Usage = await self._router.call_node(node, method, (SYSTEM, names), {}, ANSWER_S)
+            return await self._router.at(node, ANSWER_S)(Messaging.group_usage, SYSTEM, names)
         except Refused:
             # It may have consumers.
             return Usage({}, uptime_ms=0)
-        return usage
 
     async def _decide(self, name: str, lifetime_ms: int, idle_ms: int | None) -> None:
         metadata = self._cluster.metadata

@@ -15,13 +15,12 @@ from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.admin.group_lags import GroupLags
 from tallymq.service.core.admin.nodes import StalledGroup
 from tallymq.service.core.alarm import Alarm
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import KEEP_ALIVE_S, REMEMBERED_S, Usage
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.forwarding.methods import METHODS
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.host import Shard
+from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.transactions.producers import Producers
 from tallymq.service.core.transactions.shard_checks import FOREVER_MS
 from tallymq.service.observability.metrics import Metrics, Samples
@@ -130,12 +129,9 @@ class StalledGroups:
 
     async def _ask(self, node: str, names: list[str]) -> Usage | Refused:
         try:
-            usage: Usage = await self._router.call_node(
-                node, METHODS[Broker.group_usage], (SYSTEM, names), {}, ANSWER_S
-            )
+            return await self._router.at(node, ANSWER_S)(Messaging.group_usage, SYSTEM, names)
         except Refused as refused:
             return refused
-        return usage
 
     def _longest(self, since_ms: dict[str, int]) -> list[StalledGroup]:
         now_ms = self._cluster.clock_ms

@@ -1,4 +1,4 @@
-"""The one authorization decision. Every call into the core passes `Authorizer.authorize` before it acts."""
+"""The one authorization decision. The permission of every operation asks `Authorizer.authorize`."""
 
 from __future__ import annotations
 
@@ -162,14 +162,12 @@ class Authorizer:
                 raise unknown from None
             raise
 
-    def authorize_decisions(self, principal: Principal, group: str) -> str:
-        """Authorize decisions for a producer group, and return whose transactions they may apply to.
+    def owner_of_decisions(self, principal: Principal, group: str) -> str:
+        """Return whose transactions the decisions of an authorized caller may apply to.
 
         Once authorization is on, a grant covers all the group's transactions. Otherwise callers have only their own.
         """
-        resource = Resource("producer_group", group)
-        self.authorize(principal, Action.DECIDE, resource)
-        if self.policy.mode and self.policy.allows(principal.name, Action.DECIDE, resource):
+        if self.policy.mode and self.policy.allows(principal.name, Action.DECIDE, Resource("producer_group", group)):
             return ANY_PRINCIPAL
         if principal.name == ANY_PRINCIPAL:
             raise Refused(Error.UNAUTHENTICATED)

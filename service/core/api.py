@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.forwarding.broadcast import Broadcasts
@@ -18,9 +20,17 @@ AnySubscription = Subscription | ForwardedSubscription
 class Core:
     """The three interfaces of the core, each built on the one before. `local` is None on a gateway."""
 
-    def __init__(self, forwarding: ForwardingBroker, authenticator: Authenticator, local: Broker | None = None) -> None:
+    def __init__(
+        self,
+        forwarding: ForwardingBroker,
+        authenticator: Authenticator,
+        admin_handlers: Callable[[str], type | None],
+        local: Broker | None = None,
+    ) -> None:
         self.authenticator = authenticator
         """Identifies the caller of each request."""
+        self.admin_handlers = admin_handlers
+        """Returns the class that handles a method of the Admin service, if that belongs to a feature."""
         self.broker: AnyBroker = local or forwarding
         """Serves the shards that this node leads, and redirects for the others. On a gateway it forwards."""
         self.forwarding = forwarding

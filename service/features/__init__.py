@@ -7,3 +7,8 @@ feature only once it is used. Features import the core, but neither each other n
 from tallymq.service.features import backups, mirrors, mqtt, webhooks
 
 FEATURES = (mqtt.FEATURE, webhooks.FEATURE, mirrors.FEATURE, backups.FEATURE)
+
+
+def admin_handlers(method: str) -> type | None:
+    """Import and return the class that handles a method of the Admin service, if that belongs to a feature."""
+    return next((each.load("handlers").Handlers for each in FEATURES if method in each.admin_methods), None)

@@ -31,6 +31,8 @@ class Feature:
     package: str
     subjects: tuple[str, ...]
     """The wire names of its operations, without their last part."""
+    admin_methods: tuple[str, ...] = ()
+    """The methods of the Admin service that `handlers.Handlers` answers, on nodes and gateways."""
     key_prefix: bytes = b""
     settings: tuple[Setting, ...] = ()
     """Nodes and gateways accept them. An address is a listener for clients, and gets the same checks as `listen`."""

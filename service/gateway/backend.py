@@ -10,12 +10,12 @@ from tallymq.service.core.broker import Broker
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import Signature
-from tallymq.service.core.forwarding.methods import METHODS, WEBHOOK_HEARTBEAT, Function, call_local
-from tallymq.service.core.forwarding.rpc import Rpc
+from tallymq.service.core.forwarding.rpc import Rpc, Served
+from tallymq.service.core.operations.model import Handler
 from tallymq.service.gateway import directory, sessions
 from tallymq.service.gateway.admission import GatewayHello
 from tallymq.service.gateway.bounds import check_arguments
-from tallymq.service.gateway.identities import VERIFY, accepted
+from tallymq.service.gateway.identities import accepted
 from tallymq.service.gateway.link import LinkClosed
 
 
@@ -32,16 +32,13 @@ class Backend:
         *,
         has_certificate: bool = False,
     ) -> None:
+        self._dispatcher = broker.dispatcher
         self._gateway = hello.name
         self._clients = hello.clients
         self._has_certificate = has_certificate
         rpc = self._rpc = Rpc(lambda _peer, message: send(message))
         held = sessions.HeldSessions(broker, rpc, hello.name, sessions_max)
-        for method in METHODS.values():
-            handler = partial(call_local, broker, method, hello.name)
-            self._serve(method.name, method.signature, handler)
-        for method in (VERIFY, WEBHOOK_HEARTBEAT) if has_certificate else ():
-            self._serve(method.name, method.signature, partial(call_local, broker, method, hello.name))
+        rpc.serve_others = self._operation
         self._serve(directory.METHOD, directory.POLL, directory.RouteSource(cluster).poll)
         self._serve(sessions.HOLD, sessions.HOLD_SIGNATURE, held.hold)
         self._serve(sessions.ANSWER, sessions.ANSWER_SIGNATURE, held.answer)
@@ -59,10 +56,14 @@ class Backend:
         """Cancel the gateway's calls, which also ends its sessions."""
         self._rpc.close()
 
-    def _serve(self, method: str, signature: Signature, function: Function) -> None:
+    def _operation(self, name: str) -> Served:
+        signature, handler = self._dispatcher.serve(name, is_certified=self._has_certificate)
+        return signature, partial(self._call, signature, partial(handler, self._gateway))
+
+    def _serve(self, method: str, signature: Signature, function: Handler) -> None:
         self._rpc.register(method, signature, partial(self._call, signature, function))
 
-    async def _call(self, signature: Signature, function: Function, _peer: str, /, **arguments: object) -> object:
+    async def _call(self, signature: Signature, function: Handler, _peer: str, /, **arguments: object) -> object:
         check_arguments(signature, arguments)
         if isinstance(claimed := arguments.get("principal"), Principal):
             arguments["principal"] = accepted(claimed, self._clients, has_certificate=self._has_certificate)

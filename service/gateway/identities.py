@@ -10,13 +10,11 @@ from tallymq.proto.refusals import Error
 from tallymq.service.auth.certificates import MAKE_CERTIFICATE
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.forwarding.methods import Method
-from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.identity.authenticator import Signature, is_access_key
 from tallymq.service.core.identity.verifier import Verifier
+from tallymq.service.core.operations.calls import Calls
 from tallymq.service.gateway.admission import ClientRules
 
-VERIFY = Method("verifier.verify", Verifier.verify, is_idempotent=True)
 CACHED_S = 2.0
 """The cache delays no revocation: the nodes check on every call that a key still exists and a token has not expired."""
 CACHED_MAX = 10_000
@@ -26,8 +24,8 @@ SOURCE_LENGTH_MAX = 64
 class RemoteVerifier:
     """A gateway's stand-in for `Verifier`."""
 
-    def __init__(self, router: Router, *, has_certificate: bool) -> None:
-        self._router = router
+    def __init__(self, call: Calls, *, has_certificate: bool) -> None:
+        self._call = call
         self._has_certificate = has_certificate
         self._cache = OrderedDict[tuple[bytes, str, bool, bool], tuple[float, Principal | None]]()
 
@@ -42,7 +40,7 @@ class RemoteVerifier:
         until_s, principal = self._cache.get(key, (0.0, None))
         if time.monotonic() >= until_s:
             try:
-                principal = await self._router.call(None, VERIFY, (credential, source, is_protected, is_only), {})
+                principal = await self._call(Verifier.verify, credential, source, is_protected, is_only)
             except Refused as error:
                 # The client's request has not begun, whatever became of this one.
                 raise error if error.row.definite else Refused(Error.NOT_READY, "no node has answered") from None

@@ -23,6 +23,7 @@ from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.lifecycle import Draining
+from tallymq.service.features import admin_handlers
 from tallymq.service.gateway.admission import (
     PROTOCOL_VERSION,
     ClientRules,
@@ -170,8 +171,9 @@ class Gateway:
             draining=Draining(),
             random=SystemRandom(),
         )
-        verifier = RemoteVerifier(forwarding.router, has_certificate=self.settings.peer_certificate is not None)
-        self.core = Core(forwarding, Authenticator(verifier.verify, self.settings.login_failures_per_second))
+        verifier = RemoteVerifier(forwarding.call, has_certificate=self.settings.peer_certificate is not None)
+        authenticator = Authenticator(verifier.verify, self.settings.login_failures_per_second)
+        self.core = Core(forwarding, authenticator, admin_handlers)
 
     def _use_client_rules(self, rules: ClientRules) -> None:
         self._clients = rules

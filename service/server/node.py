@@ -175,18 +175,18 @@ class Node:
     def _list_service(self, parts: Parts) -> Components:
         """Return the components that need the host."""
         gateways = GatewayAcceptor(self.settings, parts.cluster, parts.broker, self.reloader)
-        parts.broker.admin.nodes.gateways = gateways.statuses
+        parts.admin.nodes.gateways = gateways.statuses
         self._serving.grpc.add_unlisted(gateways.handler())
         return Components(
             parts.components,
-            in_background(Recovery(self.settings.data, parts.core.forwarding.admin.access).run),
+            in_background(Recovery(self.settings.data, parts.core.forwarding.call).run),
             *self._follow_certificates(parts),
             Step(partial(self._serving.start, parts.core), self._serving.stop),
         )
 
     def _follow_certificates(self, parts: Parts) -> list[Component]:
         """Return the components that keep the certificates in use current."""
-        admin, reloader = parts.broker.admin, self.reloader
+        admin, reloader = parts.admin, self.reloader
         admin.nodes.expiry_ms = reloader.expiry_ms
 
         def use_identity(identity: JoinIdentity) -> None:

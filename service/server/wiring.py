@@ -28,9 +28,9 @@ from tallymq.service.controllers.timers import Timers
 from tallymq.service.core import replica_queries, transaction_queries
 from tallymq.service.core.access import build_authorizer
 from tallymq.service.core.admin import delayed
-from tallymq.service.core.admin.administration import Administration
 from tallymq.service.core.admin.group_lags import GroupLags
 from tallymq.service.core.admin.nodes import Warnings
+from tallymq.service.core.administration import Administration
 from tallymq.service.core.api import Core
 from tallymq.service.core.audit.recorder import Recorder
 from tallymq.service.core.broker import Broker
@@ -38,9 +38,9 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.dispatch import Dispatcher
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.forwarding.directory import NodeDirectory
-from tallymq.service.core.forwarding.methods import serve
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.host import Shard
@@ -60,6 +60,7 @@ from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.cross_shard import Resolvers
 from tallymq.service.core.transactions.producers import Producers
 from tallymq.service.core.transactions.sessions import Sessions
+from tallymq.service.features import admin_handlers
 from tallymq.service.features.interface import Node
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.observability.traffic import Traffic
@@ -102,14 +103,13 @@ class Parts:
         self._build_controllers(settings, random)
         node = Node(settings, self._secrets, cluster, self.authorizer, self.admission, self.broker, self.core)
         self.features = LoadedFeatures(node)
-        self.features.load("mqtt")
-        self.features.load("admin.mirrors")
+        self.broker.dispatcher.load = self.features.load
         add_gauges(metrics, cluster, self.checks.sessions, self.consumers, self.group_lags, self.retention)
         add_overload_gauges(metrics, self.admission.policy)
         add_capacity_metrics(metrics, settings, self._traffic)
-        add_tenant_gauges(metrics, cluster, self.broker.admin.tenants.accounts.tenants)
+        add_tenant_gauges(metrics, cluster, self.admin.tenants.accounts.tenants)
         self.components = Components(
-            self.broker.verifier,
+            self.verifier,
             Step(self._connect_peers, self.rpc.close),
             Step(self.remote_shards.start, self.remote_shards.close),
             Step(stop=self.admission.stop),
@@ -154,9 +154,14 @@ class Parts:
         self.authorizer = build_authorizer(settings)
         self._absences = Absences(cluster)
         self.group_lags = GroupLags(cluster)
+        self.verifier = Verifier(cluster, self.authorizer, open_tokens(settings), self._secrets)
+        self.rpc = Rpc(partial(_send_forwarded, cluster))
+        self.audit = Recorder(cluster, self.authorizer, metrics, self.rpc, settings)
+        dispatcher = Dispatcher(cluster, self.authorizer, self.verifier, self.audit, metrics, self.draining)
+        self.rpc.serve_others = dispatcher.serve
         used = self.consumers, self.checks, self.draining, self._absences, self.group_lags
-        admin = Administration(cluster, settings, self.authorizer, authority, *used)
-        admin.nodes.overload_stage = lambda: self.admission.policy.stage.value
+        self.admin = Administration(dispatcher, cluster, settings, self.authorizer, authority, *used)
+        self.admin.nodes.overload_stage = lambda: self.admission.policy.stage.value
         frames = Frames(
             cluster,
             Identities(random),
@@ -170,37 +175,35 @@ class Parts:
         self.broker = Broker(
             cluster=cluster,
             authorizer=self.authorizer,
-            verifier=Verifier(cluster, self.authorizer, open_tokens(settings), self._secrets),
+            dispatcher=dispatcher,
             frames=frames,
             checks=self.checks,
             consumers=self.consumers,
             leases=leases,
-            admin=admin,
+            filter_claims=self.admin.groups.filter_claims,
             metrics=metrics,
             draining=self.draining,
         )
 
     def _build_forwarding(self, settings: ServerSettings, random: Random) -> None:
         cluster, broker = self.cluster, self.broker
-        self.rpc = Rpc(partial(_send_forwarded, cluster))
-        self.audit = Recorder(broker, cluster, self.authorizer, self.rpc, settings)
-        serve(self.rpc, broker)
         directory = NodeDirectory(cluster)
         forwarding = ForwardingBroker(
             node=cluster.node,
             cluster_name=cluster.name,
             directory=directory,
-            router=Router(directory, self.rpc, broker),
+            router=Router(directory, self.rpc, broker.call),
             check_session=broker.check_session,
             metrics=self.metrics,
             draining=self.draining,
             random=random,
         )
-        broker.filter_holds = forwarding.filter_holds
-        self.core = Core(forwarding, Authenticator(broker.verifier.verify, settings.login_failures_per_second), broker)
+        broker.use_filter_holds(forwarding.filter_holds)
+        authenticator = Authenticator(self.verifier.verify, settings.login_failures_per_second)
+        self.core = Core(forwarding, authenticator, admin_handlers, broker)
 
     def _build_controllers(self, settings: ServerSettings, random: Random) -> None:
-        cluster, admin, lags, traffic = self.cluster, self.broker.admin, self.group_lags, self._traffic
+        cluster, admin, lags, traffic = self.cluster, self.admin, self.group_lags, self._traffic
         router, connections = self.core.forwarding.router, self.core.connections.counts
         self.timers = Timers(cluster)
         self.resolvers = Resolvers(cluster, self.resolution_rpc, random)
@@ -309,7 +312,7 @@ class Parts:
         if is_leader:
             self.delivery.wake_shard(shard)
             if shard == METADATA_SHARD:
-                self.broker.admin.groups.filter_claims.began_to_lead()
+                self.admin.groups.filter_claims.began_to_lead()
             self.checks.began_to_lead(shard)
             self.timers.began_to_lead(shard)
             self.dead_letters.counts.began_to_lead()

@@ -11,18 +11,18 @@ from msgspec import inspect
 from tallymq.service.bootstrap import renewal
 from tallymq.service.controllers import access
 from tallymq.service.controllers import quotas as exchange
-from tallymq.service.core.forwarding.methods import METHODS, WEBHOOK_HEARTBEAT
+from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.gateway import directory, sessions
 from tallymq.service.gateway.admission import GatewayHello, NodeHello
+from tests.support.operations import BY_NAME
 
 RECORD = Path(__file__).with_name("forwarded_calls.txt")
 
-SIGNATURES = {method.name: method.signature for method in METHODS.values()} | {
+SIGNATURES = {name: signature_of(row.handler) for name, row in BY_NAME.items()} | {
     access.METHOD: access.SIGNATURE,
     renewal.METHOD: renewal.RENEW,
     directory.METHOD: directory.POLL,
     exchange.METHOD: exchange.SIGNATURE,
-    WEBHOOK_HEARTBEAT.name: WEBHOOK_HEARTBEAT.signature,
     sessions.HOLD: sessions.HOLD_SIGNATURE,
     sessions.ANSWER: sessions.ANSWER_SIGNATURE,
     sessions.DISMISS: sessions.DISMISS_SIGNATURE,

@@ -17,6 +17,7 @@ import uvicorn
 from tallymq.service.core.access import Principal
 from tallymq.service.core.simple.model import Message
 from tests.service.running import running
+from tests.support.operations import admin_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
@@ -58,7 +59,7 @@ async def test_the_guide_works_as_written(tmp_path, monkeypatch):
                 await until(lambda: sql("SELECT state FROM tallymq_txn ORDER BY 1") == [1, 2])
                 await until(lambda: sql("SELECT amount FROM invoices ORDER BY 1") == [7, 25])
                 assert re.search(r"CONCURRENCY: +4\n.*SECRET: +whsec_.*\(checks\)", await run(managing), re.DOTALL)
-                group = (await node.node.parts.broker.admin.groups.list_groups(Principal()))["billing"]
+                group = (await admin_of(node.node.parts.broker).groups.list_groups(Principal()))["billing"]
                 assert (group.settings.attempts_max, group.options[0].max_rate) == (8, 50)
             finally:
                 server.should_exit = True

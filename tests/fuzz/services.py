@@ -13,11 +13,11 @@ from structlog.testing import capture_logs
 
 from tallymq.proto import frames_pb2, relay_pb2
 from tallymq.service.core import replica_queries
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.forwarding.methods import METHODS
+from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.forwarding.rpc import Rpc
+from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.producers import OpenCheck, Producers
@@ -57,7 +57,7 @@ INQUIRE = Inquire((Question(PARTICIPANT, COORDINATOR, GROUP, ""),))
 QUERIES = [QueryCodec(each) for _, each in wiring.QUERIES]
 WIRE_NAMES = {each: name for name, each in wiring.QUERIES}
 """The peer queries, built once because inspecting their argument types took half of the run time."""
-DECIDE_BATCHES = METHODS[Broker.decide_batches].signature
+DECIDE_BATCHES = signature_of(Messaging.decide_batches)
 
 
 async def _no_outcomes(_peer: str, **_arguments: object) -> tuple[()]:

@@ -72,6 +72,9 @@ class VirtualLinks:
     def connected(self) -> frozenset[str]:
         return frozenset(self._others)
 
+    def revoke(self, *_: object) -> None:
+        """Do nothing: these links have no certificates."""
+
     def greeting(self, peer: str) -> Greeting | None:
         return Greeting(peer) if peer in self._others else None
 

@@ -148,7 +148,7 @@ async def prepared(nodes: list[HotNode], work: Work) -> list[Stream]:
     request = admin_pb2.CreateTopicRequest(name=TOPIC, queue_count=QUEUES, spread=True)
     made = cast(
         "admin_pb2.CreateTopicReply",
-        await Admin(metadata.parts.broker.admin, metadata.parts.broker.cluster_name).create_topic(request, Principal()),
+        await Admin(metadata.parts.core, metadata.parts.broker.call).create_topic(request, Principal()),
     )
     bodies = [bytes([number % 251]) * work.body_bytes for number in range(work.records)]
     leaders = [next(node for node in nodes if node.host.shards[shard].is_leader) for shard in made.topic.queue_shards]

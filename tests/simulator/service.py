@@ -81,7 +81,7 @@ class Service:
 
     def _build_parts(self) -> None:
         parts = self._parts = Parts(self._cluster, SETTINGS, Metrics(), self._chance)
-        self.admin, self.consumers = Admin(parts.broker.admin, parts.broker.cluster_name), parts.consumers
+        self.admin, self.consumers = Admin(parts.core, parts.broker.call), parts.consumers
         self.broker = parts.broker
         self._reconcile = parts.reconcile
 

@@ -1,6 +1,5 @@
 """Administration use cases, independent of any protocol.
 
-`administration.Administration` offers them by subject: topics, consumer groups, transactions, node status, membership
-operations and joining. Each use case takes a `Principal` and plain values, calls `Authorizer.authorize` first,
-validates its arguments, and returns plain values or raises `Refused`. A zero limit or setting selects the default.
+Each is the handler of a row in `operations.table`, which has authorized its caller. It takes a `Principal` and plain
+values, validates them, and returns plain values or raises `Refused`. A zero limit or setting selects the default.
 """

@@ -82,30 +82,29 @@ class AccessAdmin:
 
     async def create_user(self, principal: Principal, name: str, key: AccessKey, secret: str = "") -> User:
         """Create a user with its first key, which can sign requests if its `secret` is given. A repeat succeeds."""
-        await self._authorize_user(principal, name)
+        await self._authorize_held_grants(principal, name)
         _check_key(name, key)
         return await self._change_user(name, CreateUser(name, self._sealed(key, secret)))
 
     async def add_key(self, principal: Principal, name: str, key: AccessKey, secret: str = "") -> User:
         """Give a user a second key, which can sign requests if its `secret` is given. A repeat succeeds."""
-        await self._authorize_user(principal, name)
+        await self._authorize_held_grants(principal, name)
         _check_key(name, key)
         return await self._change_user(name, AddKey(name, self._sealed(key, secret)))
 
     async def delete_key(self, principal: Principal, name: str, key_id: str) -> User:
         """Delete one of a user's keys."""
-        await self._authorize_user(principal, name)
+        await self._authorize_held_grants(principal, name)
         _check_key_id(key_id)
         return await self._change_user(name, DeleteKey(name, key_id))
 
     async def delete_user(self, principal: Principal, name: str) -> None:
         """Delete a user with its keys and grants."""
-        await self._authorize_user(principal, name)
+        await self._authorize_held_grants(principal, name)
         await self._change(DeleteUser(name))
 
     async def get_user(self, principal: Principal, name: str) -> User:
         """Return a principal that has keys or grants."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("user", name))
         _check_principal(name)
         await self._cluster.catch_up(self._cluster.metadata)
         if name not in self._authorizer.policy.users:
@@ -114,7 +113,6 @@ class AccessAdmin:
 
     async def list_users(self, principal: Principal, after: str = "", limit: int = 0) -> list[User]:
         """Return the principals that the caller may manage and whose names sort after `after`, in that order."""
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         check_range(limit, 1, USERS_LISTED_MAX, "limit", zero=True)
         check_text(after, 0, NAME_BYTES_MAX, "after")
         await self._cluster.catch_up(self._cluster.metadata)
@@ -129,12 +127,10 @@ class AccessAdmin:
 
     async def add_grants(self, principal: Principal, name: str, grants: Sequence[Grant]) -> User:
         """Add grants to any name. The caller must administer that name and everything that the grants cover."""
-        self._authorize_grants(principal, name, grants)
         return await self._change_user(name, ChangeGrants(name, add=tuple(grants)))
 
     async def remove_grants(self, principal: Principal, name: str, grants: Sequence[Grant]) -> User:
         """Remove those of the grants that the principal has."""
-        self._authorize_grants(principal, name, grants)
         return await self._change_user(name, ChangeGrants(name, remove=tuple(grants)))
 
     async def set_auth_mode(
@@ -144,7 +140,6 @@ class AccessAdmin:
 
         Without it, only an administrator can turn authorization on, so that the caller is never locked out.
         """
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         check_range(mode, min(AuthMode), max(AuthMode), "mode")
         if administrator or key is not None:
             _check_administrator(administrator, key := key or AccessKey("", b""))
@@ -157,13 +152,11 @@ class AccessAdmin:
 
     async def recover_administrator(self, principal: Principal, name: str, key: AccessKey) -> None:
         """Make a user an administrator whose only key is `key`. No front offers this; see `controllers.access`."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         _check_administrator(name, key)
         await self._change(RecoverAdministrator(name, key))
 
     async def get_auth_status(self, principal: Principal) -> AuthStatus:
         """Return the mode and the caller's identity and grants, as this node knows them."""
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         policy = self._authorizer.policy
         users = policy.users if self._authorizer.allows(principal, Action.MANAGE_ACCESS, CLUSTER) else {}
         administrators = [name for name in users if policy.allows(name, Action.MANAGE_ACCESS, CLUSTER)]
@@ -171,29 +164,17 @@ class AccessAdmin:
 
     async def get_permission(self, principal: Principal, wanted: Grant, name: str = "") -> tuple[bool, AuthMode]:
         """Return whether the grants of `name`, or else the caller's, include `wanted`, and the mode."""
-        if name in ("", principal.name):
-            self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
-        else:
-            self._authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("user", name))
+        if name not in ("", principal.name):
             _check_principal(name)
         _check_grant(wanted)
         policy = self._authorizer.policy
         return policy.allows(name or principal.name, ACTIONS[wanted.permission], _resource(wanted)), policy.mode
 
-    async def _authorize_user(self, principal: Principal, name: str) -> None:
-        """Authorize a change of a user. A key gives all the user's grants, so the caller must administer those too."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("user", name))
+    async def _authorize_held_grants(self, principal: Principal, name: str) -> None:
+        """A key gives all the user's grants, so a caller that changes the user must administer those too."""
         _check_principal(name)
         await self._cluster.catch_up(self._cluster.metadata)
         for grant in self._authorizer.policy.grants(name):
-            self._authorizer.authorize(principal, Action.MANAGE_ACCESS, _resource(grant))
-
-    def _authorize_grants(self, principal: Principal, name: str, grants: Sequence[Grant]) -> None:
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("user", name))
-        _check_principal(name)
-        check_items(len(grants), 1, GRANTS_MAX, "grants")
-        for grant in grants:
-            _check_grant(grant)
             self._authorizer.authorize(principal, Action.MANAGE_ACCESS, _resource(grant))
 
     def _sealed(self, key: AccessKey, secret: str) -> AccessKey:
@@ -226,6 +207,24 @@ class AccessAdmin:
     def _user(self, name: str) -> User:
         state = self._authorizer.policy.users.get(name, UserState())
         return User(name, replace(state, keys=tuple(replace(key, digest=b"", sealed_secret=b"") for key in state.keys)))
+
+
+def may_change_grants(authorizer: Authorizer, principal: Principal, name: str, grants: Sequence[Grant]) -> None:
+    """Require the right to manage a user and all that the grants cover, which only valid grants tell."""
+    authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("user", name))
+    _check_principal(name)
+    check_items(len(grants), 1, GRANTS_MAX, "grants")
+    for grant in grants:
+        _check_grant(grant)
+        authorizer.authorize(principal, Action.MANAGE_ACCESS, _resource(grant))
+
+
+def may_see_permission(authorizer: Authorizer, principal: Principal, name: str, **_: object) -> None:
+    """Admit callers that ask about themselves, or about a user that they manage."""
+    if name in ("", principal.name):
+        authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
+    else:
+        authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("user", name))
 
 
 def _resource(grant: Grant) -> Resource:

@@ -60,10 +60,7 @@ class AuditAdmin:
         self, principal: Principal, wanted: AuditFilter, after: bytes = b"", limit: int = 0
     ) -> AuditPage:
         """Return a page of the records that the caller may see. This node must lead the metadata shard."""
-        tenant = wanted.tenant
-        if not tenant and not self._authorizer.allows(principal, Action.MANAGE_ACCESS, CLUSTER):
-            tenant = tenant_of(principal.name)
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("tenant", tenant) if tenant else CLUSTER)
+        tenant = _scope(self._authorizer, principal, wanted)
         _check(wanted, after, limit)
         metadata = self._cluster.metadata
         await self._cluster.catch_up(metadata)
@@ -81,6 +78,18 @@ class AuditAdmin:
             after = audit.place_of(page[-1])
             await self._cluster.query_slice.pause()
         return AuditPage(found, after)
+
+
+def may_read_audit_log(authorizer: Authorizer, principal: Principal, wanted: AuditFilter, **_: object) -> None:
+    """Require the right to manage access to the cluster, or to the tenant whose records are read."""
+    tenant = _scope(authorizer, principal, wanted)
+    authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("tenant", tenant) if tenant else CLUSTER)
+
+
+def _scope(authorizer: Authorizer, principal: Principal, wanted: AuditFilter) -> str:
+    """Return the tenant whose records are read, or "" for all records."""
+    is_limited = not authorizer.allows(principal, Action.MANAGE_ACCESS, CLUSTER)
+    return wanted.tenant or (tenant_of(principal.name) if is_limited else "")
 
 
 def _for_tenant(record: AuditRecord, tenant: str) -> AuditRecord | None:

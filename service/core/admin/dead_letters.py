@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tallymq.proto.broker_logic.dead_letters import Handled, Listed, Page, Selection, check_selection
 from tallymq.proto.refusals import Error
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -18,22 +18,17 @@ from tallymq.txn.queries import lookup
 class DeadLetterAdmin:
     """Dead letter use cases."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._authorizer = authorizer
 
     async def list_with_records(self, principal: Principal, selection: Selection) -> Listed:
         """Return a page of dead letters with their records."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("consumer_group", selection.group))
-        self._authorizer.authorize(principal, Action.BROWSE, Resource("topic", selection.topic))
         shard, page = await self._select(selection)
         await self._read_records(shard, page)
         return page.listed()
 
     async def remove(self, principal: Principal, selection: Selection, *, redrive: bool, dry_run: bool) -> Handled:
         """Redrive a page of dead letters atomically, or else delete it."""
-        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", selection.group))
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", selection.topic))
         shard, page = await self._select(selection)
         time_ms = shard.clock_ms
         if dry_run or not page.letters:

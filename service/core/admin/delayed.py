@@ -8,7 +8,7 @@ from typing import Any
 from tallymq.proto.broker_logic.delayed import DelayedPage, check_listing, page_of
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_id
 from tallymq.proto.refusals import Error
-from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -35,7 +35,6 @@ class DelayedAdmin:
         self, principal: Principal, topic: str, after: bytes = b"", limit: int = 0
     ) -> DelayedPage:
         """Return a page of a topic's delayed messages, soonest first."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", topic))
         first, limit = check_listing(topic, after, limit)
         await self._cluster.wait_for_topic(topic)
         info = self._cluster.topic(topic)
@@ -51,7 +50,6 @@ class DelayedAdmin:
 
     async def cancel_message(self, principal: Principal, message_id: bytes) -> Cancelled:
         """Cancel a delayed message. This node must lead its shard."""
-        self._authorizer.authorize(principal, Action.PUBLISH, Resource("topic", UNRESOLVED))
         check_id(message_id, "message_id")
         shard, topic = await self._find(message_id)
         unknown = Refused(Error.UNKNOWN_DELAYED_MESSAGE, message_id.hex())

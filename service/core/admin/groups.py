@@ -33,7 +33,7 @@ from tallymq.proto.broker_logic.validation import (
     check_text,
 )
 from tallymq.proto.refusals import Error
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
@@ -130,13 +130,6 @@ class GroupAdmin:
 
         A topic without `settings` returns to the group's defaults. Waits up to `COPY_WAIT_S` for the other shards.
         """
-        group = Resource("consumer_group", name)
-        if topic and not self._authorizer.policy.allows(principal.name, Action.ADMINISTER, group):
-            # A consumer states its retry policy for the topic that it consumes.
-            self._authorizer.authorize(principal, Action.CONSUME, group)
-            self._authorizer.authorize(principal, Action.CONSUME, Resource("topic", topic))
-        else:
-            self._authorize_administrator(principal, name, topic)
         check_name(name, "name")
         check_optional_name(topic, "topic")
         given, metadata = settings or GroupSettings(), self._cluster.metadata
@@ -163,7 +156,6 @@ class GroupAdmin:
         Return once the options are in force on all shards, except the returned ones, which have no leader.
         """
         name, topic, metadata = update.name, update.options.topic, self._cluster.metadata
-        self._authorize_administrator(principal, name, topic)
         check_update(update)
         await self._cluster.catch_up(metadata)
         if topic and update.options.paused:
@@ -193,7 +185,6 @@ class GroupAdmin:
 
     async def list_groups(self, principal: Principal, after: str = "", limit: int = 0) -> dict[str, ListedGroup]:
         """Return the groups that the caller may see and whose names sort after `after`, in that order."""
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
         check_text(after, 0, NAME_BYTES_MAX, "after")
         metadata, limit = self._cluster.metadata, limit or LIMIT_MAX
@@ -216,7 +207,6 @@ class GroupAdmin:
 
     async def get_group(self, principal: Principal, name: str) -> GroupStatus:
         """Return a group with its position on each queue of the topics that the caller may see."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("consumer_group", name))
         check_name(name, "name")
         await self._cluster.catch_up(self._cluster.metadata)
         info = self._visible(principal, await find_group(self._cluster, name))
@@ -235,7 +225,6 @@ class GroupAdmin:
         Every consumer has a stream to every node, so this node, the metadata leader, knows all of them. A shard without
         a leader blocks the deletion: the caller gets TIMED_OUT, and the deletion continues once the shard has a leader.
         """
-        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", name))
         check_name(name, "name")
         metadata = self._cluster.metadata
         await self._cluster.catch_up(metadata)
@@ -259,8 +248,6 @@ class GroupAdmin:
         self, principal: Principal, group: str, topic: str, limit: int = 0
     ) -> tuple[list[DeadLetterInfo], list[int]]:
         """Return a group's dead letters on a topic in queue order, and the shards skipped for lack of a leader."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("consumer_group", group))
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", topic))
         check_name(group, "group")
         check_name(topic, "topic")
         check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
@@ -287,8 +274,6 @@ class GroupAdmin:
         This node must lead the queue's shard. A log entry does the counting, so every dead letter that was not counted
         has a later time than the returned `time_ms`, even after a leader change.
         """
-        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", group))
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", topic))
         check_name(group, "group")
         check_name(topic, "topic")
         check_range(until_time_ms, 0, TIME_MS_MAX, "until_time_ms")
@@ -307,12 +292,6 @@ class GroupAdmin:
         result = await self._cluster.require(shard, command)
         assert isinstance(result, DeadLettersDropped)
         return DeadLetterDeletion(result.dropped, result.left, not result.complete, time_ms)
-
-    def _authorize_administrator(self, principal: Principal, name: str, topic: str) -> None:
-        """Authorize a change of a group, which must not tell the caller whether a topic that it may not see exists."""
-        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", name))
-        if topic:
-            self._authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", topic))
 
     def _visible(self, principal: Principal, info: GroupInfo) -> GroupInfo:
         """Return a group without its settings and options for topics that the caller may not see."""
@@ -410,6 +389,23 @@ class GroupAdmin:
         if errors:
             raise errors[min(errors)]
         return not pending
+
+
+def may_put_group(authorizer: Authorizer, principal: Principal, name: str, topic: str, **_: object) -> None:
+    """Admit the group's administrators, and a consumer that states its retry policy for the topic that it consumes."""
+    group = Resource("consumer_group", name)
+    if topic and not authorizer.policy.allows(principal.name, Action.ADMINISTER, group):
+        authorizer.authorize(principal, Action.CONSUME, group)
+        authorizer.authorize(principal, Action.CONSUME, Resource("topic", topic))
+    else:
+        may_update_group(authorizer, principal, UpdateGroup(name, GroupOptions(topic=topic), ()))
+
+
+def may_update_group(authorizer: Authorizer, principal: Principal, update: UpdateGroup, **_: object) -> None:
+    """Admit the group's administrators. They must not learn whether a topic that they may not see exists."""
+    authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", update.name))
+    if update.options.topic:
+        authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", update.options.topic))
 
 
 async def find_group(cluster: Cluster, name: str) -> GroupInfo:

@@ -17,7 +17,7 @@ from tallymq.service.config.addresses import is_host_name, is_wildcard
 from tallymq.service.config.loading import is_ip, is_loopback
 from tallymq.service.config.settings import AGREED, Address, ServerSettings
 from tallymq.service.config.values import parse_address
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.admin.nodes import NodeStatus, node_statuses
 from tallymq.service.core.admin.operations import check_applies
 from tallymq.service.core.cluster import Cluster
@@ -77,7 +77,6 @@ class JoinAdmin:
 
     async def get_authority(self, principal: Principal) -> str:
         """Return the cluster's CA certificate, which is public, as PEM."""
-        self._authorizer.authorize(principal, Action.JOIN, CLUSTER)
         return self._authority_pem()
 
     async def join(
@@ -98,7 +97,6 @@ class JoinAdmin:
 
         With `has_joined`, redeem nothing and only confirm that the node is still a member.
         """
-        self._authorizer.authorize(principal, Action.JOIN, CLUSTER)
         parsed = _token(token)
         concerns("node", parsed.node)
         signing = _signing_request(certificate_request, parsed.node)

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from tallymq.proto.broker_logic.validation import check_range
 from tallymq.raftlog.storage.disk import total_bytes
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.core.access import Principal
 
 INTERVAL_MS = 10_000
 SAMPLES_MAX = 360
@@ -85,16 +85,14 @@ class Flows:
 class MonitoringAdmin:
     """History and flow use cases. The monitor fills `samples` and sets `flows`."""
 
-    def __init__(self, node: str, authorizer: Authorizer, data: Path) -> None:
+    def __init__(self, node: str, data: Path) -> None:
         self.samples = deque[Sample](maxlen=SAMPLES_MAX)
         self.flows: Callable[[], Flows] = lambda: Flows(node, [], [])
         self._node = node
-        self._authorizer = authorizer
         self._data = data
 
     async def get_history(self, principal: Principal, limit: int = 0) -> History:
         """Return the latest `limit` samples (default: all). They are kept in memory, so a restart discards them."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         check_range(limit, 1, SAMPLES_MAX, "limit", zero=True)
         cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
         disk_bytes = total_bytes(self._data) if self._data.is_dir() else 0
@@ -102,5 +100,4 @@ class MonitoringAdmin:
 
     async def get_flows(self, principal: Principal) -> Flows:
         """Return the rates of about the last half minute."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         return self.flows()

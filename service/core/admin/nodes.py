@@ -21,7 +21,7 @@ from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.auth.certificates import SHOWN_TO
 from tallymq.service.config.loading import is_public
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.admin.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, clipped
@@ -182,13 +182,11 @@ class NodeAdmin:
 
     async def get_cluster_status(self, principal: Principal) -> ClusterStatus:
         """Return all nodes and shards."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         shards = [self._shard_status(shard) for shard in self._cluster.shards.values()]
         return ClusterStatus(version("tallymq"), node_statuses(self._cluster), shards)
 
     async def list_nodes(self, principal: Principal) -> list[NodeStatus]:
         """Return all nodes, sorted by name."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         return sorted(node_statuses(self._cluster), key=lambda status: status.address.node)[:LISTED_MAX]
 
     async def get_node(
@@ -198,7 +196,6 @@ class NodeAdmin:
 
         Clients call this to tell nodes apart, so it needs no grant. Without one, the report has only version and times.
         """
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         check_optional_name(node, "node")
         name = node or self._cluster.node
         found = next((status for status in node_statuses(self._cluster) if status.address.node == name), None)
@@ -214,7 +211,6 @@ class NodeAdmin:
 
     async def list_shards(self, principal: Principal, first_shard: int = 0, limit: int = 0) -> list[ShardReport]:
         """Return the local replicas from `first_shard` on, sorted by shard."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         check_range(first_shard, 0, SHARDS_MAX - 1, "first_shard")
         check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
         numbers = sorted(shard.number for shard in self._cluster.held() if shard.number >= first_shard)
@@ -227,7 +223,6 @@ class NodeAdmin:
 
     async def get_shard(self, principal: Principal, number: int) -> ShardReport:
         """Return the local replica of a shard. Raises Refused NOT_LEADER if there is none."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         check_range(number, 0, SHARDS_MAX - 1, "shard")
         shard = self._cluster.shards.get(number)
         if shard is None:

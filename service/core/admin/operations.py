@@ -30,7 +30,7 @@ from tallymq.raftlog.node.placement import DesiredMembers
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
 from tallymq.service.auth.join_identity import JoinIdentity
 from tallymq.service.auth.tokens import SECRET_BYTES, Token
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.core.access import Principal
 from tallymq.service.core.admin import plans
 from tallymq.service.core.admin.plans import Replicas, Step, StepKind
 from tallymq.service.core.cluster import Cluster
@@ -100,14 +100,12 @@ class OperationAdmin:
     def __init__(
         self,
         cluster: Cluster,
-        authorizer: Authorizer,
         identity: JoinIdentity,
         absences: Absences,
         *,
         is_standalone: bool,
     ) -> None:
         self._cluster = cluster
-        self._authorizer = authorizer
         self.identity = identity
         """The server replaces it when the peer certificate is reloaded."""
         self._absences = absences
@@ -117,7 +115,6 @@ class OperationAdmin:
         self, principal: Principal, node: str, *, zone: str = "", token_lifetime_ms: int = 0, dry_run: bool = False
     ) -> MembershipChange:
         """Start adding a node, and issue its join token."""
-        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
         check_node_name(node, "node")
         check_text(zone, 0, ZONE_BYTES_MAX, "zone")
         _check_lifetime(token_lifetime_ms)
@@ -138,7 +135,6 @@ class OperationAdmin:
 
     async def remove_node(self, principal: Principal, node: str, *, dry_run: bool = False) -> MembershipChange:
         """Start removing a node, unless a shard would lose its quorum."""
-        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
         check_node_name(node, "node")
         await self._cluster.catch_up(self._cluster.metadata)
         command = BeginRemove(node, principal.name)
@@ -159,7 +155,6 @@ class OperationAdmin:
         dry_run: bool = False,
     ) -> MembershipChange:
         """Start replacing `node` with the new node `by`, which may have the same name, and issue its join token."""
-        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
         check_node_name(node, "node")
         check_node_name(by, "by")
         check_text(zone, 0, ZONE_BYTES_MAX, "zone")
@@ -180,7 +175,6 @@ class OperationAdmin:
         self, principal: Principal, number: int, node: str, *, dry_run: bool = False
     ) -> tuple[list[Step], str]:
         """Transfer the leadership of a shard from this node to `node`. Return the plan and the resulting leader."""
-        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
         check_range(number, 0, SHARDS_MAX - 1, "shard")
         check_node_name(node, "node")
         shard = self._cluster.shards.get(number)
@@ -207,7 +201,6 @@ class OperationAdmin:
 
     async def list_operations(self, principal: Principal, before: int = 0, limit: int = 0) -> list[Operation]:
         """Return the operations numbered below `before` (default: all), newest first."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         check_range(before, 0, NUMBER_MAX, "before")
         check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
         await self._cluster.catch_up(self._cluster.metadata)
@@ -216,14 +209,12 @@ class OperationAdmin:
 
     async def get_operation(self, principal: Principal, number: int) -> Operation:
         """Return one operation."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         _check_number(number)
         await self._cluster.catch_up(self._cluster.metadata)
         return self._operation(number)
 
     async def cancel_operation(self, principal: Principal, number: int, *, dry_run: bool = False) -> MembershipChange:
         """Undo an operation: at once if no node has joined and no replica was removed, otherwise step by step."""
-        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
         _check_number(number)
         await self._cluster.catch_up(self._cluster.metadata)
         command = CancelOperation(number, principal.name)

@@ -11,7 +11,7 @@ from msgspec.structs import asdict
 from tallymq.proto.broker_logic.resets import ResetRequest, ResetResult, begin_command, check_reset, queues_to_reset
 from tallymq.proto.broker_logic.search import Found, Search, check_search, scan
 from tallymq.proto.refusals import Error
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.groups import find_group
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -33,9 +33,8 @@ log = structlog.get_logger("tallymq.service.core.admin.replay")
 class ReplayAdmin:
     """Replay use cases."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._authorizer = authorizer
         self._scans = asyncio.Semaphore(SCANS_MAX)
 
     async def reset_group(self, principal: Principal, request: ResetRequest) -> ResetResult:
@@ -43,8 +42,6 @@ class ReplayAdmin:
 
         Planning needs the leaders of all queues concerned. After TIMED_OUT the logged reset still completes.
         """
-        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", request.group))
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", request.topic))
         group, metadata = request.group, self._cluster.metadata
         check_reset(request, metadata.clock_ms)
         await self._cluster.catch_up(metadata)
@@ -66,7 +63,6 @@ class ReplayAdmin:
 
     async def find_messages(self, principal: Principal, search: Search) -> Found:
         """Scan a part of a queue, in time slices. This node must lead the queue's shard."""
-        self._authorizer.authorize(principal, Action.BROWSE, Resource("topic", search.topic))
         check_search(search)
         shard = self._cluster.shard_of_queue(self._cluster.topic(search.topic), search.queue)
         await self._cluster.catch_up(shard)

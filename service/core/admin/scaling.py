@@ -16,7 +16,7 @@ from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.added_shards import first_entry
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN, NodePlace
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.core.access import Principal
 from tallymq.service.core.admin import plans
 from tallymq.service.core.admin.operations import check_applies, replicas_of
 from tallymq.service.core.admin.plans import Replicas, Step
@@ -46,16 +46,14 @@ class ClusterSize:
 class ScalingAdmin:
     """Scaling use cases. `is_standalone`: the node is configured without peers and keeps no node registry."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer, *, is_standalone: bool) -> None:
+    def __init__(self, cluster: Cluster, *, is_standalone: bool) -> None:
         self._cluster = cluster
-        self._authorizer = authorizer
         self._is_standalone = is_standalone
 
     async def resize_cluster(
         self, principal: Principal, *, shard_count: int = 0, replication_factor: int = 0, dry_run: bool = False
     ) -> ClusterSize:
         """Set the number of shards and the replication factor; 0 keeps one. Return once new shards have leaders."""
-        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
         check_range(shard_count, 1, SHARDS_MAX, "shard_count", zero=True)
         check_range(replication_factor, REPLICATION_FACTOR_MIN, VOTERS_MAX, "replication_factor", zero=True)
         cluster = self._cluster
@@ -83,7 +81,6 @@ class ScalingAdmin:
 
     async def drain_node(self, principal: Principal, node: str, *, dry_run: bool = False) -> list[Step]:
         """Keep all leadership off a node. Return once it leads nothing and can be stopped without an outage."""
-        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
         check_node_name(node, "node")
         cluster = self._cluster
         replicas = await self._replicas()
@@ -101,7 +98,6 @@ class ScalingAdmin:
 
     async def undrain_node(self, principal: Principal, node: str) -> None:
         """Let a drained node lead again."""
-        self._authorizer.authorize(principal, Action.CHANGE_NODES, CLUSTER)
         check_node_name(node, "node")
         await self._cluster.catch_up(self._cluster.metadata)
         self._check_member(node)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from tallymq.proto.broker_logic.quotas import TOPICS_MAX, Account, check_quotas, subject_of_tenant
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
 from tallymq.proto.refusals import Error
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.quotas.accounts import Accounts
@@ -42,17 +42,14 @@ class TenantAdmin:
 
     async def create_tenant(self, principal: Principal, name: str, changes: dict[str, int]) -> Account:
         """Create a tenant, which owns the names with its prefix, also existing ones. A repeat changes nothing."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         return await self._put(subject_of_tenant(name), changes, create=True)
 
     async def update_tenant(self, principal: Principal, name: str, changes: dict[str, int]) -> Account:
         """Change a tenant's quotas."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         return await self._put(subject_of_tenant(name), changes)
 
     async def delete_tenant(self, principal: Principal, name: str) -> None:
         """Delete a tenant that has no topics, groups, users or grants left, which a successor would inherit."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         subject = subject_of_tenant(name)
         await self._require_tenant(subject)
         if remnant := self._remnant(subject):
@@ -61,14 +58,12 @@ class TenantAdmin:
 
     async def list_tenants(self, principal: Principal) -> list[Account]:
         """Return the tenants that the caller may see, sorted by name."""
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         await self._cluster.catch_up(self._cluster.metadata)
         allows, tenants = self._authorizer.allows, self.accounts.tenants()
         return [each for each in tenants if allows(principal, Action.DESCRIBE, Resource("tenant", each.name))]
 
     async def get_tenant(self, principal: Principal, name: str) -> TenantStatus:
         """Return a tenant."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("tenant", name.removesuffix("/")))
         subject = subject_of_tenant(name)
         table = await self._require_tenant(subject)
         users = [each for each in table if each != subject and tenant_subject(each) == subject]
@@ -79,7 +74,6 @@ class TenantAdmin:
 
     async def update_user_quotas(self, principal: Principal, name: str, changes: dict[str, int]) -> Account:
         """Change the quotas of a principal, which need not be a created user."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         _check_user(name)
         if not tenant_subject(name) and (changes.get("stored_bytes") or changes.get("topics")):
             raise Refused(Error.OUT_OF_RANGE, "only a tenant's user can have a quota on stored bytes or topics")
@@ -87,8 +81,6 @@ class TenantAdmin:
 
     async def get_user_quotas(self, principal: Principal, name: str) -> Account:
         """Return a principal's quotas. Its usage is measured only while it has one."""
-        action = Action.DISCOVER if name == principal.name else Action.MANAGE_ACCESS
-        self._authorizer.authorize(principal, action, Resource("user", name))
         _check_user(name)
         await self._cluster.catch_up(self._cluster.metadata)
         return self.accounts.of([name])[0]
@@ -131,6 +123,17 @@ class TenantAdmin:
                 if (grant.pattern + "/" if grant.kind == "tenant" else grant.pattern).startswith(subject):
                     return f"a grant of {name}"
         return ""
+
+
+def may_describe_tenant(authorizer: Authorizer, principal: Principal, name: str) -> None:
+    """Require the right to describe a tenant, whose name may end with a slash."""
+    authorizer.authorize(principal, Action.DESCRIBE, Resource("tenant", name.removesuffix("/")))
+
+
+def may_see_quotas(authorizer: Authorizer, principal: Principal, name: str) -> None:
+    """Admit callers that ask about themselves, or about a user that they manage."""
+    action = Action.DISCOVER if name == principal.name else Action.MANAGE_ACCESS
+    authorizer.authorize(principal, action, Resource("user", name))
 
 
 def _check_user(name: str) -> None:

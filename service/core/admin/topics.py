@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
-from functools import partial
 
 from tallymq.proto.broker_logic.layout import initial_shards
 from tallymq.proto.broker_logic.topics import (
@@ -35,7 +34,6 @@ from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.quotas.topics import TopicQuota
 from tallymq.service.core.replica_queries import deletion_progress, has_all_queues, shards_of, topic_queues
 from tallymq.service.core.survey import known
 from tallymq.service.core.tasks import Tasks
@@ -73,7 +71,6 @@ class TopicAdmin:
         self._cluster = cluster
         self._authorizer = authorizer
         self._draining = draining
-        self._quota = TopicQuota(cluster)
         self._spread_queues = spread_queues
         self._loads = ShardLoads(cluster)
 
@@ -90,14 +87,12 @@ class TopicAdmin:
         spread: bool = False,
     ) -> TopicInfo:
         """Create a topic. Return once its queues exist on all their shards, or it is being deleted again."""
-        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("topic", name))
-        self._authorize_class(principal, options.topic_class)
         check_topic(name, queue_count, retention_ms, retention_bytes)
         shards = initial_shards(queue_count, ordered_by_key, options, await self._shards_for(spread))
         command = CreateTopic(
             name, shards, retention_ms or RETENTION_MS_DEFAULT, retention_bytes, ordered_by_key, options
         )
-        result = await self._create(principal, command)
+        result = await self._create(command)
         created = self._topic(name)
         # The command was committed, so no error from here on may be a definite one.
         if created is None or not isinstance(result, TopicCreated) or created.topic_id != result.topic_id:
@@ -109,7 +104,6 @@ class TopicAdmin:
         self, principal: Principal, name: str, changes: TopicChanges, *, dry_run: bool = False
     ) -> tuple[TopicInfo, TopicInfo]:
         """Change a topic, and return it as it is and as it was. Return once all its shards have the change."""
-        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("topic", name))
         check_name(name, "name")
         before = await self._read_topic(name)
         if before.deleting:
@@ -117,7 +111,7 @@ class TopicAdmin:
         command = update_command(before, changes, await self._loads.least_loaded())
         after = updated(before, command)
         if after.options.topic_class != before.options.topic_class:
-            self._authorize_class(principal, after.options.topic_class)
+            _authorize_class(self._authorizer, principal, after.options.topic_class)
         if (
             after.queue_shards != before.queue_shards
             and len(await groups_of(self._cluster, before)) > GROWTH_GROUPS_MAX
@@ -130,11 +124,6 @@ class TopicAdmin:
         self._loads.add(after.queue_shards[len(before.queue_shards) :])
         await wait_until(lambda: self._is_in_force(after))
         return after, before
-
-    def _authorize_class(self, principal: Principal, topic_class: int) -> None:
-        """Keep a tenant from making a topic critical, which would shed the topics of its neighbours."""
-        if topic_class == TopicClass.CRITICAL and tenant_subject(principal.name):
-            self._authorizer.authorize(principal, Action.ADMINISTER, CLUSTER)
 
     async def _is_in_force(self, changed: TopicInfo) -> bool:
         """Return whether every queue has the topic's newest settings, or the topic has been deleted since."""
@@ -151,7 +140,6 @@ class TopicAdmin:
         Concurrent calls for one topic wait for the same outcome. A shard without a leader blocks the deletion: the
         caller gets TIMED_OUT, and the deletion continues once the shard has a leader.
         """
-        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("topic", name))
         check_name(name, "name")
         topic = await self._read_topic(name)
         # Wait briefly: the local replica may not have applied the last decision yet.
@@ -170,7 +158,6 @@ class TopicAdmin:
 
     async def list_topics(self, principal: Principal, after: str = "", limit: int = 0) -> list[TopicInfo]:
         """Return the topics that the caller may see and whose names sort after `after`, in that order."""
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
         check_text(after, 0, NAME_BYTES_MAX, "after")
         await self._cluster.catch_up(self._cluster.metadata)
@@ -186,7 +173,6 @@ class TopicAdmin:
 
     async def get_topic(self, principal: Principal, name: str) -> TopicStatus:
         """Return a topic with its queues."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", name))
         check_name(name, "name")
         cluster, topic = self._cluster, await self._read_topic(name)
         await catch_up_followers(cluster, shards_of(cluster, topic))
@@ -219,8 +205,6 @@ class TopicAdmin:
         Start at `offset`, or `from_end` messages before the end, and wait up to `wait_ms` for the first message. The
         read is linearizable, so this node must lead the queue's shard.
         """
-        authorize = partial(self._authorizer.authorize, principal, Action.BROWSE, Resource("topic", topic))
-        authorize()
         check_name(topic, "topic")
         check_range(records_max, 1, LIMIT_MAX, "records_max", zero=True)
         check_range(wait_ms, 0, WAIT_MS_MAX, "wait_ms")
@@ -230,8 +214,7 @@ class TopicAdmin:
         if info is None:
             raise Refused(Error.TOPIC_NOT_READY, topic)
         offset = max(await _offset_from_end(shard, info, from_end) if from_end else offset, info.first_offset)
-        async with self._authorizer.open_calls.poll(authorize, expires=bool(principal.expires_ms)):
-            await self._wait_for_message(shard.number, topic, queue, offset, wait_ms)
+        await self._wait_for_message(shard.number, topic, queue, offset, wait_ms)
         ranges, next_offset = await _read_ranges(shard, topic, queue, offset, records_max or LIMIT_DEFAULT)
         return await deliveries_of(shard, ranges), next_offset
 
@@ -255,14 +238,14 @@ class TopicAdmin:
         shards = await self._loads.least_loaded()
         return shards if spread or self._spread_queues or not self._cluster.is_fully_replicated else shards[:1]
 
-    async def _create(self, principal: Principal, command: CreateTopic) -> Result:
+    async def _create(self, command: CreateTopic) -> Result:
         """Propose a topic. Its queues count as load from now on, unless it turns out not to be created."""
         self._loads.add(command.queue_shards)
         result = None
         try:
             if command.options != NO_OPTIONS:
                 await require_version(self._cluster, self._cluster.metadata)
-            result = await self._quota.create(principal.name, command)
+            result = await self._cluster.require(self._cluster.metadata, command)
         finally:
             if not isinstance(result, TopicCreated) or result.repeated:
                 self._loads.remove(command.queue_shards)
@@ -299,6 +282,20 @@ class TopicAdmin:
             with Tasks() as tasks:
                 grown = tasks.start(self._cluster.wait_for_growth(topic, queue))
                 await tasks.until_first(self._draining, grown, timeout_s=deadline - loop.time())
+
+
+def may_create_topic(
+    authorizer: Authorizer, principal: Principal, name: str, options: TopicOptions, **_: object
+) -> None:
+    """Require the right to administer the topic, and to give it its class."""
+    authorizer.authorize(principal, Action.ADMINISTER, Resource("topic", name))
+    _authorize_class(authorizer, principal, options.topic_class)
+
+
+def _authorize_class(authorizer: Authorizer, principal: Principal, topic_class: int) -> None:
+    """Keep a tenant from making a topic critical, which would shed the topics of its neighbours."""
+    if topic_class == TopicClass.CRITICAL and tenant_subject(principal.name):
+        authorizer.authorize(principal, Action.ADMINISTER, CLUSTER)
 
 
 async def _offset_from_end(shard: Shard, info: QueueInfo, count: int) -> int:

@@ -25,7 +25,7 @@ from tallymq.proto.broker_logic.validation import (
 )
 from tallymq.proto.refusals import Error
 from tallymq.proto.slices import cut, positions_of
-from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.key_search import find_in_doubt
 from tallymq.service.core.admin.timeline import Event, coordinator_id, timeline
 from tallymq.service.core.cluster import Cluster
@@ -125,7 +125,6 @@ class TransactionAdmin:
 
     async def get_message(self, principal: Principal, message_id: bytes) -> StoredMessage:
         """Return a message by its ID."""
-        self._authorizer.authorize(principal, Action.BROWSE, Resource("topic", UNRESOLVED))
         check_id(message_id, "message_id")
         unknown = Refused(Error.UNKNOWN_MESSAGE, message_id.hex())
         async for shard in self._shards_to_search(message_id):
@@ -150,10 +149,6 @@ class TransactionAdmin:
         Shards without a leader are skipped and named. A replica whose leader is known but does not answer reports what
         it has, which is more useful to an operator than an error.
         """
-        if criteria.producer_group:
-            self._authorizer.authorize(principal, Action.DESCRIBE, Resource("producer_group", criteria.producer_group))
-        else:
-            self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
         check_text(criteria.key, 0, KEY_BYTES_MAX, "key")
         check_range(criteria.older_ms, 0, AGE_MS_MAX, "older_ms")
@@ -184,7 +179,6 @@ class TransactionAdmin:
 
     async def get_transaction(self, principal: Principal, transaction_id: bytes) -> tuple[Transaction, list[Event]]:
         """Return a transaction and its timeline."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, Resource("producer_group", UNRESOLVED))
         shard, half, record = await self._find(principal, Action.DESCRIBE, transaction_id)
         transaction = Transaction(shard.number, half, record)
         await self._load_decisions([transaction])
@@ -201,7 +195,6 @@ class TransactionAdmin:
 
     async def check_transaction(self, principal: Principal, transaction_id: bytes) -> int:
         """Make the check of a transaction due now. Return how many producers of its group can answer checks."""
-        self._authorizer.authorize(principal, Action.ADMINISTER, Resource("producer_group", UNRESOLVED))
         shard, half, record = await self._find(principal, Action.ADMINISTER, transaction_id)
         half, record = cross_shard.decided_by(shard.view, half, record)
         if half.in_doubt >> record & 1:
@@ -213,7 +206,6 @@ class TransactionAdmin:
         self, principal: Principal, transaction_id: bytes, *, commit: bool, operator: str, reason: str
     ) -> Transaction:
         """Commit or roll back any producer's transaction. As always, the first decision wins."""
-        self._authorizer.authorize(principal, Action.FORCE_DECISION, Resource("producer_group", UNRESOLVED))
         check_text(operator, 1, OPERATOR_BYTES_MAX, "operator")
         check_text(reason, 1, REASON_BYTES_MAX, "reason")
         shard, half, record = await self._find(principal, Action.FORCE_DECISION, transaction_id)
@@ -386,6 +378,16 @@ class TransactionAdmin:
                     missing &= ~decision.bits
                 first += len(page)
                 await asyncio.sleep(0)
+
+
+def may_list_transactions(
+    authorizer: Authorizer, principal: Principal, criteria: TransactionFilter, **_: object
+) -> None:
+    """Require the right to describe the producer group if the call names one, and otherwise an identity."""
+    if criteria.producer_group:
+        authorizer.authorize(principal, Action.DESCRIBE, Resource("producer_group", criteria.producer_group))
+    else:
+        authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
 
 
 def _raise_unless_applied(outcome: DecisionOutcome) -> None:

@@ -1,6 +1,6 @@
 """Writes the audit log.
 
-`changes` wraps the administration use cases, and `core.current_change` lets their first proposal store a record before
-it. `catalog` says which calls and arguments are recorded. `denials` aggregates denials. `outbox` takes records to the
+`changes` wraps the operations whose rows ask for it, and `core.current_change` lets their first proposal store a record
+before it. `catalog` says which arguments are recorded. `denials` aggregates denials. `outbox` takes records to the
 metadata shard's leader.
 """

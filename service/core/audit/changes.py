@@ -6,26 +6,21 @@ command that would leave the metadata as it is.
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Awaitable, Callable, Mapping
-from functools import wraps
-from types import MethodType
-from typing import Any
+from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
 from tallymq.proto.refusals import Error
 from tallymq.service.core import current_change
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.administration import SUBJECTS
 from tallymq.service.core.audit import catalog
 from tallymq.service.core.audit.denials import Denials
 from tallymq.service.core.audit.outbox import ELECTION_S, LASTING_ERRORS, Outbox, write_to_log
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import time_left_s
+from tallymq.service.core.operations.model import Arguments, Audit
 from tallymq.txn import machine
 from tallymq.txn.model.audit import AuditRecord
 from tallymq.txn.model.commands import Barrier, Command, Entry, RaiseVersion
@@ -34,71 +29,54 @@ from tallymq.txn.model.types import Delete, Put
 
 RESULT_S = 1.0
 """How long a reply waits for its result to be stored."""
-REPEATABLE = frozenset(
-    {
-        *("create_topic", "update_topic", "put_group", "update_group", "set_filter", "join", "create_webhook"),
-        *("create_tenant", "update_tenant", "update_user_quotas", "create_user", "add_key", "add_grants"),
-    }
-)
-"""Changes that programs repeat at every start. They are recorded only if they change something."""
 BAD_TOKENS = frozenset({Error.TOKEN_UNKNOWN, Error.TOKEN_USED, Error.TOKEN_EXPIRED})
 """Denials that do not come from the authorizer."""
 
 _NO_CHANGE = (RaiseVersion, Barrier)
-_UseCase = Callable[..., Awaitable[Any]]
 
 
-def record_changes(broker: Broker, cluster: Cluster, outbox: Outbox, denials: Denials) -> None:
-    """Wrap every use case of a broker that may change something, and the consumers' changes of filters."""
-    found: list[tuple[str, object, str]] = [("filters", broker, "claim_filter"), ("filters", broker, "hold_filter")]
-    for subject, kind in SUBJECTS.items():
-        names = [name for name, _ in inspect.getmembers(kind, inspect.iscoroutinefunction) if name[0] != "_"]
-        found += [(subject, getattr(broker.admin, subject), name) for name in names if catalog.is_recorded(name)]
-    for subject, owner, name in found:
-        recorded = _recording(cluster, outbox, denials, subject, getattr(type(owner), name))
-        setattr(owner, name, MethodType(recorded, owner))
-
-
-def _recording(cluster: Cluster, outbox: Outbox, denials: Denials, subject: str, use_case: _UseCase) -> _UseCase:
-    signature = inspect.signature(use_case)
-
-    @wraps(use_case)
-    async def recorded(*positional: object, **named: object) -> object:
-        outer = current_change.current.get()
-        if isinstance(outer, _Change) and not outer.has_ended:
-            return await use_case(*positional, **named)
-        change = _Change(cluster, outbox, subject, use_case.__name__, signature.bind(*positional, **named).arguments)
-        token, result = current_change.current.set(change), str(Error.OUTCOME_UNKNOWN)
-        try:
-            reply = await use_case(*positional, **named)
-            result = "OK"
-        except Exception as error:
-            result = from_exception(error).name
-            if result in BAD_TOKENS:
-                denials.note(change.principal, change.action, ("cluster", ""), result)
-            raise
-        finally:
-            current_change.current.reset(token)
-            record = change.end(result)
-        if record is not None:
-            await outbox.wait(record, _within_deadline(RESULT_S))
-        return reply
-
-    return recorded
+async def record_change(
+    cluster: Cluster,
+    outbox: Outbox,
+    denials: Denials,
+    name: str,
+    audit: Audit,
+    call: Callable[[Arguments], Awaitable[object]],
+    arguments: Arguments,
+) -> object:
+    """Make a call and record it. A call within another change is part of that one."""
+    outer = current_change.current.get()
+    if isinstance(outer, _Change) and not outer.has_ended:
+        return await call(arguments)
+    change = _Change(cluster, outbox, name, audit, arguments)
+    token, result = current_change.current.set(change), "OUTCOME_UNKNOWN"
+    try:
+        reply = await call(arguments)
+        result = "OK"
+    except Exception as error:
+        result = from_exception(error).name
+        if result in BAD_TOKENS:
+            denials.note(change.principal, change.action, ("cluster", ""), result)
+        raise
+    finally:
+        current_change.current.reset(token)
+        record = change.end(result)
+    if record is not None:
+        await outbox.wait(record, _within_deadline(RESULT_S))
+    return reply
 
 
 class _Change:
-    """One call of a use case. Tasks that it starts inherit it, and may outlive it."""
+    """One call of an operation. Tasks that it starts inherit it, and may outlive it."""
 
-    def __init__(
-        self, cluster: Cluster, outbox: Outbox, subject: str, use_case: str, arguments: Mapping[str, Any]
-    ) -> None:
+    def __init__(self, cluster: Cluster, outbox: Outbox, name: str, audit: Audit, arguments: Arguments) -> None:
         self._cluster = cluster
         self._outbox = outbox
-        self._call = subject, use_case, {name: arguments[name] for name in arguments if name not in _CALLER}
+        self._audit = audit
+        self._arguments = {each: value for each, value in arguments.items() if each != "principal"}
         self.principal: Principal = arguments["principal"]
         self._record: AuditRecord | None = None
-        self.action = catalog.action_of(use_case, arguments)
+        self.action = audit.action(arguments) if audit.action else name
         self.resource = ("", "")
         self.has_ended = False
 
@@ -113,7 +91,7 @@ class _Change:
         if command.adds_data and cluster.host.write_error is not None:
             # The shard rejects this proposal at once.
             return None
-        if self.action in REPEATABLE and _result_without_change(shard, command) is not None:
+        if self._audit.if_changed and _result_without_change(shard, command) is not None:
             # It is a read then, and needs a current view.
             await cluster.catch_up(shard)
             if (result := _result_without_change(shard, command)) is not None:
@@ -151,13 +129,10 @@ class _Change:
             write_to_log(record)
 
     def _new_record(self) -> AuditRecord:
-        kind, name, detail = catalog.describe(*self._call)
+        kind, name, detail = catalog.describe(self._audit, self._arguments)
         if self.resource[0]:
             kind, name = self.resource
         return self._outbox.new(self.principal, self.action, kind, name, detail)
-
-
-_CALLER = ("self", "principal")
 
 
 def _result_without_change(shard: Shard, command: Command) -> Result | None:

@@ -44,7 +44,7 @@ class _Hold:
 
 
 class FilterHolds:
-    """One hold per principal, group, topic and filter. The two calls reach `Broker.claim_filter` and `hold_filter`."""
+    """One hold per principal, group, topic and filter. The two calls run `claim_filter` and `hold_filter`."""
 
     def __init__(self, claim: LeaderCall, hold: LeaderCall) -> None:
         self.claim = claim

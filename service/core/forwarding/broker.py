@@ -8,8 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from functools import partial
 from random import Random
-from types import SimpleNamespace
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Concatenate, ParamSpec, TypeVar, cast
 
 import structlog
 from msgspec.structs import replace
@@ -28,19 +27,19 @@ from tallymq.proto.broker_logic.validation import (
 from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.administration import SUBJECTS, Administration
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.consume import presence
 from tallymq.service.core.consume.consumers import check_fetch, check_subscription
 from tallymq.service.core.consume.filter_holds import FilterHolds
 from tallymq.service.core.consume.model import ConsumerOptions, Delivered, Sink
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.directory import Directory
-from tallymq.service.core.forwarding.methods import METHODS, Method
 from tallymq.service.core.forwarding.poller import Poller, Waiter
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.subscription import ForwardedSubscription
 from tallymq.service.core.lifecycle import Draining, deadline
+from tallymq.service.core.messaging import Messaging
+from tallymq.service.core.operations.calls import Calls
+from tallymq.service.core.operations.table import OPERATIONS
 from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
 from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame, Handle
 from tallymq.service.core.revocation import until_denied
@@ -73,7 +72,7 @@ log = structlog.get_logger("tallymq.service.core.forwarding")
 class ForwardingBroker:
     """Has the methods of `Broker`, and runs each call on the node that can serve it.
 
-    It authorizes nothing itself: the `Broker` of that node does. Calls are retried across leader changes until the
+    It authorizes nothing itself: that node does. Calls are retried across leader changes until the
     deadline that the front states with `lifecycle.deadline`.
     """
 
@@ -98,11 +97,12 @@ class ForwardingBroker:
         self.metrics = metrics
         self.draining = draining
         self.pace = Pace()
-        self.admin = _administration(node, partial(router.call, None))
-        self.filter_holds = FilterHolds(
-            lambda *given: self.on_leader(METADATA_SHARD, Broker.claim_filter, *given),
-            lambda *given: self.on_leader(METADATA_SHARD, Broker.hold_filter, *given),
-        )
+        call = self.call = Calls(node, partial(router.call, None))
+        """Runs any operation, and follows redirects."""
+        self.at = router.at
+        self.connection_quotas = call.bind(Messaging.connection_quotas)
+        self.check_producer = call.bind(Messaging.check_producer)
+        self.filter_holds = FilterHolds(call.bind(Messaging.claim_filter), call.bind(Messaging.hold_filter))
         self._identities = Identities(random)
         self._described: set[tuple[str, str]] = set()
         """Principals, each with a topic whose route a node has given it."""
@@ -114,28 +114,20 @@ class ForwardingBroker:
         self._tasks.cancel()
         self.filter_holds.close()
 
-    def admin_at(self, node: str) -> Administration:
-        """Return the administration of one node, whose calls are neither redirected nor retried."""
-        return _administration(node, partial(self.router.call_node, node))
-
     async def on_leader(
         self,
         shard: int | None,
-        function: Callable[Concatenate[Broker, _Arguments], Awaitable[_Result]],
+        function: Callable[Concatenate[Messaging, _Arguments], Awaitable[_Result]],
         /,
         *positional: _Arguments.args,
         **named: _Arguments.kwargs,
     ) -> _Result:
-        """Run a method of `Broker` on a shard's leader, or on any node and wherever that redirects."""
-        return cast("_Result", await self.router.call(shard, METHODS[function], positional, named))
+        """Run an operation on a shard's leader, or on any node and wherever that redirects."""
+        return cast("_Result", await self.router.call(shard, OPERATIONS.by_handler[function], positional, named))
 
     async def route(self, principal: Principal, topics: Sequence[str] = ()) -> Route:
         """Return the nodes, the shard leaders and the placement of `topics`."""
         return await self._route(None, principal, topics)
-
-    async def connection_quotas(self, principal: Principal) -> dict[str, int]:
-        """Return the quotas on the connections of the caller and of its tenant, by subject."""
-        return await self.on_leader(None, Broker.connection_quotas, principal)
 
     async def topic(self, principal: Principal, name: str) -> TopicInfo:
         """Return a topic that can be used. Raises Refused, such as UNKNOWN_TOPIC."""
@@ -154,7 +146,7 @@ class ForwardingBroker:
         return found
 
     async def _route(self, shard: int | None, principal: Principal, topics: Sequence[str]) -> Route:
-        route = await self.on_leader(shard, Broker.route, principal, topics)
+        route = await self.on_leader(shard, Messaging.route, principal, topics)
         self.directory.learn(route)
         if len(self._described) >= DESCRIBED_MAX:
             self._described.clear()
@@ -169,27 +161,23 @@ class ForwardingBroker:
 
     async def publish(self, principal: Principal, frame: Frame) -> Accepted[StoredBatch]:
         """Store messages that become visible at once."""
-        return await self._produce(Broker.publish, principal, frame)
+        return await self._produce(Messaging.publish, principal, frame)
 
     async def prepare(self, principal: Principal, frame: HalfFrame) -> Accepted[HalfBatchStored]:
         """Store half messages."""
-        return await self._produce(Broker.prepare, principal, frame)
+        return await self._produce(Messaging.prepare, principal, frame)
 
     async def decide(self, principal: Principal, group: str, handles: Sequence[Handle], *, commit: bool) -> None:
         """Commit or roll back half messages of one shard."""
         shard = handles[0].shard if handles else None
-        await self.on_leader(shard, Broker.decide, principal, group, handles, commit=commit)
+        await self.on_leader(shard, Messaging.decide, principal, group, handles, commit=commit)
 
     async def decide_batches(
         self, principal: Principal, group: str, decisions: Sequence[tuple[int, Decision]]
     ) -> tuple[DecisionOutcome, ...]:
         """Apply decisions on half batches of one shard."""
         shard = decisions[0][0] if decisions else None
-        return await self.on_leader(shard, Broker.decide_batches, principal, group, decisions)
-
-    async def check_producer(self, principal: Principal) -> None:
-        """Raise Refused unless the caller may still publish or decide anything."""
-        await self.on_leader(None, Broker.check_producer, principal)
+        return await self.on_leader(shard, Messaging.decide_batches, principal, group, decisions)
 
     def submit_publish(self, principal: Principal, frame: Frame) -> None:
         """Decline: a forwarded frame needs the task of `publish`."""
@@ -201,7 +189,10 @@ class ForwardingBroker:
         """Decline: forwarded decisions need the task of `decide_batches`."""
 
     async def _produce(
-        self, function: Callable[[Broker, Principal, _Frame], Awaitable[_Result]], principal: Principal, frame: _Frame
+        self,
+        function: Callable[[Messaging, Principal, _Frame], Awaitable[_Result]],
+        principal: Principal,
+        frame: _Frame,
     ) -> _Result:
         check_batch_count(len(frame.batches))
         topics = {name: await self.topic(principal, name) for name in {batch.topic for batch in frame.batches}}
@@ -297,7 +288,7 @@ class ForwardingBroker:
                 await join(topic.queue_shards[0])
 
         async def end_when_revoked() -> None:
-            check = partial(self.on_leader, None, Broker.check_consumer, principal, options.group, options.topic)
+            check = partial(self.call.bind(Messaging.check_consumer), principal, options.group, options.topic)
             # While it fetches, the leaders authorize it.
             subscription.end(await until_denied(check, lambda: not subscription.is_fetching))
 
@@ -326,7 +317,7 @@ class ForwardingBroker:
         """Give a group a position on the topic's queues of one shard, without leasing anything."""
         await self.on_leader(
             shard,
-            Broker.join_group,
+            Messaging.join_group,
             principal,
             group,
             topic,
@@ -339,7 +330,7 @@ class ForwardingBroker:
 
     async def acknowledge(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
         """Mark messages as handled."""
-        return await self._settle(Broker.acknowledge, principal, group, ranges)
+        return await self._settle(Messaging.acknowledge, principal, group, ranges)
 
     async def negative_acknowledge(
         self,
@@ -352,7 +343,7 @@ class ForwardingBroker:
         dead_letter: bool = False,
     ) -> list[bool]:
         """Schedule messages for redelivery, or make them dead letters."""
-        function = Broker.negative_acknowledge
+        function = Messaging.negative_acknowledge
         return await self._settle(
             function, principal, group, ranges, delay_ms=delay_ms, reason=reason, dead_letter=dead_letter
         )
@@ -362,16 +353,16 @@ class ForwardingBroker:
     ) -> list[bool]:
         """Let leases run for `lease_ms` from now."""
         return await self._settle(
-            Broker.extend, principal, group, ranges, lease_ms=lease_ms, begin_attempt=begin_attempt
+            Messaging.extend, principal, group, ranges, lease_ms=lease_ms, begin_attempt=begin_attempt
         )
 
     async def renew(self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int) -> list[bool]:
         """Like `extend`, but a range that is already acknowledged counts as no longer held."""
-        return await self._settle(Broker.renew, principal, group, ranges, lease_ms=lease_ms)
+        return await self._settle(Messaging.renew, principal, group, ranges, lease_ms=lease_ms)
 
     async def release(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
         """Give back messages that were not handled."""
-        return await self._settle(Broker.release, principal, group, ranges)
+        return await self._settle(Messaging.release, principal, group, ranges)
 
     def release_soon(self, principal: Principal, group: str, deliveries: Sequence[Delivered]) -> None:
         """Give back messages that reached no client. If that fails, their leases expire."""
@@ -432,22 +423,3 @@ class ForwardingBroker:
         if errors:
             raise errors[0]
         return [held[position] for position in range(len(ranges))]
-
-
-def _administration(node: str, call: Callable[[Method, Sequence[object], dict[str, Any]], Any]) -> Administration:
-    """Return an object with the attributes of `Administration` whose methods all run through `call`."""
-
-    def forwarded(method: Method) -> Callable[..., Any]:
-        return lambda *positional, **named: call(method, positional, named)
-
-    subjects = {
-        subject: SimpleNamespace(
-            **{
-                name: forwarded(METHODS[each])
-                for name, each in vars(kind).items()
-                if callable(each) and each in METHODS
-            }
-        )
-        for subject, kind in SUBJECTS.items()
-    }
-    return cast("Administration", SimpleNamespace(node=node, **subjects))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from typing import Any, get_type_hints
 
 import msgspec
@@ -44,6 +45,10 @@ class Signature:
     def decode_result(self, encoded: msgspec.Raw) -> object:
         """Return the result. Raises Refused INTERNAL_ERROR."""
         return _decode(self.result, encoded, Error.INTERNAL_ERROR)
+
+
+signature_of = cache(Signature)
+"""Builds a codec at its first use."""
 
 
 def encode(value: object) -> bytes:

@@ -2,7 +2,7 @@
 
 Concurrent fetches with the same options share a poller. In each *round* it asks the topic's leaders, one after another
 and without waiting, for as many messages as its callers still want, so nothing is leased that nobody asked for. Between
-rounds it holds one `Broker.watch` call per leader. Idle callers therefore cost no traffic of their own, and busy ones
+rounds it holds one `watch` call per leader. Idle callers therefore cost no traffic of their own, and busy ones
 share Raft entries.
 """
 
@@ -21,13 +21,12 @@ from tallymq.proto.broker_logic.validation import FETCH_BYTES_MAX, RECORDS_MAX
 from tallymq.proto.refusals import Error
 from tallymq.proto.slices import Sliced
 from tallymq.service.core.access import Principal
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.consume.model import ConsumerOptions, Delivered
 from tallymq.service.core.errors import Refused, from_exception, shards_text
 from tallymq.service.core.forwarding.directory import Directory
-from tallymq.service.core.forwarding.methods import METHODS
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.tasks import Tasks
 from tallymq.txn.model.answers import TopicInfo
 
@@ -189,10 +188,9 @@ class Poller:
                 return None
             records_max = min(sum([waiter.records_left for waiter in self._waiters]), RECORDS_MAX)
             bytes_max = min(sum([waiter.bytes_left for waiter in self._waiters]), FETCH_BYTES_MAX)
-            arguments = self._principal, replace(self._options, records_max=records_max)
-            found = await self._services.router.call_node(
-                node, METHODS[Broker.fetch], arguments, {"record_bytes_max": bytes_max}
-            )
+            options = replace(self._options, records_max=records_max)
+            call = self._services.router.at(node)
+            found = await call(Messaging.fetch, self._principal, options, record_bytes_max=bytes_max)
         except Exception as error:  # noqa: BLE001 - the round reports it
             return from_exception(error)
         finally:
@@ -231,7 +229,7 @@ class Poller:
         node, shards = led
         arguments = self._principal, self._options.group, self._options.topic, shards, WATCH_MS
         try:
-            await self._services.router.call_node(node, METHODS[Broker.watch], arguments, {}, 2 * WATCH_MS / 1_000)
+            await self._services.router.at(node, 2 * WATCH_MS / 1_000)(Messaging.watch, *arguments)
         except Refused:
             for shard in shards:
                 self._services.directory.redirected(shard, "")

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 from itertools import count
 from typing import Any
 
 from tallymq.proto.refusals import Error
-from tallymq.service.core.broker import Broker
+from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.forwarding.directory import Directory
-from tallymq.service.core.forwarding.methods import Method
 from tallymq.service.core.forwarding.rpc import Rpc, Unreachable
 from tallymq.service.core.lifecycle import time_left_s
+from tallymq.service.core.messaging import Messaging
+from tallymq.service.core.operations.calls import Calls
+from tallymq.service.core.operations.model import METADATA, Operation
 
 RETRYING_S_DEFAULT, RETRYING_S_MAX = 10.0, 30.0
 """How long a call is retried without a deadline, and at most. A shard remembers a frame for 60 s."""
@@ -39,7 +43,7 @@ TRANSIENT = frozenset(
     }
 )
 """Errors that an election or a moment's wait ends. Others, such as OVERLOADED, go to the client at once."""
-_FRAME_METHODS = (Broker.publish, Broker.prepare)
+_FRAME_HANDLERS = (Messaging.publish, Messaging.prepare)
 _CHANGED_MEANWHILE = frozenset(
     {
         *(
@@ -59,9 +63,9 @@ _DECIDED = frozenset({Error.ALREADY_COMMITTED, Error.ALREADY_ROLLED_BACK})
 
 
 class Router:
-    """Calls the broker of any node. `local` is this node's own, or None on a gateway."""
+    """Runs operations on any node. `local` runs them on this one, and is None on a gateway."""
 
-    def __init__(self, directory: Directory, rpc: Rpc, local: Broker | None) -> None:
+    def __init__(self, directory: Directory, rpc: Rpc, local: Calls | None) -> None:
         self._directory = directory
         self._rpc = rpc
         self._local = local
@@ -69,28 +73,29 @@ class Router:
         """Spreads work that any of several nodes can do."""
 
     async def call(
-        self, shard: int | None, method: Method, positional: Sequence[object], named: Mapping[str, object]
-    ) -> Any:  # noqa: ANN401 - the method's own
-        """Run a method on a shard's leader. Without a shard, any node is asked first. Raises Refused."""
+        self, shard: int | None, operation: Operation, positional: Sequence[object], named: Mapping[str, object]
+    ) -> Any:  # noqa: ANN401 - the operation's own
+        """Run an operation where its row says. Without a shard, any node is asked first. Raises Refused."""
+        shard = METADATA_SHARD if operation.on is METADATA else shard
         loop = asyncio.get_running_loop()
         left_s = time_left_s()
         until = loop.time() + (RETRYING_S_DEFAULT if left_s is None else min(left_s - MARGIN_S, RETRYING_S_MAX))
-        pause_s, answer_s = PAUSE_S_MIN, ANSWER_S_MIN if method.is_idempotent else ANSWER_S_MAX
+        pause_s, answer_s = PAUSE_S_MIN, ANSWER_S_MIN if operation.retry else ANSWER_S_MAX
         redirect, is_uncertain, linked = "", False, loop.time()
         while True:
             node = redirect or self._first_choice(shard)
             started = loop.time()
             try:
-                return await self.call_node(node, method, positional, named, answer_s)
+                return await self.call_node(node, operation, positional, named, answer_s)
             except Refused as error:
                 is_transient = error.name in TRANSIENT or isinstance(error, Unreachable)
                 if is_transient and shard is not None:
                     self._directory.redirected(shard, error.leader)
-                may_repeat = error.row.definite or method.is_idempotent
+                may_repeat = error.row.definite or operation.retry
                 if not isinstance(error, Unreachable) or self._local is not None or self._rpc.peers():
                     linked = loop.time()
                 if not is_transient or not may_repeat or loop.time() + pause_s >= min(until, linked + UNLINKED_S):
-                    raise _final(method, error, is_uncertain) from None
+                    raise _final(operation, error, is_uncertain) from None
                 is_uncertain |= not error.row.definite
                 # Never two redirects in a row: during an election, nodes may point at each other.
                 redirect = "" if redirect else error.leader
@@ -100,22 +105,26 @@ class Router:
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
+    def at(self, node: str, answer_s: float = ANSWER_S_MAX) -> Calls:
+        """Return the operations of one node, which are neither redirected nor retried."""
+        return Calls(node, partial(self.call_node, node, answer_s=answer_s))
+
     async def call_node(
         self,
         node: str,
-        method: Method,
+        operation: Operation,
         positional: Sequence[object],
         named: Mapping[str, object],
         answer_s: float = ANSWER_S_MAX,
-    ) -> Any:  # noqa: ANN401 - the method's own
-        """Run a method once on the named node. Raises Refused."""
+    ) -> Any:  # noqa: ANN401 - the operation's own
+        """Run an operation once on the named node. Raises Refused."""
         if self._local is not None and node == self._local.node:
-            return await method.of(self._local)(*positional, **named)
+            return await self._local.run(operation, positional, named)
         if self._directory.is_outdated(node):
             raise Refused(Error.UPGRADE_UNFINISHED, f"{node} does not serve forwarded calls")
         try:
             async with asyncio.timeout(answer_s):
-                return await self._rpc.call(node, method.name, method.signature, *positional, **named)
+                return await self._rpc.call(node, operation.name, signature_of(operation.handler), *positional, **named)
         except TimeoutError:
             raise Refused(Error.OUTCOME_UNKNOWN, f"{node} did not answer within {answer_s:g} s") from None
 
@@ -129,9 +138,9 @@ class Router:
         return peers[next(self.rotation) % len(peers)] if peers else "any node"
 
 
-def _final(method: Method, error: Refused, is_uncertain: bool) -> Refused:
+def _final(operation: Operation, error: Refused, is_uncertain: bool) -> Refused:
     """Return the error for the client. It must not claim that nothing happened if an earlier attempt may have."""
-    has_changed = method.function in _FRAME_METHODS and error.name in _CHANGED_MEANWHILE
+    has_changed = operation.handler in _FRAME_HANDLERS and error.name in _CHANGED_MEANWHILE
     if (
         is_uncertain
         and error.row.definite

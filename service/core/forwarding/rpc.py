@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from secrets import randbits
-from typing import Any
+from typing import Any, NoReturn
 
 import msgspec
 import structlog
@@ -32,6 +32,9 @@ BACKLOG_BYTES_MAX = 64 << 20
 """Bytes that wait for one congested link. Beyond that, calls fail and results are replaced by an error."""
 RETRY_S = 0.02
 """Delay before sending again on a congested link."""
+
+Served = tuple[Signature, Callable[..., Awaitable[object]]]
+"""The codec of a method, and its `handler(peer, **arguments)`."""
 
 log = structlog.get_logger("tallymq.service.core.forwarding")
 
@@ -93,7 +96,9 @@ class Rpc:
         """`send(peer, message)` returns False, and sends nothing, while the link is congested."""
         self._send = send
         self._peers: dict[str, _Peer] = {}
-        self._handlers: dict[str, tuple[Signature, Callable[..., Awaitable[object]]]] = {}
+        self._handlers: dict[str, Served] = {}
+        self.serve_others: Callable[[str], Served] = not_served
+        """Serves the methods that are not registered, or raises Refused."""
         # From a random start, so that a late reply to an earlier process matches no call of this one.
         self._ids = count(randbits(62))
 
@@ -183,9 +188,7 @@ class Rpc:
 
     async def _serve(self, peer: str, link: _Peer, call: _Call) -> None:
         try:
-            if call.method not in self._handlers:
-                raise Refused(Error.UPGRADE_UNFINISHED, f"a node does not serve {call.method}")
-            signature, handler = self._handlers[call.method]
+            signature, handler = self._handlers.get(call.method) or self.serve_others(call.method)
             value = encode(await handler(peer, **signature.decode_arguments(call.arguments)))
             if len(value) > MESSAGE_BYTES_MAX or link.backlog_bytes > BACKLOG_BYTES_MAX:
                 raise Refused(Error.OUTCOME_UNKNOWN, f"a reply of {len(value)} bytes does not fit the link to {peer}")
@@ -224,6 +227,11 @@ class Rpc:
             link.backlog_bytes -= size
             for _ in frames:
                 link.backlog.popleft()
+
+
+def not_served(method: str) -> NoReturn:
+    """Raise the error for an unknown method, which a newer node may serve."""
+    raise Refused(Error.UPGRADE_UNFINISHED, f"a node does not serve {method}")
 
 
 def _failure_of(number: int, error: Refused) -> _Failure:

@@ -2,33 +2,43 @@
 
 from __future__ import annotations
 
-import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
+from tallymq.proto.broker_logic.topics import check_topic
+from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.quotas.errors import exceeded
 from tallymq.txn.metadata.tenant import tenant_subject
-from tallymq.txn.model.commands import CreateTopic
-from tallymq.txn.model.outcomes import Result
 from tallymq.txn.queries import lookup, quotas
 
 
 class TopicQuota:
-    """Creates the topics that a quota applies to one at a time, so that concurrent calls cannot exceed it."""
+    """Counts the topics that are being created too, so that concurrent calls cannot exceed a quota."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._creating = asyncio.Lock()
+        self._creating: list[str] = []
 
-    async def create(self, principal: str, command: CreateTopic) -> Result:
-        """Propose a new topic. Raises Refused. A user's quota applies to the number of its tenant's topics."""
-        metadata, tenant = self._cluster.metadata, tenant_subject(command.name)
-        subjects = (tenant, principal) if tenant == tenant_subject(principal) else (tenant,)
+    @asynccontextmanager
+    async def __call__(
+        self, principal: Principal, name: str, queue_count: int, retention_ms: int, retention_bytes: int, **_: object
+    ) -> AsyncIterator[None]:
+        """Reserve a topic within the block. Raises Refused. A user's quota applies to its tenant's topics."""
+        # Bad input comes first, because the caller would retry after a quota error.
+        check_topic(name, queue_count, retention_ms, retention_bytes)
+        metadata, tenant = self._cluster.metadata, tenant_subject(name)
+        subjects = (tenant, principal.name) if tenant == tenant_subject(principal.name) else (tenant,)
         limits = {each: limit for each in subjects if tenant and (limit := quotas.of(metadata.view, each).topics)}
-        if not limits:
-            return await self._cluster.require(metadata, command)
-        async with self._creating:
+        if limits:
             await self._cluster.catch_up(metadata)
-            for subject, limit in limits.items() if lookup.topic(metadata.view, command.name) is None else ():
-                if quotas.topic_count(metadata.view, tenant, limit) >= limit:
+            wanted = {each for each in (*self._creating, name) if tenant_subject(each) == tenant}
+            new = {each for each in wanted if lookup.topic(metadata.view, each) is None}
+            for subject, limit in limits.items() if name in new else ():
+                if quotas.topic_count(metadata.view, tenant, limit) + len(new) > limit:
                     raise exceeded(subject, "topics", limit)
-            return await self._cluster.require(metadata, command)
+        self._creating.append(name)
+        try:
+            yield
+        finally:
+            self._creating.remove(name)

@@ -21,6 +21,7 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
 )
 from tallymq.service.core.access import Principal
+from tallymq.service.core.admin.delayed import DelayedAdmin
 from tallymq.service.core.forwarding.broadcast import Broadcasts
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.produce.identities import instance_of_producer
@@ -86,7 +87,7 @@ class SimpleBroker:
         except ValueError:
             raise Refused(Error.ILLEGAL_ID, "message_id is not hexadecimal") from None
         with hints():
-            return (await self._forwarding.admin.delayed.cancel_message(principal, raw)).repeated
+            return (await self._forwarding.call(DelayedAdmin.cancel_message, principal, raw)).repeated
 
     async def prepare(
         self,

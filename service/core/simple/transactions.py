@@ -14,9 +14,9 @@ from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.model import Check, Handle
 from tallymq.proto.slices import positions_of
 from tallymq.service.core.access import Principal
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline
+from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.simple.model import StoredMessage, TransactionCheck
 from tallymq.service.core.simple.records import message_id, stored_message
 from tallymq.service.core.simple.tokens import Tokens
@@ -50,7 +50,7 @@ class TransactionReader:
             with deadline(READ_S):
                 async with asyncio.timeout(READ_S):
                     return await self._forwarding.on_leader(
-                        shard, Broker.read_halves, self._principal, self._group, shard, places, bytes_max
+                        shard, Messaging.read_halves, self._principal, self._group, shard, places, bytes_max
                     )
         except (Refused, TimeoutError):
             return [None] * len(places)

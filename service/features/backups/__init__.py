@@ -2,4 +2,6 @@
 
 from tallymq.service.features.interface import Feature
 
-FEATURE = Feature(__name__, subjects=("admin.backups",))
+FEATURE = Feature(
+    __name__, subjects=("admin.backups",), admin_methods=("BeginBackup", "ConfirmBackup", "GetBackupPage", "EndBackup")
+)

@@ -19,7 +19,7 @@ from tallymq.proto.broker_logic.validation import check_present, check_range
 from tallymq.proto.refusals import Error
 from tallymq.raftlog.errors import StoreFailed, TooManyTombstones
 from tallymq.service.core import current_change
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.tasks import Tasks
@@ -80,18 +80,16 @@ class _Session:
 
 
 class BackupAdmin:
-    """Backup use cases. A backup reveals all messages and users, so each needs the right to manage access."""
+    """Backup use cases."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._authorizer = authorizer
         self._sessions: dict[int, _Session] = {}
         self._sweeping: set[int] = set()
         self._tasks = Tasks(lambda error: log.error("clearing tombstones failed", exc_info=error))
 
     async def begin_backup(self, principal: Principal, session: int, pause_ms: int) -> Capture:
         """Pause the shards that this node leads, wait for their entries in flight, and capture their states."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         check_present(session, "session")
         check_range(pause_ms, 1, PAUSE_MS_MAX, "pause_ms")
         if session in self._sessions:
@@ -117,7 +115,6 @@ class BackupAdmin:
 
     async def confirm_backup(self, principal: Principal, session: int) -> None:
         """Resume the shards. Raises Refused unless the captured states were still the latest when this call arrived."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         found = self._use(session)
         found.resume()
         shards = [(self._cluster.shards[number], export) for number, export in found.exports.items()]
@@ -144,7 +141,6 @@ class BackupAdmin:
         skip_bytes: int = 0,
     ) -> Page:
         """Return a page of a captured shard. `part` is a `BackupPart`."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         check_range(part, pb.BACKUP_PART_STATE, pb.BACKUP_PART_FINGERPRINT, "part")
         check_range(len(after_key), 0, KEY_BYTES_MAX, "the length of after_key")
         found = self._use(session)
@@ -166,7 +162,6 @@ class BackupAdmin:
 
     async def end_backup(self, principal: Principal, session: int) -> None:
         """Release what a session retains, if it still exists."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         self._end(session)
 
     def _use(self, session: int) -> _Session:

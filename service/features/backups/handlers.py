@@ -6,32 +6,37 @@ from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.administration import Administration
+from tallymq.service.core.operations.calls import Calls
+from tallymq.service.features.backups.admin import BackupAdmin
+from tallymq.service.features.backups.operations import OPERATIONS
 
 
-class BackupHandlers:
-    """A part of `Admin`, whose methods the fronts look up by name."""
+class Handlers:
+    """Has a method for each of these Admin methods."""
 
-    _core: Administration
+    def __init__(self, call: Calls) -> None:
+        self._call = call.using(OPERATIONS)
 
     async def begin_backup(self, request: pb.BeginBackupRequest, principal: Principal) -> pb.BeginBackupReply:
         """Handle BeginBackup."""
-        capture = await self._core.backups.begin_backup(principal, request.session, request.pause_ms)
+        capture = await self._call(BackupAdmin.begin_backup, principal, request.session, request.pause_ms)
         shards = [pb.BackupShard(**asdict(each)) for each in capture.shards]
         return pb.BeginBackupReply(shards=shards, shard_count=capture.shard_count)
 
     async def confirm_backup(self, request: pb.ConfirmBackupRequest, principal: Principal) -> pb.ConfirmBackupReply:
         """Handle ConfirmBackup."""
-        await self._core.backups.confirm_backup(principal, request.session)
+        await self._call(BackupAdmin.confirm_backup, principal, request.session)
         return pb.ConfirmBackupReply()
 
     async def get_backup_page(self, request: pb.GetBackupPageRequest, principal: Principal) -> pb.GetBackupPageReply:
         """Handle GetBackupPage."""
         place = request.after_key, request.after_index, request.until_index, request.skip_bytes
-        page = await self._core.backups.get_backup_page(principal, request.session, request.shard, request.part, *place)
+        page = await self._call(
+            BackupAdmin.get_backup_page, principal, request.session, request.shard, request.part, *place
+        )
         return pb.GetBackupPageReply(**asdict(page))
 
     async def end_backup(self, request: pb.EndBackupRequest, principal: Principal) -> pb.EndBackupReply:
         """Handle EndBackup."""
-        await self._core.backups.end_backup(principal, request.session)
+        await self._call(BackupAdmin.end_backup, principal, request.session)
         return pb.EndBackupReply()

@@ -10,5 +10,9 @@ from tallymq.service.features.mirrors.metrics import add_metrics
 from tallymq.txn.model import keys
 
 FEATURE = Feature(
-    __name__, subjects=("admin.mirrors", "admin.mirror_source"), key_prefix=keys.MIRRORS, add_metrics=add_metrics
+    __name__,
+    subjects=("admin.mirrors", "admin.mirror_source"),
+    admin_methods=("CreateMirror", "ListMirrors", "GetMirror", "DeleteMirror", "GetMirrorSource", "BrowseForMirror"),
+    key_prefix=keys.MIRRORS,
+    add_metrics=add_metrics,
 )

@@ -12,10 +12,11 @@ from msgspec.structs import replace
 from tallymq.proto.broker_logic.layout import set_size
 from tallymq.proto.broker_logic.validation import check_name
 from tallymq.proto.refusals import Error
-from tallymq.service.core.access import CLUSTER, SYSTEM, Action, Authorizer, Principal
+from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.admin.topics import TopicAdmin
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.upgrade import require_version
 from tallymq.service.features.mirrors.model import Login, Progress, SourceTopic
@@ -42,23 +43,19 @@ class MirrorStatus:
 
 
 class MirrorAdmin:
-    """Mirror use cases. The wiring sets `runner`, and `at_node`, which returns the use cases of any node."""
+    """Mirror use cases. `call` runs the core's operations on this node, and `at_node` those of mirrors on any."""
 
-    runner: MirrorRunner
-    at_node: Callable[[str], MirrorAdmin]
-
-    def __init__(self, cluster: Cluster, authorizer: Authorizer, topics: TopicAdmin) -> None:
+    def __init__(self, cluster: Cluster, runner: MirrorRunner, call: Calls, at_node: Callable[[str], Calls]) -> None:
         self._cluster = cluster
-        self._authorizer = authorizer
-        self._topics = topics
+        self._runner = runner
+        self._call = call
+        self._at_node = at_node
 
     async def create_mirror(self, principal: Principal, mirror: Mirror, login: Login) -> MirrorStatus:
         """Create or extend a mirror, and create its missing topics. The source must answer, and tells its name."""
-        # As for users: it stores credentials, makes the nodes connect elsewhere, and may write to any topic.
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         cluster, mirror = self._cluster, checked_mirror(mirror, login)
         await cluster.catch_up(cluster.metadata)
-        sealed = login.seal(self.runner.secrets, mirror.name)
+        sealed = login.seal(self._runner.secrets, mirror.name)
         sources = await self._describe(mirror, login)
         mirror = replace(mirror, source=sources[mirror.topics[0]].site, sealed_secrets=sealed)
         self._check_sources(mirror, sources)
@@ -71,27 +68,23 @@ class MirrorAdmin:
 
     async def delete_mirror(self, principal: Principal, name: str) -> None:
         """Stop a mirror. Its topics and positions stay, so a new mirror from the same site continues."""
-        self._authorizer.authorize(principal, Action.MANAGE_ACCESS, CLUSTER)
         await self._find(name)
         await self._cluster.require(self._cluster.metadata, DeleteMirror(name))
 
     async def list_mirrors(self, principal: Principal) -> list[MirrorStatus]:
         """Return all mirrors, sorted by name."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         return await self._statuses(await self._all())
 
     async def get_mirror(self, principal: Principal, name: str) -> MirrorStatus:
         """Return a mirror."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
         return (await self._statuses([await self._find(name)]))[0]
 
     async def list_streams(self, principal: Principal) -> list[tuple[str, int, Progress]]:
         """Return the mirror, queue and state of each stream that this node copies."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, CLUSTER)
-        return self.runner.progress()
+        return self._runner.progress()
 
     async def _describe(self, mirror: Mirror, login: Login) -> dict[str, SourceTopic]:
-        link = self.runner.connect(mirror, login)
+        link = self._runner.connect(mirror, login)
         try:
             with Tasks() as tasks:
                 found = await asyncio.gather(
@@ -116,7 +109,8 @@ class MirrorAdmin:
 
     async def _create_topic(self, principal: Principal, name: str, source: SourceTopic) -> None:
         options = TopicOptions(priority=source.priority)
-        await self._topics.create_topic(
+        await self._call(
+            TopicAdmin.create_topic,
             principal,
             name,
             source.stream_count // set_size(options),
@@ -143,7 +137,7 @@ class MirrorAdmin:
         async def ask(node: str) -> None:
             with suppress(Refused, TimeoutError):
                 async with asyncio.timeout(PROGRESS_S):
-                    reported = await self.at_node(node).list_streams(SYSTEM)
+                    reported = await self._at_node(node)(MirrorAdmin.list_streams, SYSTEM)
                 for mirror, queue, each in reported:
                     streams[mirror, each.topic, queue] = each
 

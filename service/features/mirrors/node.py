@@ -2,9 +2,13 @@
 
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.admin.topics import TopicAdmin
 from tallymq.service.features.interface import Loops, Node
+from tallymq.service.features.mirrors.admin import MirrorAdmin
 from tallymq.service.features.mirrors.link import GrpcLink
+from tallymq.service.features.mirrors.operations import OPERATIONS
 from tallymq.service.features.mirrors.runner import MirrorRunner
+from tallymq.service.features.mirrors.source import MirrorSource
 
 
 def build(node: Node) -> Loops:
@@ -12,9 +16,10 @@ def build(node: Node) -> Loops:
     forwarding = node.core.forwarding
 
     async def grow(topic: str, queue_count: int) -> None:
-        await forwarding.admin.topics.update_topic(SYSTEM, topic, TopicChanges(queue_count=queue_count))
+        await forwarding.call(TopicAdmin.update_topic, SYSTEM, topic, TopicChanges(queue_count=queue_count))
 
-    admin = node.broker.admin.mirrors
-    admin.at_node = lambda name: forwarding.admin_at(name).mirrors
-    admin.runner = MirrorRunner(node.cluster, node.admission, node.secrets, GrpcLink, grow)
-    return admin.runner
+    runner = MirrorRunner(node.cluster, node.admission, node.secrets, GrpcLink, grow)
+    admin = MirrorAdmin(node.cluster, runner, node.broker.call, lambda name: forwarding.at(name).using(OPERATIONS))
+    for handlers in (admin, MirrorSource(node.cluster, node.authorizer, node.core.draining)):
+        node.broker.dispatcher.add(handlers, OPERATIONS)
+    return runner

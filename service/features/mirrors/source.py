@@ -46,13 +46,11 @@ class MirrorSource:
 
     async def get_mirror_source(self, principal: Principal, topic: str, groups: Sequence[str]) -> SourceTopic:
         """Describe a topic, if the caller may mirror it with the positions of these groups."""
-        self._authorize(principal, topic, groups)
         await self._cluster.catch_up(self._cluster.metadata)
         return SourceTopic.of(self._cluster.name, self._cluster.topic(topic))
 
     async def browse_for_mirror(self, principal: Principal, request: Read) -> Page:
         """On a stream's leader: return its next messages, waiting up to `wait_ms` for the first."""
-        self._authorize(principal, request.topic, request.groups)
         _check(request)
         cluster = self._cluster
         await cluster.wait_for_topic(request.topic)
@@ -67,7 +65,7 @@ class MirrorSource:
         if not shard.is_leader:
             raise cluster.not_leader(shard)
         await self._wait(find_stream(shard, topic, request.queue), request)
-        self._authorize(principal, request.topic, request.groups)
+        may_read(self._authorizer, principal, request)
         await cluster.catch_up(shard)
         page = await self._read(shard, topic, request, described)
         finished: list[Finished] = []
@@ -76,14 +74,6 @@ class MirrorSource:
             stream = find_stream(shard, topic, request.queue)
             finished += mirror_groups.finished(reading(shard.view), stream, group, cluster.name, page.checkpoints)
         return replace(page, finished=tuple(finished))
-
-    def _authorize(self, principal: Principal, topic: str, groups: Sequence[str]) -> None:
-        self._authorizer.authorize(principal, Action.BROWSE, Resource("topic", topic))
-        check_name(topic, "topic")
-        check_items(len(groups), 0, GROUPS_MAX, "groups")
-        for group in groups:
-            self._authorizer.authorize(principal, Action.DESCRIBE, Resource("consumer_group", group))
-            check_name(group, "groups")
 
     async def _wait(self, stream: Stream, request: Read) -> None:
         offsets = {each.queue: each.offset for each in request.checkpoints}
@@ -131,6 +121,21 @@ class MirrorSource:
             copy = Copy(origin, source.instance, source.sequence, source.first_position + run.record)
             found.append(CopiedBatch(copy, records, crc32c))
         return found, len(runs)
+
+
+def may_mirror(authorizer: Authorizer, principal: Principal, topic: str, groups: Sequence[str]) -> None:
+    """Require the right to read a topic, and to describe the groups whose positions are copied with it."""
+    authorizer.authorize(principal, Action.BROWSE, Resource("topic", topic))
+    check_name(topic, "topic")
+    check_items(len(groups), 0, GROUPS_MAX, "groups")
+    for group in groups:
+        authorizer.authorize(principal, Action.DESCRIBE, Resource("consumer_group", group))
+        check_name(group, "groups")
+
+
+def may_read(authorizer: Authorizer, principal: Principal, request: Read) -> None:
+    """As `may_mirror`, for the topic and the groups of a read."""
+    may_mirror(authorizer, principal, request.topic, request.groups)
 
 
 def _check(request: Read) -> None:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import lru_cache
-from typing import Concatenate, ParamSpec, TypeVar, cast
+from typing import Concatenate, ParamSpec, TypeVar
 
-from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.forwarding.methods import METHODS
+from tallymq.service.features.mqtt.operations import OPERATIONS
 from tallymq.service.features.mqtt.store import MqttStore
 
 RETRY_S = 0.5
@@ -34,7 +33,7 @@ async def on_store(
     **named: _Arguments.kwargs,
 ) -> _Result:
     """Run a method of the leader's store. Raises Refused."""
-    return cast("_Result", await core.forwarding.router.call(METADATA_SHARD, METHODS[function], positional, named))
+    return await core.forwarding.call.using(OPERATIONS)(function, *positional, **named)
 
 
 async def retrying(core: Core, call: Callable[[], Awaitable[_Result]]) -> _Result:

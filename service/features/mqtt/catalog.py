@@ -11,9 +11,10 @@ from tallymq.proto.broker_logic.broadcast import Position, ReadOptions
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
+from tallymq.service.core.admin.topics import TopicAdmin
 from tallymq.service.core.api import Core
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.simple.model import Received
 from tallymq.service.core.simple.records import received_messages
@@ -73,7 +74,7 @@ class Catalog:
             return found
         try:
             # With one queue, subscribers get the messages of all names in order, as they do from other brokers.
-            await self._core.forwarding.admin.topics.create_topic(principal, catch_all, 1)
+            await self._core.forwarding.call(TopicAdmin.create_topic, principal, catch_all, 1)
         except Refused as refused:
             if refused.name not in (Error.TOPIC_EXISTS, Error.PERMISSION_DENIED):
                 raise
@@ -132,6 +133,6 @@ class Catalog:
             return []
         shard, options = topic.queue_shards[place.queue], ReadOptions(place.topic, records_max=1)
         page = await forwarding.on_leader(
-            shard, Broker.read_queues, principal, options, topic.topic_id, shard, {place.queue: place.offset}
+            shard, Messaging.read_queues, principal, options, topic.topic_id, shard, {place.queue: place.offset}
         )
         return [each for delivered in page.deliveries for each in self.stored_in(delivered, topic.topic_id)]

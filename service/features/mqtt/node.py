@@ -2,8 +2,11 @@
 
 from tallymq.service.features.interface import Loops, Node
 from tallymq.service.features.mqtt.keeper import MqttKeeper
+from tallymq.service.features.mqtt.operations import OPERATIONS
+from tallymq.service.features.mqtt.store import MqttStore
 
 
 def build(node: Node) -> Loops:
     """Serve the store, and return its keeper."""
-    return MqttKeeper(node.cluster, node.broker.mqtt, node.core)
+    store = node.broker.dispatcher.add(MqttStore(node.cluster, node.authorizer, node.core.draining), OPERATIONS)
+    return MqttKeeper(node.cluster, store, node.core)

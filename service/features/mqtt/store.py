@@ -1,8 +1,4 @@
-"""What the metadata shard's leader does for the nodes and gateways that serve MQTT.
-
-Calls that act for a client are authorized as usual. The others name a server by its random number, which only that
-server and the nodes know, so that it can still close the session of a user who has been deleted.
-"""
+"""What the metadata shard's leader does for the nodes and gateways that serve MQTT."""
 
 from __future__ import annotations
 
@@ -117,7 +113,6 @@ class MqttStore:
 
     async def find_topics(self, principal: Principal, name: str | None, catch_all: str, to_publish: bool) -> Topics:
         """Return the topic `name`, or else the catch-all, or else none. For None, all that the caller may use."""
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         id_next = (await self._read()).counts().topic_id_next
         action = Action.PUBLISH if to_publish else Action.CONSUME
         if name is not None:
@@ -137,7 +132,6 @@ class MqttStore:
 
     async def check_client(self, principal: Principal) -> None:
         """Raise Refused unless the caller may stay connected."""
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
 
     async def open_session(
         self,
@@ -150,11 +144,9 @@ class MqttStore:
         will: Will | None,
     ) -> MqttSessionOpened:
         """Give a connection the caller's session of this client ID. Each principal has its own client IDs."""
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         check_present(server, "server")
         stored, delay_ms = b"", 0
         if will is not None:
-            self._authorizer.authorize(principal, Action.PUBLISH, Resource("topic", will.topic))
             # The expiry of a token ends the connection, and must not suppress its will.
             stored, delay_ms = msgpack.encode(StoredWill(principal._replace(expires_ms=0), will)), will.delay_ms
         check_value(stored, "the will", expiry_ms)
@@ -201,7 +193,6 @@ class MqttStore:
     async def keep_group(self, principal: Principal, share: str, pattern: str, expiry_s: int) -> None:
         """Create the group of a shared subscription. Without members it expires, but not before a member's session."""
         name = shared_group(principal, share, pattern)
-        self._authorizer.authorize(principal, Action.CONSUME, Resource("consumer_group", name))
         check_name(name, "group")
         wanted_ms = 1_000 * min(max(expiry_s, GROUP_EXPIRY_S_MIN), SESSION_EXPIRY_S_MAX)
         await self._cluster.catch_up(self._cluster.metadata)
@@ -214,7 +205,6 @@ class MqttStore:
 
     async def retain(self, principal: Principal, command: RetainMqttMessage) -> None:
         """Replace or delete a retained message."""
-        self._authorizer.authorize(principal, Action.PUBLISH, Resource("topic", command.topic))
         check_name(command.topic, "topic")
         check_text(command.name, 1, KEY_BYTES_MAX, "name")
         check_value(command.message, "the retained message", command.expiry_ms)
@@ -224,7 +214,6 @@ class MqttStore:
         self, principal: Principal, topic: str, prefix: str, start: str, limit: int
     ) -> list[tuple[str, layout.Retained]]:
         """Return retained messages whose names begin with `prefix`, from the name `start` on."""
-        self._authorizer.authorize(principal, Action.CONSUME, Resource("topic", topic))
         check_range(limit, 1, PAGE_MESSAGES_MAX, "limit")
         draft, found = await self._read(), self._cluster.find_topic(topic)
         return retained.page(draft, found.topic_id, prefix, start, limit) if found else []
@@ -258,6 +247,18 @@ class MqttStore:
         ]
         known = draft.get(layout.key(layout.SERVERS, server), layout.Server)
         return News(self._revision, evicted, known.valid_from if known else shard.applied_index + 1)
+
+
+def may_open_session(authorizer: Authorizer, principal: Principal, will: Will | None, **_: object) -> None:
+    """Require an identity, and the right to publish the will."""
+    authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
+    if will is not None:
+        authorizer.authorize(principal, Action.PUBLISH, Resource("topic", will.topic))
+
+
+def may_share(authorizer: Authorizer, principal: Principal, share: str, pattern: str, **_: object) -> None:
+    """Require the right to consume as the group of a shared subscription."""
+    authorizer.authorize(principal, Action.CONSUME, Resource("consumer_group", shared_group(principal, share, pattern)))
 
 
 def shared_group(principal: Principal, share: str, pattern: str) -> str:

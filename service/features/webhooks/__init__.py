@@ -17,6 +17,7 @@ FEATURE = Feature(
         ),
         Setting("webhook_ca", "path", "", "PEM", "Authorities of webhook endpoints, besides the system's."),
     ),
+    admin_methods=("CreateWebhook", "UpdateWebhook", "DeleteWebhook", "GetWebhook", "ListWebhooks"),
     front_setting="webhook_targets",
     extra_files=CONCURRENCY_SUM_MAX,
 )

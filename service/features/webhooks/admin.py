@@ -8,10 +8,11 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range
 from tallymq.proto.refusals import Error
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.identity.secrets import Secrets
+from tallymq.service.core.operations.model import Permission
 from tallymq.service.core.upgrade import require_version
 from tallymq.service.features.webhooks.assignment import Assigner, Status
 from tallymq.service.features.webhooks.values import origin_of, stored_secret, target_of
@@ -66,8 +67,6 @@ class WebhookAdmin:
         dry_run: bool = False,
     ) -> DescribedWebhook:
         """Create a webhook that acts as the caller. A repeat with the same settings and secret succeeds."""
-        self._authorizer.authorize(principal, Action.ADMINISTER, _group(name, checks))
-        self._authorize_owner(principal, name, checks, topic)
         _check(name, settings)
         check_range(start_at_ms, 0, TIME_MS_MAX, "start_at_time_ms")
         if not checks:
@@ -106,14 +105,13 @@ class WebhookAdmin:
         overlap_ms: int | None = None,
     ) -> DescribedWebhook:
         """Change a webhook. With a URL, it acts as the caller from now on. The old secret signs for `overlap_ms`."""
-        self._authorizer.authorize(principal, Action.ADMINISTER, _group(name, checks))
         _check(name, settings)
         overlap_ms = OVERLAP_MS_DEFAULT if overlap_ms is None else overlap_ms
         check_range(overlap_ms, 0, OVERLAP_MS_MAX, "overlap_ms")
         known = await self._find(name, checks)
         secret = stored_secret(self._secrets, known.id, settings.secret) if settings.secret else NO_SECRET
         if settings.url:
-            self._authorize_owner(principal, name, checks, known.topic)
+            may_own(self._authorizer, principal, name, checks, known.topic)
             await self._require_allowed(settings.url)
         command = UpdateWebhook(
             known.id, settings.url, principal.name, settings.concurrency, settings.timeout_ms, secret, overlap_ms
@@ -124,31 +122,22 @@ class WebhookAdmin:
 
     async def delete_webhook(self, principal: Principal, name: str, *, checks: bool = False) -> None:
         """Delete a webhook. Its group keeps its position and its dead letters."""
-        self._authorizer.authorize(principal, Action.ADMINISTER, _group(name, checks))
         known = await self._find(name, checks)
         await self._cluster.require(self._cluster.metadata, DeleteWebhook(known.id))
 
     async def get_webhook(self, principal: Principal, name: str, *, checks: bool = False) -> DescribedWebhook:
         """Return a webhook."""
-        self._authorizer.authorize(principal, Action.DESCRIBE, _group(name, checks))
         known = await self._find(name, checks)
         (status,) = await self.assigner.statuses([known])
         return self._described(principal, known, status)
 
     async def list_webhooks(self, principal: Principal) -> list[DescribedWebhook]:
         """Return the webhooks of the groups that the caller may see, sorted by name."""
-        self._authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
         await self._cluster.catch_up(self._cluster.metadata)
         found = stored.listed(reading(self._cluster.metadata.view))
         found = [each for each in found if self._authorizer.shows(principal, *_group(each.name, each.checks))]
         statuses = await self.assigner.statuses(found)
         return [self._described(principal, *each) for each in zip(found, statuses, strict=True)]
-
-    def _authorize_owner(self, principal: Principal, name: str, checks: bool, topic: str) -> None:
-        if checks:
-            self._authorizer.authorize(principal, Action.DECIDE, _group(name, checks))
-        else:
-            self._authorizer.authorize(principal, Action.CONSUME, Resource("topic", topic))
 
     async def _require_allowed(self, url: str) -> None:
         host, port = target_of(url)
@@ -168,6 +157,21 @@ class WebhookAdmin:
         if not self._authorizer.allows(principal, Action.ADMINISTER, _group(webhook.name, webhook.checks)):
             webhook = replace(webhook, url=origin_of(webhook.url))
         return DescribedWebhook(webhook, status)
+
+
+def may_on_group(action: Action) -> Permission:
+    """Require an action on a webhook's group."""
+    return lambda authorizer, principal, name, checks, **_: authorizer.authorize(
+        principal, action, _group(name, checks)
+    )
+
+
+def may_own(authorizer: Authorizer, principal: Principal, name: str, checks: bool, topic: str, **_: object) -> None:
+    """Require the right to do what the webhook will do as the caller."""
+    if checks:
+        authorizer.authorize(principal, Action.DECIDE, _group(name, checks))
+    else:
+        authorizer.authorize(principal, Action.CONSUME, Resource("topic", topic))
 
 
 def _group(name: str, checks: bool) -> Resource:

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.administration import Administration
-from tallymq.service.features.webhooks.admin import DescribedWebhook, WebhookSettings
+from tallymq.service.core.operations.calls import Calls
+from tallymq.service.features.webhooks.admin import DescribedWebhook, WebhookAdmin, WebhookSettings
+from tallymq.service.features.webhooks.operations import OPERATIONS
 
 
-class WebhookHandlers:
-    """A part of `Admin`, whose methods the fronts look up by name."""
+class Handlers:
+    """Has a method for each of these Admin methods."""
 
-    _core: Administration
+    def __init__(self, call: Calls) -> None:
+        self._call = call.using(OPERATIONS)
 
     async def create_webhook(self, request: pb.CreateWebhookRequest, principal: Principal) -> pb.WebhookReply:
         """Handle CreateWebhook."""
-        created = await self._core.webhooks.create_webhook(
+        created = await self._call(
+            WebhookAdmin.create_webhook,
             principal,
             request.name,
             _settings(request),
@@ -30,24 +33,29 @@ class WebhookHandlers:
     async def update_webhook(self, request: pb.UpdateWebhookRequest, principal: Principal) -> pb.WebhookReply:
         """Handle UpdateWebhook."""
         overlap_ms = request.overlap_ms if request.HasField("overlap_ms") else None
-        changed = await self._core.webhooks.update_webhook(
-            principal, request.name, _settings(request), checks=request.checks, overlap_ms=overlap_ms
+        changed = await self._call(
+            WebhookAdmin.update_webhook,
+            principal,
+            request.name,
+            _settings(request),
+            checks=request.checks,
+            overlap_ms=overlap_ms,
         )
         return pb.WebhookReply(webhook=_message(changed))
 
     async def delete_webhook(self, request: pb.DeleteWebhookRequest, principal: Principal) -> pb.DeleteWebhookReply:
         """Handle DeleteWebhook."""
-        await self._core.webhooks.delete_webhook(principal, request.name, checks=request.checks)
+        await self._call(WebhookAdmin.delete_webhook, principal, request.name, checks=request.checks)
         return pb.DeleteWebhookReply()
 
     async def get_webhook(self, request: pb.GetWebhookRequest, principal: Principal) -> pb.WebhookReply:
         """Handle GetWebhook."""
-        found = await self._core.webhooks.get_webhook(principal, request.name, checks=request.checks)
+        found = await self._call(WebhookAdmin.get_webhook, principal, request.name, checks=request.checks)
         return pb.WebhookReply(webhook=_message(found))
 
     async def list_webhooks(self, _request: pb.ListWebhooksRequest, principal: Principal) -> pb.ListWebhooksReply:
         """Handle ListWebhooks."""
-        return pb.ListWebhooksReply(webhooks=map(_message, await self._core.webhooks.list_webhooks(principal)))
+        return pb.ListWebhooksReply(webhooks=map(_message, await self._call(WebhookAdmin.list_webhooks, principal)))
 
 
 def _settings(request: pb.CreateWebhookRequest | pb.UpdateWebhookRequest) -> WebhookSettings:

@@ -8,16 +8,15 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused, from_exception
-from tallymq.service.core.forwarding.methods import WEBHOOK_HEARTBEAT
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.features.webhooks.assignment import Job, Status
+from tallymq.service.features.webhooks.assignment import Assigner, Job, Status
 from tallymq.service.features.webhooks.checks import CheckCallback
 from tallymq.service.features.webhooks.delivery import Delivery
 from tallymq.service.features.webhooks.metrics import families
 from tallymq.service.features.webhooks.model import Endpoint, Run, log
+from tallymq.service.features.webhooks.operations import OPERATIONS
 
 HEARTBEAT_S = 0.5
 HEARTBEAT_TIMEOUT_S = 2.0
@@ -76,7 +75,7 @@ class Worker:
         jobs: dict[str, Job | None] | None = None
         with suppress(Refused, TimeoutError):
             async with asyncio.timeout(HEARTBEAT_TIMEOUT_S):
-                jobs = await self._core.forwarding.router.call(METADATA_SHARD, WEBHOOK_HEARTBEAT, arguments, {})
+                jobs = await self._core.forwarding.call.using(OPERATIONS)(Assigner.heartbeat, *arguments)
         return jobs
 
     def _assign(self, jobs: dict[str, Job | None]) -> None:

@@ -7,9 +7,9 @@ from msgspec.structs import asdict
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.access import User
-from tallymq.service.core.admin.administration import Administration
+from tallymq.service.core.admin.access import AccessAdmin, User
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.operations.calls import Calls
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant
 
 _MODES = {
@@ -22,41 +22,43 @@ _MODES = {
 class AccessHandlers:
     """A part of `Admin`, whose methods the fronts look up by name."""
 
-    _core: Administration
+    _call: Calls
 
     async def create_user(self, request: pb.CreateUserRequest, principal: Principal) -> pb.UserReply:
         """Handle CreateUser."""
-        return _reply(await self._core.access.create_user(principal, request.name, _key(request), request.secret))
+        return _reply(await self._call(AccessAdmin.create_user, principal, request.name, _key(request), request.secret))
 
     async def add_user_key(self, request: pb.AddUserKeyRequest, principal: Principal) -> pb.UserReply:
         """Handle AddUserKey."""
-        return _reply(await self._core.access.add_key(principal, request.name, _key(request), request.secret))
+        return _reply(await self._call(AccessAdmin.add_key, principal, request.name, _key(request), request.secret))
 
     async def delete_user_key(self, request: pb.DeleteUserKeyRequest, principal: Principal) -> pb.UserReply:
         """Handle DeleteUserKey."""
-        return _reply(await self._core.access.delete_key(principal, request.name, request.key_id))
+        return _reply(await self._call(AccessAdmin.delete_key, principal, request.name, request.key_id))
 
     async def delete_user(self, request: pb.DeleteUserRequest, principal: Principal) -> pb.DeleteUserReply:
         """Handle DeleteUser."""
-        await self._core.access.delete_user(principal, request.name)
+        await self._call(AccessAdmin.delete_user, principal, request.name)
         return pb.DeleteUserReply()
 
     async def get_user(self, request: pb.GetUserRequest, principal: Principal) -> pb.UserReply:
         """Handle GetUser."""
-        return _reply(await self._core.access.get_user(principal, request.name))
+        return _reply(await self._call(AccessAdmin.get_user, principal, request.name))
 
     async def list_users(self, request: pb.ListUsersRequest, principal: Principal) -> pb.ListUsersReply:
         """Handle ListUsers."""
-        found = await self._core.access.list_users(principal, request.after, request.limit)
+        found = await self._call(AccessAdmin.list_users, principal, request.after, request.limit)
         return pb.ListUsersReply(users=map(_user, found))
 
     async def add_grants(self, request: pb.AddGrantsRequest, principal: Principal) -> pb.UserReply:
         """Handle AddGrants."""
-        return _reply(await self._core.access.add_grants(principal, request.name, [*map(_grant, request.grants)]))
+        return _reply(await self._call(AccessAdmin.add_grants, principal, request.name, [*map(_grant, request.grants)]))
 
     async def remove_grants(self, request: pb.RemoveGrantsRequest, principal: Principal) -> pb.UserReply:
         """Handle RemoveGrants."""
-        return _reply(await self._core.access.remove_grants(principal, request.name, [*map(_grant, request.grants)]))
+        return _reply(
+            await self._call(AccessAdmin.remove_grants, principal, request.name, [*map(_grant, request.grants)])
+        )
 
     async def set_auth_mode(self, request: pb.SetAuthModeRequest, principal: Principal) -> pb.SetAuthModeReply:
         """Handle SetAuthMode."""
@@ -64,12 +66,12 @@ class AccessHandlers:
         if mode is None:
             raise Refused(Error.OUT_OF_RANGE if request.mode else Error.MISSING_FIELD, "mode")
         key = _key(request) if request.key_id or request.secret_sha256 else None
-        await self._core.access.set_auth_mode(principal, mode, request.administrator, key)
+        await self._call(AccessAdmin.set_auth_mode, principal, mode, request.administrator, key)
         return pb.SetAuthModeReply()
 
     async def get_auth_status(self, _request: pb.GetAuthStatusRequest, principal: Principal) -> pb.GetAuthStatusReply:
         """Handle GetAuthStatus."""
-        status = await self._core.access.get_auth_status(principal)
+        status = await self._call(AccessAdmin.get_auth_status, principal)
         return pb.GetAuthStatusReply(
             mode=_MODES[status.mode],
             principal=status.caller.name,
@@ -80,7 +82,7 @@ class AccessHandlers:
 
     async def get_permission(self, request: pb.GetPermissionRequest, principal: Principal) -> pb.GetPermissionReply:
         """Handle GetPermission."""
-        is_granted, mode = await self._core.access.get_permission(principal, _grant(request), request.name)
+        is_granted, mode = await self._call(AccessAdmin.get_permission, principal, _grant(request), request.name)
         return pb.GetPermissionReply(granted=is_granted, mode=_MODES[mode])
 
 

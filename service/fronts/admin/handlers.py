@@ -1,6 +1,9 @@
-"""The handlers of proto/admin.proto. Each unpacks a request, calls one use case and encodes its result."""
+"""The handlers of proto/admin.proto. Each unpacks a request, calls one operation and encodes its result."""
 
 from __future__ import annotations
+
+import re
+from typing import Any
 
 from msgspec.structs import asdict
 
@@ -15,29 +18,46 @@ from tallymq.proto.broker_logic.search import found_reply, search_of
 from tallymq.proto.broker_logic.topics import changes_of, holder_message, options_of, topic_message
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.administration import Administration
-from tallymq.service.core.admin.transactions import TransactionFilter
+from tallymq.service.core.admin.audit import AuditAdmin
+from tallymq.service.core.admin.dead_letters import DeadLetterAdmin
+from tallymq.service.core.admin.delayed import DelayedAdmin
+from tallymq.service.core.admin.groups import GroupAdmin
+from tallymq.service.core.admin.joining import JoinAdmin
+from tallymq.service.core.admin.monitoring import MonitoringAdmin
+from tallymq.service.core.admin.nodes import NodeAdmin
+from tallymq.service.core.admin.operations import OperationAdmin
+from tallymq.service.core.admin.replay import ReplayAdmin
+from tallymq.service.core.admin.scaling import ScalingAdmin
+from tallymq.service.core.admin.tenants import TenantAdmin
+from tallymq.service.core.admin.topics import TopicAdmin
+from tallymq.service.core.admin.transactions import TransactionAdmin, TransactionFilter
+from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
-from tallymq.service.features.backups.handlers import BackupHandlers
-from tallymq.service.features.mirrors.handlers import MirrorHandlers
-from tallymq.service.features.webhooks.handlers import WebhookHandlers
+from tallymq.service.core.operations.calls import Calls
 from tallymq.service.fronts.admin import audit, replies
 from tallymq.service.fronts.admin.access import AccessHandlers
 
 
-class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
-    """Has one method for each method of the Admin service. `cluster` is the cluster's name."""
+class Admin(AccessHandlers):
+    """Has a method for each method of the Admin service that is not a feature's. `call` says where they run."""
 
-    def __init__(self, core: Administration, cluster: str) -> None:
+    def __init__(self, core: Core, call: Calls) -> None:
         self._core = core
-        self._cluster = cluster
+        self._call = call
+        self._cluster = core.cluster_name
+
+    async def answer(self, method: str, request: object, principal: Principal) -> Any:  # noqa: ANN401 - its reply
+        """Handle a method by its name in proto/admin.proto. A feature's handlers are imported at their first call."""
+        feature = self._core.admin_handlers(method)
+        return await getattr(feature(self._call) if feature else self, snake_case(method))(request, principal)
 
     async def create_topic(self, request: pb.CreateTopicRequest, principal: Principal) -> pb.CreateTopicReply:
         """Handle CreateTopic."""
         settings = request.settings
         if settings.order not in pb.TopicOrder.values():
             raise Refused(Error.OUT_OF_RANGE, f"order is {settings.order}")
-        topic = await self._core.topics.create_topic(
+        topic = await self._call(
+            TopicAdmin.create_topic,
             principal,
             request.name,
             request.queue_count,
@@ -51,24 +71,24 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
 
     async def update_topic(self, request: pb.UpdateTopicRequest, principal: Principal) -> pb.UpdateTopicReply:
         """Handle UpdateTopic."""
-        after, before = await self._core.topics.update_topic(
-            principal, request.name, changes_of(request), dry_run=request.dry_run
+        after, before = await self._call(
+            TopicAdmin.update_topic, principal, request.name, changes_of(request), dry_run=request.dry_run
         )
         return pb.UpdateTopicReply(topic=topic_message(after), previous=topic_message(before))
 
     async def delete_topic(self, request: pb.DeleteTopicRequest, principal: Principal) -> pb.DeleteTopicReply:
         """Handle DeleteTopic."""
-        await self._core.topics.delete_topic(principal, request.name)
+        await self._call(TopicAdmin.delete_topic, principal, request.name)
         return pb.DeleteTopicReply()
 
     async def list_topics(self, request: pb.ListTopicsRequest, principal: Principal) -> pb.ListTopicsReply:
         """Handle ListTopics."""
-        topics = await self._core.topics.list_topics(principal, request.after, request.limit)
+        topics = await self._call(TopicAdmin.list_topics, principal, request.after, request.limit)
         return pb.ListTopicsReply(topics=map(topic_message, topics))
 
     async def get_topic(self, request: pb.GetTopicRequest, principal: Principal) -> pb.GetTopicReply:
         """Handle GetTopic."""
-        status = await self._core.topics.get_topic(principal, request.name)
+        status = await self._call(TopicAdmin.get_topic, principal, request.name)
         return pb.GetTopicReply(
             topic=topic_message(status.topic, status.queues),
             missing_shards=status.missing_shards,
@@ -77,7 +97,8 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
 
     async def browse(self, request: pb.BrowseRequest, principal: Principal) -> frames_pb2.BrowseReply:
         """Handle Browse."""
-        deliveries, next_offset = await self._core.topics.browse(
+        deliveries, next_offset = await self._call(
+            TopicAdmin.browse,
             principal,
             request.topic,
             request.queue,
@@ -93,31 +114,31 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
         given, settings = request.settings, None
         if request.HasField("settings"):
             settings = GroupSettings(given.attempts_max, given.lease_ms, given.backoff_ms_min, given.backoff_ms_max)
-        update = await self._core.groups.put_group(principal, request.name, settings, request.topic)
+        update = await self._call(GroupAdmin.put_group, principal, request.name, settings, request.topic)
         replaced = settings_message(update.replaced) if update.replaced else None
         return pb.PutGroupReply(group=group_message(update.group), group_wide=update.group_wide, replaced=replaced)
 
     async def update_group(self, request: pb.UpdateGroupRequest, principal: Principal) -> pb.UpdateGroupReply:
         """Handle UpdateGroup."""
         settings = settings_of(request.settings) if request.settings.ListFields() else None
-        group, missing = await self._core.groups.update_group(
-            principal, update_of(request), settings, create=request.create
+        group, missing = await self._call(
+            GroupAdmin.update_group, principal, update_of(request), settings, create=request.create
         )
         return pb.UpdateGroupReply(group=group_message(group), missing_shards=missing)
 
     async def reset_group(self, request: pb.ResetGroupRequest, principal: Principal) -> pb.ResetGroupReply:
         """Handle ResetGroup."""
-        return resets.reset_reply(await self._core.replay.reset_group(principal, resets.request_of(request)))
+        return resets.reset_reply(await self._call(ReplayAdmin.reset_group, principal, resets.request_of(request)))
 
     async def find_messages(
         self, request: pb.FindMessagesRequest, principal: Principal
     ) -> frames_pb2.FindMessagesReply:
         """Handle FindMessages."""
-        return found_reply(await self._core.replay.find_messages(principal, search_of(request)))
+        return found_reply(await self._call(ReplayAdmin.find_messages, principal, search_of(request)))
 
     async def list_groups(self, request: pb.ListGroupsRequest, principal: Principal) -> pb.ListGroupsReply:
         """Handle ListGroups."""
-        found = await self._core.groups.list_groups(principal, request.after, request.limit)
+        found = await self._call(GroupAdmin.list_groups, principal, request.after, request.limit)
         groups = [
             pb.Group(name=name, settings=settings_message(each.settings), lags=lag_messages(each.lags))
             for name, each in found.items()
@@ -126,22 +147,22 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
 
     async def get_group(self, request: pb.GetGroupRequest, principal: Principal) -> pb.GetGroupReply:
         """Handle GetGroup."""
-        status = await self._core.groups.get_group(principal, request.name)
+        status = await self._call(GroupAdmin.get_group, principal, request.name)
         group = group_message(status.group, status.queues, status.consumers, status.lags)
         group.resets.extend(resets.reset_message(*each) for each in status.resets)
         return pb.GetGroupReply(group=group, missing_shards=status.missing_shards, time_ms=status.time_ms)
 
     async def delete_group(self, request: pb.DeleteGroupRequest, principal: Principal) -> pb.DeleteGroupReply:
         """Handle DeleteGroup."""
-        await self._core.groups.delete_group(principal, request.name)
+        await self._call(GroupAdmin.delete_group, principal, request.name)
         return pb.DeleteGroupReply()
 
     async def list_dead_letters(
         self, request: pb.ListDeadLettersRequest, principal: Principal
     ) -> pb.ListDeadLettersReply:
         """Handle ListDeadLetters."""
-        found, missing = await self._core.groups.list_dead_letters(
-            principal, request.group, request.topic, request.limit
+        found, missing = await self._call(
+            GroupAdmin.list_dead_letters, principal, request.group, request.topic, request.limit
         )
         return pb.ListDeadLettersReply(dead_letters=map(dead_letters.letter_message, found), missing_shards=missing)
 
@@ -149,8 +170,13 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
         self, request: pb.DeleteDeadLettersRequest, principal: Principal
     ) -> pb.DeleteDeadLettersReply:
         """Handle DeleteDeadLetters."""
-        done = await self._core.groups.delete_dead_letters(
-            principal, request.group, request.topic, request.queue, request.until_time_ms
+        done = await self._call(
+            GroupAdmin.delete_dead_letters,
+            principal,
+            request.group,
+            request.topic,
+            request.queue,
+            request.until_time_ms,
         )
         return pb.DeleteDeadLettersReply(deleted=done.deleted, left=done.left, more=done.more, time_ms=done.time_ms)
 
@@ -158,7 +184,7 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
         self, request: pb.BrowseDeadLettersRequest, principal: Principal
     ) -> pb.BrowseDeadLettersReply:
         """Handle BrowseDeadLetters."""
-        listed = await self._core.dead_letters.list_with_records(principal, dead_letters.selection_of(request))
+        listed = await self._call(DeadLetterAdmin.list_with_records, principal, dead_letters.selection_of(request))
         return dead_letters.listed_message(listed)
 
     async def redrive_dead_letters(
@@ -166,7 +192,7 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
     ) -> pb.HandledDeadLetters:
         """Handle RedriveDeadLetters."""
         selection = dead_letters.selection_of(request)
-        handled = await self._core.dead_letters.remove(principal, selection, redrive=True, dry_run=request.dry_run)
+        handled = await self._call(DeadLetterAdmin.remove, principal, selection, redrive=True, dry_run=request.dry_run)
         return dead_letters.handled_message(handled)
 
     async def discard_dead_letters(
@@ -174,18 +200,20 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
     ) -> pb.HandledDeadLetters:
         """Handle DiscardDeadLetters."""
         selection = dead_letters.selection_of(request)
-        handled = await self._core.dead_letters.remove(principal, selection, redrive=False, dry_run=request.dry_run)
+        handled = await self._call(DeadLetterAdmin.remove, principal, selection, redrive=False, dry_run=request.dry_run)
         return dead_letters.handled_message(handled)
 
     async def get_message(self, request: pb.GetMessageRequest, principal: Principal) -> pb.GetMessageReply:
         """Handle GetMessage."""
-        return replies.message(await self._core.transactions.get_message(principal, request.message_id))
+        return replies.message(await self._call(TransactionAdmin.get_message, principal, request.message_id))
 
     async def list_delayed_messages(
         self, request: pb.ListDelayedMessagesRequest, principal: Principal
     ) -> pb.ListDelayedMessagesReply:
         """Handle ListDelayedMessages."""
-        page = await self._core.delayed.list_delayed_messages(principal, request.topic, request.after, request.limit)
+        page = await self._call(
+            DelayedAdmin.list_delayed_messages, principal, request.topic, request.after, request.limit
+        )
         return delayed.page_message(page)
 
     async def list_audit_records(
@@ -193,11 +221,11 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
     ) -> pb.ListAuditRecordsReply:
         """Handle ListAuditRecords."""
         wanted, after, limit = audit.filter_of(request), request.after, request.limit
-        return audit.page_message(await self._core.audit.list_audit_records(principal, wanted, after, limit))
+        return audit.page_message(await self._call(AuditAdmin.list_audit_records, principal, wanted, after, limit))
 
     async def cancel_message(self, request: pb.CancelMessageRequest, principal: Principal) -> pb.CancelMessageReply:
         """Handle CancelMessage."""
-        return delayed.cancelled_message(await self._core.delayed.cancel_message(principal, request.message_id))
+        return delayed.cancelled_message(await self._call(DelayedAdmin.cancel_message, principal, request.message_id))
 
     async def list_transactions(
         self, request: pb.ListTransactionsRequest, principal: Principal
@@ -210,7 +238,7 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
             request.producer_group,
             earlier_epoch=request.earlier_epoch,
         )
-        page = await self._core.transactions.list_transactions(principal, criteria, request.after, request.limit)
+        page = await self._call(TransactionAdmin.list_transactions, principal, criteria, request.after, request.limit)
         return pb.ListTransactionsReply(
             transactions=map(transaction_message, page.transactions),
             next=page.next,
@@ -221,49 +249,54 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
 
     async def get_transaction(self, request: pb.GetTransactionRequest, principal: Principal) -> pb.GetTransactionReply:
         """Handle GetTransaction."""
-        found, events = await self._core.transactions.get_transaction(principal, request.transaction_id)
+        found, events = await self._call(TransactionAdmin.get_transaction, principal, request.transaction_id)
         return pb.GetTransactionReply(transaction=transaction_message(found), events=map(replies.event, events))
 
     async def check_transaction(
         self, request: pb.CheckTransactionRequest, principal: Principal
     ) -> pb.CheckTransactionReply:
         """Handle CheckTransaction."""
-        sessions = await self._core.transactions.check_transaction(principal, request.transaction_id)
+        sessions = await self._call(TransactionAdmin.check_transaction, principal, request.transaction_id)
         return pb.CheckTransactionReply(sessions=sessions)
 
     async def decide_transaction(
         self, request: pb.DecideTransactionRequest, principal: Principal
     ) -> pb.DecideTransactionReply:
         """Handle DecideTransaction."""
-        decided = await self._core.transactions.decide_transaction(
-            principal, request.transaction_id, commit=request.commit, operator=request.operator, reason=request.reason
+        decided = await self._call(
+            TransactionAdmin.decide_transaction,
+            principal,
+            request.transaction_id,
+            commit=request.commit,
+            operator=request.operator,
+            reason=request.reason,
         )
         return pb.DecideTransactionReply(transaction=transaction_message(decided))
 
     async def create_tenant(self, request: pb.CreateTenantRequest, principal: Principal) -> pb.CreateTenantReply:
         """Handle CreateTenant."""
-        tenant = await self._core.tenants.create_tenant(principal, request.name, quotas.changes_of(request.quotas))
+        tenant = await self._call(TenantAdmin.create_tenant, principal, request.name, quotas.changes_of(request.quotas))
         return pb.CreateTenantReply(tenant=quotas.account_message(tenant))
 
     async def update_tenant(self, request: pb.UpdateTenantRequest, principal: Principal) -> pb.UpdateTenantReply:
         """Handle UpdateTenant."""
-        tenant = await self._core.tenants.update_tenant(principal, request.name, quotas.changes_of(request.quotas))
+        tenant = await self._call(TenantAdmin.update_tenant, principal, request.name, quotas.changes_of(request.quotas))
         return pb.UpdateTenantReply(tenant=quotas.account_message(tenant))
 
     async def delete_tenant(self, request: pb.DeleteTenantRequest, principal: Principal) -> pb.DeleteTenantReply:
         """Handle DeleteTenant."""
-        await self._core.tenants.delete_tenant(principal, request.name)
+        await self._call(TenantAdmin.delete_tenant, principal, request.name)
         return pb.DeleteTenantReply()
 
     async def list_tenants(self, _request: pb.ListTenantsRequest, principal: Principal) -> pb.ListTenantsReply:
         """Handle ListTenants."""
         return pb.ListTenantsReply(
-            tenants=map(quotas.account_message, await self._core.tenants.list_tenants(principal))
+            tenants=map(quotas.account_message, await self._call(TenantAdmin.list_tenants, principal))
         )
 
     async def get_tenant(self, request: pb.GetTenantRequest, principal: Principal) -> pb.GetTenantReply:
         """Handle GetTenant."""
-        status = await self._core.tenants.get_tenant(principal, request.name)
+        status = await self._call(TenantAdmin.get_tenant, principal, request.name)
         return pb.GetTenantReply(
             tenant=quotas.account_message(status.tenant),
             users=map(quotas.account_message, status.users),
@@ -274,33 +307,35 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
         self, request: pb.UpdateUserQuotasRequest, principal: Principal
     ) -> pb.UpdateUserQuotasReply:
         """Handle UpdateUserQuotas."""
-        user = await self._core.tenants.update_user_quotas(principal, request.name, quotas.changes_of(request.quotas))
+        user = await self._call(
+            TenantAdmin.update_user_quotas, principal, request.name, quotas.changes_of(request.quotas)
+        )
         return pb.UpdateUserQuotasReply(user=quotas.account_message(user))
 
     async def get_user_quotas(self, request: pb.GetUserQuotasRequest, principal: Principal) -> pb.GetUserQuotasReply:
         """Handle GetUserQuotas."""
-        user = await self._core.tenants.get_user_quotas(principal, request.name)
+        user = await self._call(TenantAdmin.get_user_quotas, principal, request.name)
         return pb.GetUserQuotasReply(user=quotas.account_message(user))
 
     async def get_cluster_status(
         self, _request: pb.GetClusterStatusRequest, principal: Principal
     ) -> pb.GetClusterStatusReply:
         """Handle GetClusterStatus."""
-        status = await self._core.nodes.get_cluster_status(principal)
+        status = await self._call(NodeAdmin.get_cluster_status, principal)
         nodes, shards = map(replies.node, status.nodes), map(replies.shard, status.shards)
         return pb.GetClusterStatusReply(
-            cluster=self._cluster, node=self._core.node, version=status.version, nodes=nodes, shards=shards
+            cluster=self._cluster, node=self._call.node, version=status.version, nodes=nodes, shards=shards
         )
 
     async def list_nodes(self, _request: pb.ListNodesRequest, principal: Principal) -> pb.ListNodesReply:
         """Handle ListNodes."""
-        nodes = await self._core.nodes.list_nodes(principal)
-        return pb.ListNodesReply(cluster=self._cluster, node=self._core.node, nodes=map(replies.node, nodes))
+        nodes = await self._call(NodeAdmin.list_nodes, principal)
+        return pb.ListNodesReply(cluster=self._cluster, node=self._call.node, nodes=map(replies.node, nodes))
 
     async def get_node(self, request: pb.GetNodeRequest, principal: Principal) -> pb.GetNodeReply:
         """Handle GetNode."""
-        status, report = await self._core.nodes.get_node(
-            principal, request.node, with_dead_letters=request.counts_dead_letters
+        status, report = await self._call(
+            NodeAdmin.get_node, principal, request.node, with_dead_letters=request.counts_dead_letters
         )
         return pb.GetNodeReply(
             cluster=self._cluster, node=replies.node(status), report=replies.node_report(report) if report else None
@@ -308,13 +343,13 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
 
     async def get_history(self, request: pb.GetHistoryRequest, principal: Principal) -> pb.GetHistoryReply:
         """Handle GetHistory."""
-        history = await self._core.monitoring.get_history(principal, request.limit)
+        history = await self._call(MonitoringAdmin.get_history, principal, request.limit)
         samples = [pb.HistorySample(**asdict(sample)) for sample in history.samples]
         return pb.GetHistoryReply(cluster=self._cluster, **vars(history) | {"samples": samples})
 
     async def get_flows(self, _request: pb.GetFlowsRequest, principal: Principal) -> pb.GetFlowsReply:
         """Handle GetFlows."""
-        flows = await self._core.monitoring.get_flows(principal)
+        flows = await self._call(MonitoringAdmin.get_flows, principal)
         return pb.GetFlowsReply(
             cluster=self._cluster,
             node=flows.node,
@@ -324,19 +359,20 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
 
     async def list_shards(self, request: pb.ListShardsRequest, principal: Principal) -> pb.ListShardsReply:
         """Handle ListShards."""
-        reports = await self._core.nodes.list_shards(principal, request.first_shard, request.limit)
+        reports = await self._call(NodeAdmin.list_shards, principal, request.first_shard, request.limit)
         return pb.ListShardsReply(
-            cluster=self._cluster, node=self._core.node, shards=map(replies.shard_report, reports)
+            cluster=self._cluster, node=self._call.node, shards=map(replies.shard_report, reports)
         )
 
     async def get_shard(self, request: pb.GetShardRequest, principal: Principal) -> pb.GetShardReply:
         """Handle GetShard."""
-        report = await self._core.nodes.get_shard(principal, request.shard)
-        return pb.GetShardReply(cluster=self._cluster, node=self._core.node, shard=replies.shard_report(report))
+        report = await self._call(NodeAdmin.get_shard, principal, request.shard)
+        return pb.GetShardReply(cluster=self._cluster, node=self._call.node, shard=replies.shard_report(report))
 
     async def add_node(self, request: pb.AddNodeRequest, principal: Principal) -> pb.AddNodeReply:
         """Handle AddNode."""
-        change = await self._core.operations.add_node(
+        change = await self._call(
+            OperationAdmin.add_node,
             principal,
             request.node,
             zone=request.zone,
@@ -347,12 +383,13 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
 
     async def remove_node(self, request: pb.RemoveNodeRequest, principal: Principal) -> pb.RemoveNodeReply:
         """Handle RemoveNode."""
-        change = await self._core.operations.remove_node(principal, request.node, dry_run=request.dry_run)
+        change = await self._call(OperationAdmin.remove_node, principal, request.node, dry_run=request.dry_run)
         return pb.RemoveNodeReply(**replies.change(change))
 
     async def replace_node(self, request: pb.ReplaceNodeRequest, principal: Principal) -> pb.ReplaceNodeReply:
         """Handle ReplaceNode."""
-        change = await self._core.operations.replace_node(
+        change = await self._call(
+            OperationAdmin.replace_node,
             principal,
             request.node,
             request.by,
@@ -364,14 +401,15 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
 
     async def transfer_shard(self, request: pb.TransferShardRequest, principal: Principal) -> pb.TransferShardReply:
         """Handle TransferShard."""
-        steps, leader = await self._core.operations.transfer_shard(
-            principal, request.shard, request.node, dry_run=request.dry_run
+        steps, leader = await self._call(
+            OperationAdmin.transfer_shard, principal, request.shard, request.node, dry_run=request.dry_run
         )
         return pb.TransferShardReply(steps=map(replies.step, steps), leader=leader)
 
     async def resize_cluster(self, request: pb.ResizeClusterRequest, principal: Principal) -> pb.ResizeClusterReply:
         """Handle ResizeCluster."""
-        size = await self._core.scaling.resize_cluster(
+        size = await self._call(
+            ScalingAdmin.resize_cluster,
             principal,
             shard_count=request.shard_count,
             replication_factor=request.replication_factor,
@@ -385,38 +423,41 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
 
     async def drain_node(self, request: pb.DrainNodeRequest, principal: Principal) -> pb.DrainNodeReply:
         """Handle DrainNode."""
-        steps = await self._core.scaling.drain_node(principal, request.node, dry_run=request.dry_run)
+        steps = await self._call(ScalingAdmin.drain_node, principal, request.node, dry_run=request.dry_run)
         return pb.DrainNodeReply(steps=map(replies.step, steps))
 
     async def undrain_node(self, request: pb.UndrainNodeRequest, principal: Principal) -> pb.UndrainNodeReply:
         """Handle UndrainNode."""
-        await self._core.scaling.undrain_node(principal, request.node)
+        await self._call(ScalingAdmin.undrain_node, principal, request.node)
         return pb.UndrainNodeReply()
 
     async def list_operations(self, request: pb.ListOperationsRequest, principal: Principal) -> pb.ListOperationsReply:
         """Handle ListOperations."""
-        found = await self._core.operations.list_operations(principal, request.before, request.limit)
+        found = await self._call(OperationAdmin.list_operations, principal, request.before, request.limit)
         return pb.ListOperationsReply(operations=map(replies.operation, found))
 
     async def get_operation(self, request: pb.GetOperationRequest, principal: Principal) -> pb.GetOperationReply:
         """Handle GetOperation."""
-        found = await self._core.operations.get_operation(principal, request.operation)
+        found = await self._call(OperationAdmin.get_operation, principal, request.operation)
         return pb.GetOperationReply(operation=replies.operation(found))
 
     async def cancel_operation(
         self, request: pb.CancelOperationRequest, principal: Principal
     ) -> pb.CancelOperationReply:
         """Handle CancelOperation."""
-        change = await self._core.operations.cancel_operation(principal, request.operation, dry_run=request.dry_run)
+        change = await self._call(
+            OperationAdmin.cancel_operation, principal, request.operation, dry_run=request.dry_run
+        )
         return pb.CancelOperationReply(**replies.change(change))
 
     async def get_authority(self, _request: pb.GetAuthorityRequest, principal: Principal) -> pb.GetAuthorityReply:
         """Handle GetAuthority."""
-        return pb.GetAuthorityReply(authority=await self._core.joining.get_authority(principal))
+        return pb.GetAuthorityReply(authority=await self._call(JoinAdmin.get_authority, principal))
 
     async def join(self, request: pb.JoinRequest, principal: Principal) -> pb.JoinReply:
         """Handle Join."""
-        admission = await self._core.joining.join(
+        admission = await self._call(
+            JoinAdmin.join,
             principal,
             token=request.token,
             certificate_request=request.certificate_request,
@@ -429,3 +470,8 @@ class Admin(AccessHandlers, BackupHandlers, MirrorHandlers, WebhookHandlers):
             machine_version=request.machine_version,
         )
         return replies.admission(admission, self._cluster)
+
+
+def snake_case(name: str) -> str:
+    """Return `create_topic` for `CreateTopic`."""
+    return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).lower()

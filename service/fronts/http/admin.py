@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from msgspec import Struct
@@ -62,15 +63,15 @@ def _found(reply: frames_pb2.FindMessagesReply) -> FindMessagesReply:
 
 
 async def _run(call: Call, name: str, request: object) -> object:
-    forwarding, cluster = call.core.forwarding, call.core.cluster_name
-    handler = getattr(Admin(forwarding.admin, cluster), transcoding.snake_case(name))
+    core = call.core
+    handler = partial(Admin(core, core.forwarding.call).answer, name)
     if isinstance(request, AnyRequest):
         return await across_queues(handler, request, call.principal)
     reply = await handler(request, call.principal)
     if isinstance(request, admin_pb2.GetNodeRequest) and reply.node.connected and not reply.HasField("report"):
         # Only a node itself has its report, and the caller may be unable to reach it.
         with suppress(Refused):
-            return await Admin(forwarding.admin_at(request.node), cluster).get_node(request, call.principal)
+            return await Admin(core, core.forwarding.at(request.node)).get_node(request, call.principal)
     return reply
 
 

@@ -21,6 +21,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.json_numbers import STRING_FORMS
 from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
+from tallymq.service.fronts.admin.handlers import snake_case
 from tallymq.service.fronts.http.messages import Content, StringForm, body_fields
 from tallymq.service.fronts.http.problems import malformed
 from tallymq.service.fronts.http.routes import Arguments, UInt32, UInt63
@@ -187,11 +188,6 @@ def _words(enum: Descriptor) -> dict[int, str]:
     """Return the word for each value of an enum: `in_doubt` for TRANSACTION_STATE_IN_DOUBT."""
     prefix = snake_case(enum.name) + "_"
     return {value.number: value.name.lower().removeprefix(prefix) for value in enum.values}
-
-
-def snake_case(name: str) -> str:
-    """Return `create_topic` for `CreateTopic`."""
-    return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).lower()
 
 
 def _from_hex(name: str, text: str) -> bytes:

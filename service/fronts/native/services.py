@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.admin.administration import Administration
 from tallymq.service.core.api import Core
+from tallymq.service.core.operations.calls import Calls
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.fronts.grpc.calls import Forwardable, GenericHandler
 from tallymq.service.fronts.grpc.server import GrpcService
@@ -20,13 +20,13 @@ def native_services(settings: ServerSettings) -> list[GrpcService]:
         return Forwardable(messaging.Messaging(core.broker, core, settings).handler(), lambda _node: forwarded)
 
     def admin_handler(core: Core) -> GenericHandler:
-        def served_by(use_cases: Administration) -> GenericHandler:
-            return admin.handler(Admin(use_cases, core.cluster_name), core, settings.subscriptions_max)
+        def served_by(call: Calls) -> GenericHandler:
+            return admin.handler(Admin(core, call), core, settings.subscriptions_max)
 
         def forwarded(node: str) -> GenericHandler:
-            return served_by(core.forwarding.admin_at(node) if node else core.forwarding.admin)
+            return served_by(core.forwarding.at(node) if node else core.forwarding.call)
 
-        return Forwardable(served_by(core.broker.admin), forwarded)
+        return Forwardable(served_by(core.broker.call), forwarded)
 
     return [
         GrpcService(messaging.SERVICE, [messaging_pb2.DESCRIPTOR], messaging_handler),

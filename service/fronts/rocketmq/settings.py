@@ -8,6 +8,7 @@ from contextlib import suppress
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.broker_logic.groups import GroupSettings, with_defaults
 from tallymq.proto.refusals import Error
+from tallymq.service.core.admin.groups import GroupAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.lifecycle import deadline
@@ -59,7 +60,7 @@ async def answer(core: Core, call: Call, given: pb.Settings) -> pb.Settings:
 async def _group_settings(core: Core, call: Call, group: str, topics: list[str]) -> GroupSettings | None:
     """Return the settings that a group has on all these topics, or else its own, or None if it does not exist yet."""
     try:
-        found = (await core.forwarding.admin.groups.get_group(call.principal, group)).group
+        found = (await core.forwarding.call(GroupAdmin.get_group, call.principal, group)).group
     except Refused as error:
         if error.name != Error.UNKNOWN_GROUP:
             raise

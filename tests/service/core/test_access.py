@@ -20,6 +20,7 @@ from tallymq.service.core import revocation
 from tallymq.service.core.access import CLUSTER, SYSTEM, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.transactions import TransactionFilter
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.policy import Policy
 from tallymq.service.core.produce.model import Frame, HalfFrame, Handle
 from tallymq.service.core.simple.model import Message
@@ -31,6 +32,7 @@ from tallymq.txn.model.types import GroupOptions
 from tests.service.bootstrapped import add, join
 from tests.service.core.test_broker import OPTIONS, QueueSink, batches
 from tests.service.running import SECONDS, running
+from tests.support.operations import admin_of
 from tests.support.waiting import until
 
 ANONYMOUS, ROOT = Principal(), Principal("root")
@@ -57,7 +59,7 @@ class Secured:
     def __init__(self, node):
         self.node, self.parts = node, node.node.parts
         self.broker, self.core = self.parts.broker, self.parts.core
-        self.admin, self.access = self.broker.admin, self.broker.admin.access
+        self.admin, self.access = admin_of(self.broker), admin_of(self.broker).access
 
     async def enable(self, mode=AuthMode.ENFORCING):
         await self.access.set_auth_mode(ANONYMOUS, mode, "root", new_key())
@@ -120,7 +122,7 @@ async def test_a_denial_names_the_missing_grant_but_not_whether_the_topic_exists
     with fails("UNAUTHENTICATED"):
         await secured.broker.route(ANONYMOUS)
     with fails("PERMISSION_DENIED"):
-        await secured.broker.group_usage(Principal(SYSTEM.name, credential="certificate"), [])
+        await secured.broker.call(Messaging.group_usage, Principal(SYSTEM.name, credential="certificate"), [])
 
 
 async def test_a_prepare_needs_its_producer_group_and_a_consumer_sets_only_its_own_policy(secured):
@@ -424,5 +426,5 @@ async def test_a_node_reports_that_it_is_open_until_grants_are_enforced(open_nod
             await open_node.access.set_auth_mode(ROOT, mode, *(() if mode else ("root", new_key())))
         found.append((await nodes.get_node(ROOT))[1].is_open)
         # As if it listened beyond loopback.
-        nodes._admits_anyone = True
+        open_node.parts.admin.nodes._admits_anyone = True
     assert found == [False, True, True, False]

@@ -17,6 +17,7 @@ from tallymq.service.gateway.link import PLAIN_METHOD, SERVICE
 from tests.service.gateway.linked import as_peer, as_server, linked, unstarted
 from tests.service.running import SECONDS, error_info, running
 from tests.support.certificates import Authority
+from tests.support.operations import admin_of
 from tests.support.secure import Certificates, channel_of_loop
 from tests.support.waiting import until
 
@@ -84,7 +85,7 @@ async def test_a_gateway_that_does_not_verify_its_clients_cannot_name_them(tmp_p
     ):
         assert "needs a certificate" in await rejection(node)
         with pytest.raises(Refused, match="NOT_AN_OPERATOR"):
-            await through.gateway.core.forwarding.admin.operations.cancel_operation(Principal("ann"), 7)
+            await admin_of(through.gateway.core.forwarding).operations.cancel_operation(Principal("ann"), 7)
 
 
 @pytest.mark.parametrize(("is_public", "error"), [(False, "UNKNOWN_OPERATION"), (True, "NOT_AN_OPERATOR")])
@@ -96,7 +97,7 @@ async def test_anonymous_clients_of_a_public_gateway_cannot_change_nodes(is_publ
         linked(node.node.address) as through,
     ):
         with pytest.raises(Refused, match=error):
-            await through.gateway.core.forwarding.admin.operations.cancel_operation(Principal(), 7)
+            await admin_of(through.gateway.core.forwarding).operations.cancel_operation(Principal(), 7)
 
 
 @pytest.mark.parametrize(
@@ -137,7 +138,7 @@ async def test_a_gateway_beyond_the_limit_waits_for_a_free_place(tmp_path):
             starting = asyncio.ensure_future(second.start(print))
             await until(lambda: "gateways_max" in str(second._report()))
         await asyncio.wait_for(starting, SECONDS)
-        assert [each.gateway for each in node.node.parts.broker.admin.nodes.gateways()] == ["gateway-2"]
+        assert [each.gateway for each in node.node.parts.admin.nodes.gateways()] == ["gateway-2"]
         await second.stop(grace_s=0)
 
 

@@ -9,13 +9,13 @@ from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Fram
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.forwarding.methods import METHODS
+from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.gateway.bounds import check_arguments
 from tallymq.txn.model.commands import Decision, LeasedRange, UpdateGroup
 from tallymq.txn.model.types import Coordinator, GroupOptions, Participant, Request
 from tests.service.gateway.linked import linked
+from tests.support.operations import BY_NAME
 
-BY_NAME = {method.name: method for method in METHODS.values()}
 RECORD = Record(body=b"x")
 BATCH = EncodedBatch("transfers", RecordBatch(records=[RECORD]).SerializeToString(), [RECORD.ByteSize()], 0, 1, [1])
 
@@ -110,7 +110,7 @@ async def test_no_bad_value_causes_an_internal_error_or_stops_a_shard(link):
 
 @pytest.mark.parametrize("offsets", [{-1: 0}, {0: -1}, {0: 1 << 64}])
 def test_the_keys_and_values_of_a_map_are_checked(offsets):
-    signature, others = BY_NAME["wait_for_offsets"].signature, {"topic_id": 1, "shard": 0, "wait_ms": 0}
+    signature, others = signature_of(BY_NAME["wait_for_offsets"].handler), {"topic_id": 1, "shard": 0, "wait_ms": 0}
     others["principal"] = Principal()
     check_arguments(signature, others | {"offsets": {0: 1 << 40}})
     with pytest.raises(Refused, match="OUT_OF_RANGE"):

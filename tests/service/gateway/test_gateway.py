@@ -132,7 +132,7 @@ async def test_sessions_and_the_listing_end_with_the_link(instant, through):
     await until(lambda: len(parts.checks.sessions) == 1)
     await through.gateway._links.stop()
     assert await error_name(session.read()) == "NOT_LEADER"
-    await until(lambda: not parts.checks.sessions and not parts.broker.admin.nodes.gateways())
+    await until(lambda: not parts.checks.sessions and not parts.admin.nodes.gateways())
     assert parts.draining.in_flight == 0
 
 

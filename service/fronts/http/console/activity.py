@@ -11,7 +11,7 @@ from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from tallymq._cluster.survey import Survey
-from tallymq.service.core.admin.monitoring import INTERVAL_MS, SAMPLES_MAX, Flows, Sample
+from tallymq.service.core.admin.monitoring import INTERVAL_MS, SAMPLES_MAX, Flows, MonitoringAdmin, Sample
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.formats import now_ms
@@ -54,8 +54,8 @@ class Rates:
 
 async def get_rates(visit: Visit, nodes: Survey) -> Rates:
     """Return the sum of the responding nodes' flows."""
-    admin_at = visit.core.forwarding.admin_at
-    answers = await _ask_each(nodes, lambda node: admin_at(node).monitoring.get_flows(visit.principal))
+    at = visit.core.forwarding.at
+    answers = await _ask_each(nodes, lambda node: at(node)(MonitoringAdmin.get_flows, visit.principal))
     rates = Rates(missing=[each.node for each in nodes.answers if each.node not in answers])
     for flows in answers.values():
         rates.add(flows)
@@ -68,7 +68,7 @@ async def get_history(visit: Visit, nodes: Survey) -> History:
 
     async def ask(node: str) -> list[Sample]:
         limit = min(max(newest - max(known.get(node, ()), default=0) + 1, 1), SAMPLES_MAX)
-        return (await visit.core.forwarding.admin_at(node).monitoring.get_history(visit.principal, limit)).samples
+        return (await visit.core.forwarding.at(node)(MonitoringAdmin.get_history, visit.principal, limit)).samples
 
     fresh, history = await _ask_each(nodes, ask), {}
     for node in nodes.addresses:

@@ -14,6 +14,7 @@ import structlog
 from aiohttp import web
 
 from tallymq.proto.refusals import Error
+from tallymq.service.core.admin.access import AccessAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused, clipped, from_exception
 from tallymq.service.core.identity.authenticator import protects_secrets
@@ -116,7 +117,7 @@ class Site:
 
 async def _identify(core: Core, exchange: _Exchange, headers: Sequence[str]) -> Visit:
     principal = await core.authenticator.authenticate(exchange.request[CALLER], headers)
-    return Visit(core, await core.forwarding.admin.access.get_auth_status(principal), exchange.arguments)
+    return Visit(core, await core.forwarding.call(AccessAdmin.get_auth_status, principal), exchange.arguments)
 
 
 async def _act(action: Action, visit: Visit, exchange: _Exchange) -> web.Response:

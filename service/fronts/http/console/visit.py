@@ -42,13 +42,13 @@ class Visit:
         self.core = core
         self.principal: Principal = status.caller
         self.arguments = arguments
-        self.admin = Admin(core.forwarding.admin, core.cluster_name)
+        self.admin = Admin(core, core.forwarding.call)
         """The calls of proto/admin.proto, for the whole cluster."""
         self._policy = policy.Policy(status.mode, {status.caller.name: UserState(grants=status.grants)})
 
     def admin_at(self, node: str) -> Admin:
         """Return the calls of proto/admin.proto as one node answers them."""
-        return Admin(self.core.forwarding.admin_at(node), self.core.cluster_name)
+        return Admin(self.core, self.core.forwarding.at(node))
 
     def may(self, action: str, kind: policy.Kind = "cluster", name: str = "") -> bool:
         """Return whether to offer something, by the lowercase name of a `policy.Action`. The core still decides."""

@@ -23,6 +23,7 @@ from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED
 from tallymq.txn.queries import cross_shard, lookup
 from tests.service.running import SECONDS, Running, batch, bodies, error_info
+from tests.support.operations import admin_of
 from tests.support.waiting import until
 
 A, M = admin_pb2, messaging_pb2
@@ -109,7 +110,7 @@ async def test_a_node_counts_dead_letters_of_its_led_shards_on_request(
     assert not (await instant.admin.GetNode(A.GetNodeRequest(), timeout=SECONDS)).report.HasField("dead_letters")
     monkeypatch.setattr(admin_nodes, "GROUPS_COUNTED_MAX", 0)
     await instant.admin.GetNode(A.GetNodeRequest(counts_dead_letters=True), timeout=SECONDS)
-    assert not instant.node.parts.broker.admin.nodes._dead_letters, "what is not told is not remembered"
+    assert not instant.node.parts.admin.nodes._dead_letters, "what is not told is not remembered"
 
 
 async def test_concurrent_callers_share_one_dead_letter_count_that_yields(
@@ -119,7 +120,7 @@ async def test_concurrent_callers_share_one_dead_letter_count_that_yields(
     await publish_and_fetch(instant)
     request, nodes, starts = (
         A.GetNodeRequest(counts_dead_letters=True),
-        Admin(instant.node.parts.broker.admin, instant.node.parts.broker.cluster_name),
+        Admin(instant.node.parts.core, instant.node.parts.broker.call),
         list[bytes](),
     )
     views = [shard.view for shard in instant.host.shards.values()]
@@ -279,7 +280,7 @@ async def test_settings_reverted_during_a_sweep_reach_every_shard(
 
 @pytest.mark.parametrize("topic", ["", TOPIC])
 async def test_settings_are_on_all_shards_when_the_call_returns(instant, topic):
-    await instant.node.parts.broker.admin.groups.put_group(Principal(), GROUP, GroupSettings(attempts_max=2), topic)
+    await admin_of(instant.node.parts.broker).groups.put_group(Principal(), GROUP, GroupSettings(attempts_max=2), topic)
     (info,) = {lookup.group(shard.view, GROUP) for shard in instant.host.shards.values()}
     assert (info.policies[0] if topic else info).attempts_max == 2
 

@@ -110,7 +110,7 @@ async def test_a_token_pins_the_cluster_authority(tmp_path: Path) -> None:
         "peer_certificate": str(files.certificate), "peer_key": str(files.key),
     }  # fmt: skip
     async with running(tmp_path, instant=True, **options) as node:
-        operations = Admin(node.node.parts.broker.admin, node.node.parts.broker.cluster_name)
+        operations = Admin(node.node.parts.core, node.node.parts.broker.call)
         await of_three(node)
         node.host.admitting = {"node-2"}
         reply = await operations.add_node(add(), Principal("han"))
@@ -124,7 +124,7 @@ async def test_a_token_pins_the_cluster_authority(tmp_path: Path) -> None:
 def method(node: Running, call: str) -> Callable[[object, Principal], Awaitable[object]]:
     """Return a call as made by a client with a certificate."""
     return getattr(
-        Admin(node.node.parts.broker.admin, node.node.parts.broker.cluster_name),
+        Admin(node.node.parts.core, node.node.parts.broker.call),
         re.sub(r"(?<=[a-z])(?=[A-Z])", "_", call).lower(),
     )
 

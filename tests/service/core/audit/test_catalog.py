@@ -1,14 +1,13 @@
-"""Every use case and each of its arguments is classified for the audit log."""
+"""Every operation and each argument of a change is classified for the audit log."""
 
 import inspect
 from pathlib import Path
 from typing import get_args, get_type_hints
 
-from tallymq.service.core import admin
 from tallymq.service.core.audit import catalog
-from tallymq.service.core.forwarding.methods import METHODS
+from tests.support.operations import BY_NAME
 
-USE_CASES = {method.function for method in METHODS.values() if method.name.startswith("admin.")}
+AUDITED = [row for row in BY_NAME.values() if row.audit]
 CHANGES = {
     *("create_topic", "update_topic", "delete_topic", "put_group", "update_group", "delete_group", "reset_group"),
     *("delete_dead_letters", "remove", "check_transaction", "decide_transaction"),
@@ -19,12 +18,19 @@ CHANGES = {
     *("create_webhook", "update_webhook", "delete_webhook"),
     *("create_tenant", "update_tenant", "delete_tenant", "update_user_quotas"),
     *("create_user", "delete_user", "add_key", "delete_key", "add_grants", "remove_grants", "set_auth_mode"),
-    "recover_administrator",
+    *("recover_administrator", "claim_filter", "hold_filter"),
+}
+OMITTED = {
+    *("source", "tls_ca", "tls_certificate", "tls_key", "credential", "sealed_secrets", "session", "pause_ms"),
+    *("token", "certificate_request", "format_version", "format_version_max", "has_joined", "machine_version"),
+    *("dry_run", "request_id", "after", "limit", "redrive", "digest", "created_ms", "secret", "sealed_secret"),
 }
 
 
-def test_every_use_case_is_a_read_or_a_known_change():
-    assert {each.__name__ for each in USE_CASES if catalog.is_recorded(each.__name__)} == CHANGES
+def test_every_administrative_operation_is_a_read_or_an_audited_change():
+    assert {row.short_name for row in AUDITED} == CHANGES
+    others = [row for name, row in BY_NAME.items() if name.startswith("admin.") and not row.audit]
+    assert {row.short_name for row in others if not row.retry} == {"browse", "browse_for_mirror"}
 
 
 def leaves(hints):
@@ -40,11 +46,16 @@ def leaves(hints):
 
 
 def test_every_argument_of_a_change_is_either_recorded_or_omitted():
-    names = {name for each in USE_CASES if each.__name__ in CHANGES for name in leaves(get_type_hints(each))}
-    assert names - catalog.RECORDED - catalog.OMITTED == set()
-    assert not catalog.RECORDED & catalog.OMITTED
+    names = {name for row in AUDITED for name in leaves(get_type_hints(row.handler))}
+    assert names - catalog.RECORDED - OMITTED == set()
+    assert not catalog.RECORDED & OMITTED
 
 
-def test_no_use_case_proposes_past_the_audit_log():
+def test_the_resource_of_a_change_is_one_of_its_arguments():
+    for row in AUDITED:
+        assert row.audit.argument in ("", *leaves(get_type_hints(row.handler))), row.name
+
+
+def test_no_handler_proposes_past_the_audit_log():
     """Only `Cluster.ask` and `Cluster.require` record the call first."""
-    assert [path.name for path in Path(admin.__file__).parent.glob("*.py") if ".propose(" in path.read_text()] == []
+    assert [row.name for row in AUDITED if ".propose(" in Path(inspect.getfile(row.handler)).read_text()] == []

@@ -18,6 +18,7 @@ from tallymq.txn.model.commands import ChangeGrants, CreateTopic, Decide, Record
 from tests.service.core.identity.support import Users
 from tests.service.core.transactions.test_checks import id_of, prepare
 from tests.service.running import SECONDS, error_info, running
+from tests.support.operations import admin_of
 from tests.support.waiting import until
 
 ROOT = Principal("root")
@@ -190,7 +191,7 @@ async def test_a_tenant_sees_only_its_own_records(instant):
     await Users(instant).enforce()
     await instant.host.shards[0].propose(ChangeGrants("acme/admin", add=(Grant("administer", "tenant", "acme"),)))
     await until(lambda: instant.node.parts.authorizer.policy.grants("acme/admin"))
-    admin, acme = instant.node.parts.broker.admin, Principal("acme/admin", source="here")
+    admin, acme = admin_of(instant.node.parts.broker), Principal("acme/admin", source="here")
     for caller, name in ((acme, "acme/own"), (ROOT._replace(source="there"), "acme/given"), (ROOT, "globex/secret")):
         await admin.topics.create_topic(caller, name, 1)
     for caller, name in ((acme, "globex/secret"), (Principal("globex/eve"), "acme/own")):

@@ -1,15 +1,11 @@
-"""The forwarding broker offers what the local one does, and keeps each call's identity and principal."""
-
-import inspect
+"""The forwarding broker keeps each call's identity and principal."""
 
 import pytest
 
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.forwarding.methods import METHODS
 from tallymq.service.core.produce.model import EncodedBatch, Frame, HalfFrame, Handle
 
 ALICE, BOB = Principal("alice"), Principal("bob")
@@ -22,23 +18,10 @@ async def core(instant):
     return instant.node.parts.core
 
 
-async def test_every_method_of_the_local_broker_is_offered_or_can_be_forwarded(core):
-    for name, function in inspect.getmembers(Broker, inspect.isfunction):
-        if not name.startswith("_") and function not in METHODS:
-            assert list(inspect.signature(getattr(core.forwarding, name)).parameters) == list(
-                inspect.signature(getattr(core.broker, name)).parameters
-            )
-
-
-def test_every_forwarded_method_takes_the_principal_first_and_has_a_codec():
-    for method in METHODS.values():
-        # These are a server's own calls, for which its random number is the credential.
-        is_own = method.name in ("mqtt.poll", "mqtt.save_session", "mqtt.close_session")
-        assert is_own or method.signature.arguments.type.__struct_fields__[0] == "principal", method.name
-
-
 async def test_a_frame_whose_reply_is_lost_is_stored_once(core, monkeypatch):
-    publish, stored = core.broker.publish, []
+    router, stored = core.forwarding.router, []
+    publish = router.call_node
+    await core.forwarding.topic(ALICE, "orders")
 
     async def lose_first_reply(*arguments):
         stored.append(await publish(*arguments))
@@ -46,7 +29,7 @@ async def test_a_frame_whose_reply_is_lost_is_stored_once(core, monkeypatch):
             raise Refused(Error.OUTCOME_UNKNOWN)
         return stored[-1]
 
-    monkeypatch.setattr(core.broker, "publish", lose_first_reply)
+    monkeypatch.setattr(router, "call_node", lose_first_reply)
     await core.forwarding.publish(ALICE, Frame(BATCHES))
     assert [each.repeated for each in stored] == [False, True]
 

@@ -11,6 +11,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.produce.model import EncodedBatch, Frame
 from tests.service.bootstrapped import until
 from tests.service.running import SECONDS
+from tests.support.operations import admin_of
 
 CALLER = Principal()
 
@@ -83,7 +84,7 @@ async def test_a_short_wait_ends_empty_beside_a_long_one(broker):
 async def test_deleting_the_topic_ends_its_fetches(broker, instant):
     poll = fetch(broker)
     await until(lambda: watches(instant) == 1)
-    await broker.admin.topics.delete_topic(CALLER, "orders")
+    await admin_of(broker).topics.delete_topic(CALLER, "orders")
     with pytest.raises(Refused, match=r"TOPIC_DELETING|UNKNOWN_TOPIC"):
         await poll
 

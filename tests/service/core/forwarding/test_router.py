@@ -7,17 +7,16 @@ import pytest
 
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.forwarding.methods import METHODS
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Unreachable
 from tallymq.service.core.lifecycle import deadline
+from tests.support.operations import BY_NAME
 
-IDEMPOTENT, OTHER = METHODS[Broker.release], METHODS[Broker.fetch]
+IDEMPOTENT, OTHER = BY_NAME["release"], BY_NAME["fetch"]
 
 
-def route(method, *answers, outdated="", peers=("a",)):
+def route(method, *answers, shard=1, outdated="", peers=("a",)):
     """Return the nodes that get asked, and a call to the leader `a` whose attempts end with `answers`."""
     asked = []
 
@@ -30,9 +29,15 @@ def route(method, *answers, outdated="", peers=("a",)):
             raise answer
         return answer
 
-    directory = SimpleNamespace(leader=lambda _: "a", is_outdated=outdated.__eq__, redirected=lambda *_: None)
+    directory = SimpleNamespace(leader={0: "m", 1: "a"}.get, is_outdated=outdated.__eq__, redirected=lambda *_: None)
     rpc = SimpleNamespace(call=call, peers=lambda: peers)
-    return asked, Router(directory, rpc, None).call(1, method, [Principal()], {})
+    return asked, Router(directory, rpc, None).call(shard, method, [Principal()], {})
+
+
+@pytest.mark.parametrize(("name", "first"), [("admin.topics.get_topic", "m"), ("admin.nodes.list_nodes", "any")])
+async def test_a_call_goes_first_to_where_its_row_says(name, first):
+    asked, call = route(BY_NAME[name], "done", shard=None, peers=["any"])
+    assert (await call, asked) == ("done", [first])
 
 
 async def test_a_redirect_is_followed_but_never_two_in_a_row():
@@ -54,9 +59,9 @@ async def test_an_idempotent_call_is_repeated_when_a_leader_is_silent_or_lost(mo
         (IDEMPOTENT, ["OUTCOME_UNKNOWN", "OVERLOADED"], "OUTCOME_UNKNOWN"),
         (IDEMPOTENT, ["OUTCOME_UNKNOWN", "DEADLINE_PASSED"], "OUTCOME_UNKNOWN"),
         (IDEMPOTENT, ["OUTCOME_UNKNOWN", "ALREADY_COMMITTED"], "ALREADY_COMMITTED"),
-        (METHODS[Broker.publish], ["OUTCOME_UNKNOWN", "TOPIC_DELETING"], "OUTCOME_UNKNOWN"),
-        (METHODS[Broker.publish], ["NOT_LEADER", "TOPIC_DELETING"], "TOPIC_DELETING"),
-        (METHODS[Broker.publish], ["OUTCOME_UNKNOWN", "MALFORMED_BATCH"], "MALFORMED_BATCH"),
+        (BY_NAME["publish"], ["OUTCOME_UNKNOWN", "TOPIC_DELETING"], "OUTCOME_UNKNOWN"),
+        (BY_NAME["publish"], ["NOT_LEADER", "TOPIC_DELETING"], "TOPIC_DELETING"),
+        (BY_NAME["publish"], ["OUTCOME_UNKNOWN", "MALFORMED_BATCH"], "MALFORMED_BATCH"),
     ],
 )
 async def test_an_error_is_definite_only_if_no_attempt_may_have_had_an_effect(method, errors, reported):

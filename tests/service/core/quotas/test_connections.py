@@ -13,6 +13,7 @@ from tallymq.service.core.access import SYSTEM
 from tests.service.core.identity.support import Users
 from tests.service.gateway.linked import as_peer, linked
 from tests.service.running import SECONDS, batch, bodies, error_info, running
+from tests.support.operations import admin_of
 from tests.support.waiting import until
 
 PUBLISH = pb.ProduceRequest(publish=pb.PublishRequest(batches=[batch("acme/t", bodies("x"), 0, 1)]))
@@ -32,7 +33,7 @@ async def ask(stream, request):
 
 @pytest.mark.parametrize(("through_gateway", "user"), [(False, ""), (True, "acme/bob")])
 async def test_a_connection_beyond_the_quota_can_only_decide(instant, made, through_gateway, user):
-    tenants = instant.node.parts.broker.admin.tenants
+    tenants = admin_of(instant.node.parts.broker).tenants
     await tenants.create_tenant(SYSTEM, "acme", {})
     await (tenants.update_user_quotas if user else tenants.update_tenant)(SYSTEM, user or "acme", {"connections": 1})
     await instant.create_topic("acme/t", 1)
@@ -71,7 +72,7 @@ async def test_a_connection_beyond_the_quota_can_only_decide(instant, made, thro
 
 
 async def test_a_consumer_warns_of_the_quota_and_starts_once_a_connection_is_free(instant, caplog):
-    await instant.node.parts.broker.admin.tenants.create_tenant(SYSTEM, "acme", {"connections": 1})
+    await admin_of(instant.node.parts.broker).tenants.create_tenant(SYSTEM, "acme", {"connections": 1})
     await instant.create_topic("acme/t", 1)
     users, received = Users(instant), []
     given = {"credential": await users.add_key("acme/bob"), "timeout_s": SECONDS}

@@ -11,6 +11,7 @@ from tallymq.txn.model.access import Grant
 from tallymq.txn.model.types import TopicClass, TopicOptions
 from tests.service.core.identity.support import Users
 from tests.service.core.quotas.test_node import prepare
+from tests.support.operations import admin_of
 
 OTHER = Principal("acme-2/eve")
 
@@ -18,7 +19,7 @@ OTHER = Principal("acme-2/eve")
 @pytest.fixture(params=["acme/ann", "jwt:acme/ann"])
 async def ann(request, instant):
     """An administrator of acme. Her neighbour acme-2 has a topic, a group and a user."""
-    admin, users = instant.node.parts.broker.admin, Users(instant)
+    admin, users = admin_of(instant.node.parts.broker), Users(instant)
     for tenant in ("acme", "acme-2"):
         await admin.tenants.create_tenant(SYSTEM, tenant, {})
         await instant.create_topic(f"{tenant}/t", 1)
@@ -36,7 +37,7 @@ async def error_of(call):
 
 
 async def test_lists_and_errors_tell_nothing_of_another_tenant(instant, ann):
-    admin = instant.node.parts.broker.admin
+    admin = admin_of(instant.node.parts.broker)
     assert [each.name for each in await admin.topics.list_topics(ann)] == ["acme/t"]
     assert [each.name for each in await admin.tenants.list_tenants(ann)] == ["acme"]
     assert [each.name for each in await admin.access.list_users(ann)] == [ann.name]
@@ -53,7 +54,7 @@ async def test_lists_and_errors_tell_nothing_of_another_tenant(instant, ann):
 
 
 async def test_another_tenants_id_is_as_unknown_as_an_unused_one(instant, ann):
-    transactions, identity = instant.node.parts.broker.admin.transactions, (await prepare(instant, ann)).identity
+    transactions, identity = admin_of(instant.node.parts.broker).transactions, (await prepare(instant, ann)).identity
     used = bytes.fromhex(f"{identity.instance:016x}{identity.sequence:08x}{0:08x}")
     for get in (transactions.get_transaction, transactions.get_message):
         await get(ann, used)
@@ -64,7 +65,7 @@ async def test_another_tenants_id_is_as_unknown_as_an_unused_one(instant, ann):
 
 
 async def test_an_administrator_manages_its_tenant_but_not_its_quotas_or_the_cluster(instant, ann):
-    admin = instant.node.parts.broker.admin
+    admin = admin_of(instant.node.parts.broker)
     await admin.access.add_grants(ann, "acme/bob", [Grant("administer", "tenant", "acme")])
     await admin.topics.create_topic(ann, "acme/bulk", 1, options=TopicOptions(topic_class=TopicClass.BULK))
     assert "acme/bob" in (await admin.tenants.get_tenant(ann, "acme")).administrators
@@ -85,7 +86,7 @@ async def test_an_administrator_manages_its_tenant_but_not_its_quotas_or_the_clu
 
 
 async def test_a_tenant_is_deleted_only_when_a_successor_would_inherit_nothing(instant, ann):
-    admin = instant.node.parts.broker.admin
+    admin = admin_of(instant.node.parts.broker)
     await admin.access.add_grants(SYSTEM, "auditor", [Grant("describe", "topic", "acme-2/*")])
     for remnant, delete, name in (
         ("topics: 1", admin.topics.delete_topic, "acme-2/t"),

@@ -15,6 +15,7 @@ from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.types import Participant
 from tests.service.running import SECONDS, batch, bodies, error_info
+from tests.support.operations import admin_of
 from tests.support.waiting import until
 
 BOB = Principal("acme/bob")
@@ -24,7 +25,7 @@ BOB = Principal("acme/bob")
 async def acme(instant, monkeypatch):
     """Sets quotas of the tenant acme, or of a user. The tenant has the topic acme/t, and there is also other/t."""
     monkeypatch.setattr(exchange, "INTERVAL_MS", 10)
-    tenants = instant.node.parts.broker.admin.tenants
+    tenants = admin_of(instant.node.parts.broker).tenants
     await tenants.create_tenant(SYSTEM, "acme", {})
     for name in ("acme/t", "other/t"):
         await instant.create_topic(name, 1)
@@ -42,7 +43,7 @@ async def tally(instant):
 
 
 def usage(node, subject="acme/"):
-    return node.node.parts.broker.admin.tenants.accounts.of([subject])[0].usage
+    return node.node.parts.admin.tenants.accounts.of([subject])[0].usage
 
 
 def publish(node, topic, count=1, text="x", due_ms=0, **fields):
@@ -155,7 +156,7 @@ async def test_concurrent_creations_do_not_exceed_the_quota_on_topics(instant, a
     await acme(topics=3)
     await acme(BOB.name, topics=1)
     with pytest.raises(Refused, match="user acme/bob: 1 topics"):
-        await instant.node.parts.broker.admin.topics.create_topic(BOB, "acme/bobs")
+        await admin_of(instant.node.parts.broker).topics.create_topic(BOB, "acme/bobs")
     await asyncio.gather(*(instant.create_topic(f"acme/{n}", 1) for n in range(6)), return_exceptions=True)
     assert usage(instant).topics == 3
     assert "3 topics" in await exceeded(instant.create_topic("acme/more"))

@@ -8,6 +8,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
+from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.simple import checks as check_streams
 from tallymq.service.core.simple import transactions
 from tallymq.service.core.transactions import shard_checks
@@ -144,7 +145,9 @@ async def test_only_its_producers_can_read_a_half_batch(node, stub, principal, g
     await prepare(stub, *keyed(20))
     (half,) = queries.halves(node.host.shards[1].view, (0, 0), True, 1)
     broker: Broker = node.node.parts.broker
-    assert await broker.read_halves(Principal(principal), group, 1, [(half.index, half.batch)], 1 << 20) == [None]
+    assert await broker.call(
+        Messaging.read_halves, Principal(principal), group, 1, [(half.index, half.batch)], 1 << 20
+    ) == [None]
 
 
 async def test_a_stream_ends_when_its_node_drains(node, stub):

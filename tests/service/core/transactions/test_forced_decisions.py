@@ -29,7 +29,7 @@ def decision(**changes: object) -> admin_pb2.DecideTransactionRequest:
 
 def transactions(node: Running) -> Admin:
     """Return the Admin service as clients with a certificate call it."""
-    return Admin(node.node.parts.broker.admin, node.node.parts.broker.cluster_name)
+    return Admin(node.node.parts.core, node.node.parts.broker.call)
 
 
 async def test_only_configured_operators_force_a_decision(tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ LONG_MS = 3_600_000
 class Node:
     def __init__(self, served):
         self.served = served
-        self.backups = served.node.parts.broker.admin.backups
+        self.backups = use_cases.BackupAdmin(served.node.parts.cluster)
         self.shard = served.host.shards[0]
         self.log, self.store = served.host._opened.log, served.host._opened.store
 

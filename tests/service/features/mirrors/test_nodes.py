@@ -18,6 +18,7 @@ from tallymq.txn.model.mirror import Mirror
 from tests.service.observability.test_alerts import holding
 from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.certificates import Authority
+from tests.support.operations import admin_of
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
@@ -170,7 +171,7 @@ async def test_mutual_tls_verifies_the_source_and_stores_the_key_encrypted(tmp_p
     files = {"server_certificate": server.certificate, "server_key": server.key, "client_ca": authority.path}
     options = {name: str(path) for name, path in files.items()}
     async with running(tmp_path, instant=True, client_certificate_required="true", **options) as source:
-        await source.node.parts.broker.admin.topics.create_topic(SYSTEM, "t", 1)
+        await admin_of(source.node.parts.broker).topics.create_topic(SYSTEM, "t", 1)
         paths = {"tls_ca": authority.path, "tls_certificate": client.certificate, "tls_key": client.key}
         pem = {name: path.read_text() for name, path in paths.items()}
         assert "MIRROR_SOURCE_FAILED" in await rejection(tokyo, source, **pem | {"tls_ca": other.path.read_text()})

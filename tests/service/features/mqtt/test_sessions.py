@@ -15,7 +15,7 @@ from tallymq.service.config.settings import Address
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
-from tallymq.service.features.mqtt import hub, keeper, outbox, publisher
+from tallymq.service.features.mqtt import FEATURE, hub, keeper, outbox, publisher
 from tallymq.service.features.mqtt.front import connection
 from tallymq.service.features.mqtt.front.front import MqttFront
 from tallymq.service.features.mqtt.front.packets import Kind
@@ -32,6 +32,7 @@ from tallymq.txn.mqtt import layout
 from tallymq.txn.queries import lookup
 from tests.service.features.mqtt.raw import SECONDS, Raw, connect_packet, publish_packet
 from tests.service.running import running
+from tests.support.operations import admin_of
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
@@ -41,7 +42,11 @@ pytestmark = pytest.mark.long
 class World:
     def __init__(self, node, ports):
         self.node, self.ports, self.clients = node, ports, []
-        self.core, self.admin, self.metadata = node.parts.core, node.parts.broker.admin, node.parts.cluster.metadata
+        self.core, self.admin, self.metadata = node.parts.core, admin_of(node.parts.broker), node.parts.cluster.metadata
+
+    @property
+    def store(self):
+        return self.node.parts.features.loops[FEATURE]._store
 
     async def open(self, at=0):
         self.clients.append(await Raw.open(self.ports[at]))
@@ -181,12 +186,12 @@ async def test_a_new_epoch_ends_the_connections_of_a_server_that_kept_running(wo
 
 
 async def test_a_server_that_cannot_reach_the_leader_ends_its_connections(world, monkeypatch):
-    async def poll(*_):
+    def news(_server):
         raise Refused(Error.OVERLOADED)
 
     client = await world.connect()
     monkeypatch.setattr(hub, "CUT_OFF_S", 0)
-    monkeypatch.setattr(world.core.broker.mqtt, "poll", poll)
+    monkeypatch.setattr(world.store, "_news", news)
     assert await client.ending() == Reason.SERVER_BUSY
 
 
@@ -206,13 +211,13 @@ async def test_a_paused_topic_retains_nothing_and_blocks_no_other_wills(world, m
 
 
 async def test_devices_on_different_hosts_share_frames(world, monkeypatch):
-    frames, publish = set(), world.core.broker.publish
+    frames, publish = [], world.core.forwarding.publish
 
     async def recording(principal, frame):
-        frames.add(frame.identity)
+        frames.append(frame)
         return await publish(principal, frame)
 
-    monkeypatch.setattr(world.core.broker, "publish", recording)
+    monkeypatch.setattr(world.core.forwarding, "publish", recording)
     sender, message = publisher.Publisher(world.core), Publication("t/a", b"", {})
     devices = [Principal(source=f"127.0.0.{number}") for number in range(1, 51)]
     await asyncio.gather(*[sender.publish(each, "t", [message]) for each in devices])
@@ -247,7 +252,7 @@ async def test_in_a_new_epoch_a_session_reads_reused_offsets_as_new_messages(wor
 
 async def test_calls_without_a_known_server_number_change_nothing(world):
     await world.connect("device", expiry_s=600)
-    store, before = world.core.broker.mqtt, world.stored(MQTT)
+    store, before = world.store, world.stored(MQTT)
     with pytest.raises(Refused, match="SESSION_TAKEN_OVER"):
         await store.save_session(SaveMqttSession(7, 1, 9, b"forged"))
     await store.close_session(CloseMqttSession(7, 1, 0, True, b""))
@@ -288,7 +293,7 @@ async def test_retained_messages_are_read_in_pages_and_deleted_with_their_topic(
 
 async def test_an_idle_device_saves_nothing_and_has_no_group(world):
     await world.subscriber("t/idle", "idle", expiry_s=600, will="t/will")
-    active, seen_s = await world.subscriber("t/a"), world.core.broker.mqtt.seen_s
+    active, seen_s = await world.subscriber("t/a"), world.store.seen_s
     # Every save would raise the stored sequence number.
     before = world.stored(MQTT)
     await world.send("t/a", b"for another")

@@ -9,6 +9,7 @@ from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.webhooks.admin import WebhookSettings
 from tests.service.running import SECONDS, running
+from tests.support.operations import admin_of
 from tests.support.receiver import SECRET
 
 ANONYMOUS = Principal()
@@ -25,7 +26,7 @@ async def eventually(read, holds=bool):
 class Hooks:
     def __init__(self, node, receiver):
         self.node, self.receiver = node, receiver
-        self.admin, self.simple = node.node.parts.broker.admin, node.node.parts.core.simple
+        self.admin, self.simple = admin_of(node.node.parts.broker), node.node.parts.core.simple
 
     async def create(self, name="billing", topic="orders", by=ANONYMOUS, latest=False, **settings):
         given = WebhookSettings(**{"url": self.receiver.url, "secret": SECRET, "timeout_ms": 120_000} | settings)

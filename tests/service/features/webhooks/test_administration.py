@@ -1,11 +1,12 @@
 """Validation, secrets, owners and the assignment to servers."""
 
+from contextlib import suppress
+
 import pytest
 
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.forwarding.methods import WEBHOOK_HEARTBEAT
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.features.webhooks import assignment as webhook_assignment
 from tallymq.service.features.webhooks.assignment import Assigner, Status
@@ -14,6 +15,7 @@ from tests.service.core.audit.test_recording import flushed
 from tests.service.core.identity.support import Users
 from tests.service.features.webhooks.support import eventually, webhook_node
 from tests.service.gateway.linked import as_peer, linked, unstarted
+from tests.support.operations import admin_of
 from tests.support.receiver import OTHER_SECRET, SECRET, Receiver
 from tests.support.waiting import until
 
@@ -119,6 +121,12 @@ async def test_a_webhook_moves_only_after_its_server_has_stopped_it_or_gone_sile
     assert await new_leader.heartbeat("c", targets, running) == {"billing": None}
 
 
+async def is_created(hooks):
+    with suppress(Refused):
+        await hooks.create(by=ANN)
+        return True
+
+
 @pytest.mark.long
 async def test_a_gateway_sends_for_nodes_that_may_not(tmp_path, receiver, made):
     async with webhook_node(tmp_path, receiver, webhook_targets="", **as_peer(made.issue("node-1"))) as hooks:
@@ -128,8 +136,7 @@ async def test_a_gateway_sends_for_nodes_that_may_not(tmp_path, receiver, made):
             await hooks.create(by=ANN)
         certificate = as_peer(made.issue("gateway-1", is_gateway=True))
         async with linked(hooks.node.node.address, webhook_targets=receiver.address, **certificate):
-            await eventually(lambda: hooks.admin.webhooks.assigner.allows(receiver.url))
-            await hooks.create(by=ANN)
+            await eventually(lambda: is_created(hooks))
             await hooks.publish(1)
             await hooks.until_settled()
             assert (await hooks.until_state("active")).server == "gateway-1"
@@ -142,4 +149,4 @@ async def test_a_gateway_without_a_certificate_gets_no_secrets(hooks, receiver):
         await unstarted(hooks.node.node.address, webhook_targets=receiver.address).start(print)
     async with linked(hooks.node.node.address) as through:
         with pytest.raises(Refused, match="heartbeat"):
-            await through.gateway.core.forwarding.router.call(0, WEBHOOK_HEARTBEAT, ("a", (), {}), {})
+            await admin_of(through.gateway.core.forwarding).webhooks.assigner.heartbeat("a", (), {})

@@ -5,6 +5,7 @@ import pytest
 from tallymq.service.core.access import SYSTEM
 from tests.service.fronts.rocketmq.support import Client
 from tests.service.running import running
+from tests.support.operations import admin_of
 
 
 @pytest.fixture
@@ -12,7 +13,7 @@ async def node(tmp_path):
     (tmp_path / "secrets.key").write_text("k" * 32)
     settings = {"shards": "2", "orphan_after_ms": "0", "secrets_key": str(tmp_path / "secrets.key")}
     async with running(tmp_path, instant=True, **settings) as started:
-        topics = started.node.parts.broker.admin.topics
+        topics = admin_of(started.node.parts.broker).topics
         await topics.create_topic(SYSTEM, "orders", 2)
         await topics.create_topic(SYSTEM, "accounts", 2, ordered_by_key=True)
         yield started
@@ -20,7 +21,7 @@ async def node(tmp_path):
 
 @pytest.fixture
 def admin(node):
-    return node.node.parts.broker.admin
+    return admin_of(node.node.parts.broker)
 
 
 @pytest.fixture

@@ -20,6 +20,7 @@ from tallymq.txn.model.access import AccessKey, Grant
 from tests.service.core.identity.support import Users
 from tests.service.fronts.rocketmq.support import ENDPOINTS, Client, half, handle_of, message, named, next_check, signed
 from tests.service.running import SECONDS, error_info, running
+from tests.support.operations import admin_of
 from tests.support.ports import free_port
 
 PUBLISH = Grant("publish", "topic", "orders")
@@ -185,7 +186,7 @@ async def test_where_certificates_are_required_the_tls_port_needs_a_signature_in
     address = f"127.0.0.1:{free_port()}"
     settings = {name: str(tmp_path / name) for name in files} | {"client_certificate_required": "true"}
     async with running(tmp_path, instant=True, listen_rocketmq_tls=address, **settings) as node:
-        metadata = signed(await new_user(node.node.parts.broker.admin, "shop"))
+        metadata = signed(await new_user(admin_of(node.node.parts.broker), "shop"))
         options = [("grpc.ssl_target_name_override", "node-1")]
         async with grpc.aio.secure_channel(address, grpc.ssl_channel_credentials(certificate), options) as channel:
             codes = [(await Client(channel, metadata=each).route()).status.code for each in ({}, metadata)]

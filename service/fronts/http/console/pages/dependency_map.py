@@ -9,6 +9,8 @@ from tallymq._base.formats import show_rate
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
+from tallymq.service.core.admin.groups import GroupAdmin
+from tallymq.service.core.admin.topics import TopicAdmin
 from tallymq.service.fronts.http.console.activity import get_rates
 from tallymq.service.fronts.http.console.dependencies import Graph, diagrams
 from tallymq.service.fronts.http.console.pages import groups, topics
@@ -26,13 +28,13 @@ _SWITCHES = ("topic/pause", "topic/resume", "group/pause", "group/resume", "grou
 
 async def _list(visit: Visit) -> tuple[list[TopicInfo], dict[str, tuple[GroupOptions, ...]]]:
     """Return the topics and the groups' options that the caller may see."""
-    admin, principal = visit.core.forwarding.admin, visit.principal
-    found = await admin.topics.list_topics(principal)
+    call, principal = visit.core.forwarding.call, visit.principal
+    found = await call(TopicAdmin.list_topics, principal)
     for full in range(LIMIT_MAX, LISTED_MAX, LIMIT_MAX):
-        found += await admin.topics.list_topics(principal, found[-1].name) if len(found) == full else []
-    listed = await admin.groups.list_groups(principal)
+        found += await call(TopicAdmin.list_topics, principal, found[-1].name) if len(found) == full else []
+    listed = await call(GroupAdmin.list_groups, principal)
     for full in range(LIMIT_MAX, LISTED_MAX, LIMIT_MAX):
-        listed |= await admin.groups.list_groups(principal, max(listed)) if len(listed) == full else {}
+        listed |= await call(GroupAdmin.list_groups, principal, max(listed)) if len(listed) == full else {}
     return found, {name: each.options for name, each in listed.items()}
 
 

@@ -14,7 +14,7 @@ from tallymq._cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.lag import lag_messages
-from tallymq.service.core.admin.groups import ListedGroup
+from tallymq.service.core.admin.groups import GroupAdmin, ListedGroup
 from tallymq.service.fronts.http.console.formats import counted, utc_text
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.survey import survey
@@ -82,7 +82,7 @@ async def _list(visit: Visit) -> View:
     listed: dict[str, ListedGroup] = {}
 
     async def fetch(after: str, limit: int) -> Sequence[pb.Group]:
-        page = await visit.core.forwarding.admin.groups.list_groups(visit.principal, after, limit)
+        page = await visit.core.forwarding.call(GroupAdmin.list_groups, visit.principal, after, limit)
         listed.update(page)
         return [pb.Group(name=name, lags=lag_messages(each.lags)) for name, each in page.items()]
 

@@ -13,7 +13,7 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.encoding import transaction_message
 from tallymq.proto.refusals import Error
-from tallymq.service.core.admin.transactions import TransactionFilter
+from tallymq.service.core.admin.transactions import TransactionAdmin, TransactionFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.visit import ROWS, Done, Page, View, Visit, url
 from tallymq.service.fronts.http.deliveries import Listed, listed
@@ -61,8 +61,8 @@ async def _scan_in_doubt(visit: Visit, until_s: float) -> _Doubts:
     wanted = TransactionFilter(key=visit.text("q"), topic=visit.text("topic"))
     found, after = list[pb.Transaction](), visit.parsed("after", parsing.place, b"")
     while True:
-        admin = visit.core.forwarding.admin
-        page = await admin.transactions.list_transactions(visit.principal, wanted, after, ROWS - len(found))
+        call = visit.core.forwarding.call
+        page = await call(TransactionAdmin.list_transactions, visit.principal, wanted, after, ROWS - len(found))
         found += map(transaction_message, page.transactions)
         after = page.next
         if not after or len(found) == ROWS or time.monotonic() > until_s:

@@ -1,0 +1,63 @@
+"""Builds the handlers of the administrative operations."""
+
+from __future__ import annotations
+
+from tallymq.service.auth.authority import Authority
+from tallymq.service.auth.join_identity import join_identity
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.core.access import Authorizer
+from tallymq.service.core.admin.access import AccessAdmin
+from tallymq.service.core.admin.audit import AuditAdmin
+from tallymq.service.core.admin.dead_letters import DeadLetterAdmin
+from tallymq.service.core.admin.delayed import DelayedAdmin
+from tallymq.service.core.admin.group_lags import GroupLags
+from tallymq.service.core.admin.groups import GroupAdmin
+from tallymq.service.core.admin.joining import JoinAdmin
+from tallymq.service.core.admin.monitoring import MonitoringAdmin
+from tallymq.service.core.admin.nodes import NodeAdmin
+from tallymq.service.core.admin.operations import OperationAdmin
+from tallymq.service.core.admin.replay import ReplayAdmin
+from tallymq.service.core.admin.scaling import ScalingAdmin
+from tallymq.service.core.admin.tenants import TenantAdmin
+from tallymq.service.core.admin.topics import TopicAdmin
+from tallymq.service.core.admin.transactions import TransactionAdmin
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.consumers import Consumers
+from tallymq.service.core.dispatch import Dispatcher
+from tallymq.service.core.identity.secrets import open_secrets
+from tallymq.service.core.leaderless import Absences
+from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.transactions.checks import Checks
+
+
+class Administration:
+    """The handlers of one node, for the components that feed them. Calls go through the dispatcher."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        cluster: Cluster,
+        settings: ServerSettings,
+        authorizer: Authorizer,
+        authority: Authority | None,
+        consumers: Consumers,
+        checks: Checks,
+        draining: Draining,
+        absences: Absences,
+        group_lags: GroupLags,
+    ) -> None:
+        identity, add, is_standalone = join_identity(settings), dispatcher.add, not settings.members
+        self.groups = add(GroupAdmin(cluster, authorizer, consumers, group_lags))
+        self.tenants = add(TenantAdmin(cluster, authorizer))
+        self.nodes = add(NodeAdmin(cluster, authorizer, settings, group_lags, can_sign=identity.can_sign))
+        self.monitoring = add(MonitoringAdmin(cluster.node, settings.data))
+        self.operations = add(OperationAdmin(cluster, identity, absences, is_standalone=is_standalone))
+        self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority))
+        add(TopicAdmin(cluster, authorizer, draining, spread_queues=settings.spread_queues))
+        add(ReplayAdmin(cluster))
+        add(DeadLetterAdmin(cluster))
+        add(DelayedAdmin(cluster, authorizer))
+        add(TransactionAdmin(cluster, authorizer, checks))
+        add(AccessAdmin(cluster, authorizer, open_secrets(settings)))
+        add(AuditAdmin(cluster, authorizer, settings.audit_kept_ms))
+        add(ScalingAdmin(cluster, is_standalone=is_standalone))

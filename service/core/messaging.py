@@ -1,0 +1,223 @@
+"""The handlers of routing, produce and consume, for the shards that this node leads."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from tallymq.proto.broker_logic.broadcast import ReadOptions, ShardPage
+from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.model import Ranges, Route
+from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.consumers import Consumers, check_fetch
+from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
+from tallymq.service.core.consume.filter_claims import FilterClaims
+from tallymq.service.core.consume.filter_holds import FilterHolds
+from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.consume.model import ConsumerOptions, Delivered
+from tallymq.service.core.consume.presence import Usage
+from tallymq.service.core.consume.queue_reads import QueueReads
+from tallymq.service.core.produce.frames import Frames
+from tallymq.service.core.produce.metadata_wait import MetadataWait
+from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame, Handle
+from tallymq.service.core.routing import find_route
+from tallymq.service.core.time_slices import Pace
+from tallymq.service.core.transactions.halves import Half, read_halves
+from tallymq.txn.metadata.tenant import tenant_subject
+from tallymq.txn.model.commands import Decision, LeasedRange
+from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
+from tallymq.txn.queries import quotas
+
+
+class Messaging:
+    """Their rows in `operations.table` have authorized the caller."""
+
+    filter_holds: FilterHolds
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        authorizer: Authorizer,
+        frames: Frames,
+        consumers: Consumers,
+        leases: Leases,
+        filter_claims: FilterClaims,
+    ) -> None:
+        self.pace = Pace()
+        self.metadata_wait = MetadataWait(cluster)
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._frames = frames
+        self._consumers = consumers
+        self._leases = leases
+        self._filter_claims = filter_claims
+        self._dead_letters = DeadLetterReads(cluster)
+        self._reads = QueueReads(cluster, consumers.watches)
+
+    async def route(self, principal: Principal, topics: Sequence[str] = ()) -> Route:
+        """Return the nodes, the shard leaders and the placement of `topics`."""
+        return await find_route(self._cluster, topics)
+
+    async def connection_quotas(self, principal: Principal) -> dict[str, int]:
+        """Return the quotas on the connections of the caller and of its tenant, by subject."""
+        view, subjects = self._cluster.metadata.view, (tenant_subject(principal.name), principal.name)
+        return {each: limit for each in subjects if (limit := quotas.of(view, each).connections)}
+
+    # Produce
+
+    async def publish(self, principal: Principal, frame: Frame) -> Accepted[StoredBatch]:
+        """Store messages that become visible at once."""
+        await self._admit(frame)
+        return await self._frames.publish(principal.name, frame).wait()
+
+    async def prepare(self, principal: Principal, frame: HalfFrame) -> Accepted[HalfBatchStored]:
+        """Store half messages."""
+        await self._admit(frame)
+        return await self._frames.prepare(principal.name, frame).wait()
+
+    async def decide(self, principal: Principal, group: str, handles: Sequence[Handle], *, commit: bool) -> None:
+        """Commit or roll back half messages of one shard."""
+        owner = self._authorizer.owner_of_decisions(principal, group)
+        await self._frames.decide_handles(owner, group, handles, commit=commit).wait()
+
+    async def decide_batches(
+        self, principal: Principal, group: str, decisions: Sequence[tuple[int, Decision]]
+    ) -> tuple[DecisionOutcome, ...]:
+        """Apply decisions on half batches of one shard. Each is given with the shard's number."""
+        return await self._frames.decide(self._authorizer.owner_of_decisions(principal, group), group, decisions).wait()
+
+    async def check_producer(self, principal: Principal) -> None:
+        """Raise Refused unless the caller may still publish or decide anything. A stream of frames calls this."""
+
+    async def read_halves(
+        self, principal: Principal, group: str, shard: int, places: Sequence[tuple[int, int]], record_bytes_max: int = 0
+    ) -> list[Half | None]:
+        """Return the caller's half batches at each (index, batch) of a shard that this node leads."""
+        owner = self._authorizer.owner_of_decisions(principal, group)
+        found = self._cluster.shard_of_handle(shard)
+        if not found.is_leader:
+            raise self._cluster.not_leader(found)
+        return read_halves(found, (group, owner), places, record_bytes_max)
+
+    # Consume
+
+    async def fetch(
+        self, principal: Principal, options: ConsumerOptions, *, record_bytes_max: int = 0, wait_ms: int = 0
+    ) -> list[Delivered]:
+        """Lease messages from the shards that this node leads, waiting up to `wait_ms` for the first."""
+        if options.filter is not None and not options.is_filter_held:
+            check_fetch(options, record_bytes_max, wait_ms)
+            fetch = partial(self.fetch, principal, record_bytes_max=record_bytes_max, wait_ms=wait_ms)
+            return await self.filter_holds.fetch(principal, options, fetch)
+        return await self._consumers.fetch(options, record_bytes_max, wait_ms)
+
+    async def watch(self, principal: Principal, group: str, topic: str, shards: Sequence[int], wait_ms: int) -> None:
+        """Return once a fetch may find new messages on these shards, which this node must lead, or after `wait_ms`."""
+        await self._consumers.watches.wait(group, topic, shards, wait_ms)
+
+    async def check_consumer(self, principal: Principal, group: str, topic: str) -> None:
+        """Raise Refused unless the caller may still consume. An idle stream on another server calls this."""
+
+    async def join_group(
+        self,
+        principal: Principal,
+        group: str,
+        topic: str,
+        shard: int,
+        *,
+        start_at_latest: bool = False,
+        start_at_ms: int = 0,
+    ) -> None:
+        """Give a group a position on the topic's queues of one shard, without leasing anything."""
+        await self._consumers.join_group(group, topic, shard, start_at_latest, start_at_ms)
+
+    async def group_usage(self, principal: Principal, groups: Sequence[str]) -> Usage:
+        """Return how long ago these groups had consumers on this node."""
+        return self._consumers.presence.usage(groups)
+
+    async def claim_filter(self, principal: Principal, group: str, topic: str, wanted: Filter) -> None:
+        """On the metadata shard's leader: set a group's filter, unless a live consumer has stated another."""
+        await self._filter_claims.claim(principal.name, group, topic, wanted)
+
+    async def hold_filter(self, principal: Principal, group: str, topic: str, wanted: Filter) -> None:
+        """As `claim_filter`, then count as a live consumer until the call returns, which takes a moment."""
+        await self._filter_claims.hold(principal.name, group, topic, wanted)
+
+    # Broadcast reads of one shard that this node leads. `offsets` has the reader's next offset by queue.
+
+    async def start_offsets(
+        self, principal: Principal, options: ReadOptions, topic_id: int, shard: int, queues: list[int]
+    ) -> list[int]:
+        """Return where a read without a cursor starts on each queue."""
+        return await self._reads.starts(options, topic_id, shard, queues)
+
+    async def wait_for_offsets(
+        self, principal: Principal, topic: str, topic_id: int, shard: int, offsets: dict[int, int], wait_ms: int
+    ) -> bool:
+        """Return whether there is anything to read, waiting up to `wait_ms` for it."""
+        return await self._reads.wait(topic, topic_id, shard, offsets, wait_ms)
+
+    async def read_queues(
+        self, principal: Principal, options: ReadOptions, topic_id: int, shard: int, offsets: dict[int, int]
+    ) -> ShardPage:
+        """Return stored messages without leasing them."""
+        return await self._reads.read(options, topic_id, shard, offsets)
+
+    # Settle leases of one shard. Each call returns, per range, whether its lease was still held.
+
+    async def acknowledge(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
+        """Mark messages as handled."""
+        return await self._leases.acknowledge(group, ranges)
+
+    async def negative_acknowledge(
+        self,
+        principal: Principal,
+        group: str,
+        ranges: Ranges,
+        *,
+        delay_ms: int = 0,
+        reason: str = "",
+        dead_letter: bool = False,
+    ) -> list[bool]:
+        """Schedule messages for redelivery, or make them dead letters."""
+        return await self._leases.negative_acknowledge(group, ranges, delay_ms, reason, dead_letter)
+
+    async def extend(
+        self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int, begin_attempt: bool = False
+    ) -> list[bool]:
+        """Let leases run for `lease_ms` from now."""
+        held = await self._leases.extend(group, ranges, lease_ms, begin_attempt)
+        self._consumers.presence.seen(group)
+        return held
+
+    async def renew(self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int) -> list[bool]:
+        """Like `extend`, but a range that is already acknowledged counts as no longer held."""
+        await self.extend(principal, group, ranges, lease_ms=lease_ms)
+        return self._leases.still_leased(group, ranges)
+
+    async def release(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
+        """Give back messages that were not handled."""
+        return await self._leases.release(group, ranges)
+
+    # Consume a group's dead letters on one shard that this node leads
+
+    async def lease_dead_letters(
+        self, principal: Principal, group: str, shard: int, records_max: int, lease_ms: int
+    ) -> list[Delivered]:
+        """Lease dead letters of the topics that the caller may consume."""
+
+        def may_read(topic: str) -> bool:
+            return self._authorizer.allows(principal, Action.CONSUME, Resource("topic", topic))
+
+        return await self._dead_letters.lease(group, shard, records_max, lease_ms, may_read)
+
+    async def settle_dead_letter(self, principal: Principal, group: str, leased: LeasedRange, lease_ms: int) -> None:
+        """Let the lease of one dead letter run for `lease_ms` from now, or with 0 delete the dead letter."""
+        await self._dead_letters.settle(group, leased, lease_ms)
+
+    async def _admit(self, frame: Frame) -> None:
+        await self.metadata_wait.wait(frame, {batch.topic for batch in frame.batches})
+        await self.pace.wait(sum([len(batch.records) for batch in frame.batches]))
+        if frame.request is not None or frame.record_requests:
+            await self._frames.enable_requests(frame)

@@ -1,0 +1,34 @@
+"""The operations that the servers of MQTT clients call on the metadata shard's leader."""
+
+from __future__ import annotations
+
+from tallymq.service.core.access import Action
+from tallymq.service.core.operations.model import (
+    FILTERS,
+    METADATA,
+    RECHECKS,
+    Operation,
+    Servers,
+    Table,
+)
+from tallymq.service.core.operations.permissions import identified, may
+from tallymq.service.features.mqtt.store import MqttStore, may_open_session, may_share
+
+# fmt: off
+OPERATIONS = Table({
+    MqttStore: (
+        Operation("mqtt.find_topics", MqttStore.find_topics, METADATA, identified, also=RECHECKS | FILTERS, retry=True),
+        Operation("mqtt.check_client", MqttStore.check_client, METADATA, identified, retry=True),
+        Operation("mqtt.open_session", MqttStore.open_session, METADATA, may_open_session, retry=True),
+        Operation("mqtt.keep_group", MqttStore.keep_group, METADATA, may_share, retry=True),
+        Operation("mqtt.retain", MqttStore.retain, METADATA, may(Action.PUBLISH, "topic", "command.topic"), retry=True),
+        Operation("mqtt.read_retained", MqttStore.read_retained, METADATA, may(Action.CONSUME, "topic", "topic"),
+                  retry=True),
+        # These name a server by its random number, which only that server and the nodes know. So it can still close
+        # the session of a user who has been deleted.
+        Operation("mqtt.save_session", MqttStore.save_session, METADATA, Servers.ALL, retry=True),
+        Operation("mqtt.close_session", MqttStore.close_session, METADATA, Servers.ALL, retry=True),
+        Operation("mqtt.poll", MqttStore.poll, METADATA, Servers.ALL, retry=True),
+    ),
+})
+# fmt: on
