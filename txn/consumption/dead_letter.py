@@ -8,26 +8,21 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption.group import present
+from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.consumption.removal import DEAD_LETTERS
-from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import DropDeadLetters
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import DeadLettersDropped, Rejection
-from tallymq.txn.model.state import CursorState, DeadState
+from tallymq.txn.model.state import DeadState
 
 
 def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Rejection:
     """Delete the oldest dead letters of a group on a queue, at most `limit` keys."""
-    group = present(draft, command.group)
-    if isinstance(group, Rejection):
-        return group
-    queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
-    if isinstance(queue, Rejection):
-        return queue
-    cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
-    cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
+    found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
+    if isinstance(found, Rejection):
+        return found
+    _, _, cursor_id, cursor = found
     if cursor is None or not cursor.dead_letters:
         return DeadLettersDropped(0, 0, complete=True)
     wanted, gone, dropped = max(command.limit, 1), 0, 0

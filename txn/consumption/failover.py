@@ -5,8 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import growth, key_lock
-from tallymq.txn.consumption.group import present
-from tallymq.txn.messages.queue import find_by_id
+from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import AdvanceGroup
 from tallymq.txn.model.draft import Draft
@@ -16,14 +15,10 @@ from tallymq.txn.model.state import CursorState, QueueState
 
 def advance(draft: Draft, command: AdvanceGroup) -> Done | Rejection:
     """Skip messages that were never leased, unless the cursor has moved or was reset since they were chosen."""
-    group = present(draft, command.group)
-    if isinstance(group, Rejection):
-        return group
-    queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
-    if isinstance(queue, Rejection):
-        return queue
-    cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
-    cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
+    found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
+    if isinstance(found, Rejection):
+        return found
+    _, queue, cursor_id, cursor = found
     if cursor is None or (cursor.next_offset, cursor.reset_ms) != (command.from_offset, command.reset_ms):
         return Done()
     cursor = replace(cursor, next_offset=command.offset)

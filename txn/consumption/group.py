@@ -6,12 +6,13 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.model.commands import PutGroup, PutTopicPolicy
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
-from tallymq.txn.model.state import GroupState, TopicState
+from tallymq.txn.model.state import CursorState, GroupState, QueueState, TopicState
 
 ATTEMPTS_MAX_DEFAULT = 16
 LEASE_MS_DEFAULT = 30_000
@@ -113,3 +114,17 @@ def backoff_ms(group: GroupState, attempt: int) -> int:
     """Return the wait after delivery number `attempt` failed. It doubles with each attempt, up to a maximum."""
     doublings = min(max(attempt - 1, 0), 40)
     return min(group.backoff_ms_min << doublings, max(group.backoff_ms_max, group.backoff_ms_min))
+
+
+def find_cursor(
+    draft: Draft, name: str, topic: str, topic_id: int, number: int
+) -> tuple[GroupState, QueueState, bytes, CursorState | None] | Rejection:
+    """Return a group, a queue, and the id and state of the group's cursor on that queue."""
+    group = present(draft, name)
+    if isinstance(group, Rejection):
+        return group
+    queue = find_by_id(draft, topic, topic_id, number)
+    if isinstance(queue, Rejection):
+        return queue
+    cursor_id = keys.cursor_id_of(queue.topic_id, number, group.number)
+    return group, queue, cursor_id, draft.get(keys.cursor_key(cursor_id), CursorState)

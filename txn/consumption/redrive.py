@@ -15,11 +15,11 @@ from itertools import groupby
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption.group import present
+from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.consumption.in_flight import span, spanning
 from tallymq.txn.consumption.replay_epoch import epoch_at
 from tallymq.txn.messages import hold_queue
-from tallymq.txn.messages.queue import append, find_by_id
+from tallymq.txn.messages.queue import append
 from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import DiscardDeadLetters, RedriveDeadLetters
@@ -67,14 +67,10 @@ def record_at(entry: QueueEntry, offset: int) -> int:
 def _remove(
     draft: Draft, command: DiscardDeadLetters | RedriveDeadLetters, removed: _Removed
 ) -> DeadLettersRemoved | Rejection:
-    group = present(draft, command.group)
-    if isinstance(group, Rejection):
-        return group
-    queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
-    if isinstance(queue, Rejection):
-        return queue
-    cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
-    cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
+    found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
+    if isinstance(found, Rejection):
+        return found
+    group, _, cursor_id, cursor = found
     if cursor is None or not cursor.dead_letters:
         return DeadLettersRemoved(0)
     offsets, count, done = sorted(set(command.offsets)), 0, 0

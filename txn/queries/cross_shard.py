@@ -12,7 +12,7 @@ from tallymq.txn.model.commands import Confirmation, Question, Resolution
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.state import CoordinatorState, DecisionState, FrameState, HalfState, Mark
 from tallymq.txn.model.types import Coordinator, Participant, Role, TransactionState, View
-from tallymq.txn.queries.transactions import half_info
+from tallymq.txn.queries.transactions import half_info, scheduled_halves
 
 
 def recorded_version(view: View) -> int:
@@ -88,14 +88,8 @@ def inquiry_queues(view: View) -> list[InquiryQueue]:
 
 def inquiries(view: View, shard: int, until_ms: int, limit: int) -> list[HalfInfo]:
     """Return at most `limit` participants whose inquiry to `shard` is due by `until_ms`, most overdue first."""
-    draft = reading(view)
     prefix = keys.inquiries_at(shard)
-    found = []
-    for key, _ in draft.range(prefix, keys.due_before(prefix, until_ms), limit, Mark):
-        state = draft.get(keys.half_key(*keys.half_name(key)), HalfState)
-        if state is not None:
-            found.append(half_info(draft, state, with_decisions=False))
-    return found
+    return scheduled_halves(view, prefix, keys.due_before(prefix, until_ms), limit)
 
 
 def question(half: HalfInfo, own_shard: int) -> Question:

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import CheckQueue, HalfInfo
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.state import HalfState, Mark
+from tallymq.txn.model.state import Mark
 from tallymq.txn.model.types import View
-from tallymq.txn.queries.transactions import half_info
+from tallymq.txn.queries.transactions import scheduled_halves
 
 
 def check_queues(view: View, after: tuple[str, str] | None, limit: int) -> list[CheckQueue]:
@@ -52,15 +52,9 @@ def check_queue_due(
 
     `after` is the (due time, index, batch) to resume after. The results omit their decisions.
     """
-    draft = reading(view)
     checks = keys.checks_of(group, principal)
     start = keys.check_key(checks, *after) + b"\0"
-    found = []
-    for key, _ in draft.range(start, keys.due_before(checks, until_ms), limit, Mark):
-        state = draft.get(keys.half_key(*keys.half_name(key)), HalfState)
-        if state is not None:
-            found.append(half_info(draft, state, with_decisions=False))
-    return found
+    return scheduled_halves(view, start, keys.due_before(checks, until_ms), limit)
 
 
 def checks_due(view: View, now_ms: int, limit: int) -> list[HalfInfo]:

@@ -150,3 +150,12 @@ def transaction(view: View, transaction_id: bytes, *, with_decisions: bool = Tru
     if found is None or found.half is None:
         return None
     return found.half, found.record
+
+
+def scheduled_halves(view: View, start: bytes, end: bytes, limit: int) -> list[HalfInfo]:
+    """Return the half batches, without their decisions, that a range of check or inquiry keys names."""
+    draft = reading(view)
+    states = (
+        draft.get(keys.half_key(*keys.half_name(key)), HalfState) for key, _ in draft.range(start, end, limit, Mark)
+    )
+    return [half_info(draft, state, with_decisions=False) for state in states if state is not None]
