@@ -14,7 +14,7 @@ from contextvars import Context
 from typing import Any, Self
 
 import grpc
-from grpc._cython import cygrpc  # type: ignore[attr-defined]
+from grpc._cython import cygrpc  # type: ignore[attr-defined]  # noqa: TID251
 
 CALLS_AHEAD = 32
 """Calls that are requested, or have arrived but not started. Their messages are read only when they start."""

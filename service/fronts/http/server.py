@@ -16,7 +16,7 @@ from typing import Any
 
 import structlog
 from aiohttp import web
-from aiohttp.http_exceptions import LineTooLong
+from aiohttp.http_exceptions import LineTooLong  # noqa: TID251
 
 from tallymq.proto.refusals import Error
 from tallymq.raftlog.transport.acceptor import HANDSHAKES_MAX, Acceptor, address_text, first_of_busiest
@@ -102,7 +102,7 @@ class HttpServer:
         self._open.pop(connection, None)
 
 
-class Connection(web.RequestHandler):
+class Connection(web.RequestHandler):  # noqa: TID251
     """aiohttp's protocol for one connection, with limits on request heads and problem documents for its errors."""
 
     def __init__(self, manager: web.Server, server: HttpServer) -> None:
