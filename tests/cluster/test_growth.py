@@ -142,6 +142,7 @@ def test_a_cluster_grows_under_load_while_a_drained_node_is_down(tmp_path):
         follow(operated, "End the maintenance")
         add_node(operated, "node-4")
         wait_even(operated, 3)
+        assert {queue["shard"] for queue in operated.ask("topic", "show", TOPIC)["queues"]} == set(range(SHARDS))
 
 
 @pytest.mark.soak
@@ -185,3 +186,5 @@ def test_added_shards_survive_a_crash_of_all_nodes_a_lost_disk_and_other_replica
         attempt(operated, ["shard", "set-replication-factor", "5", "--yes"])
         wait_even(operated, 4)
         wait_for("good health", lambda: operated.tallymq("cluster", "health").returncode == 0, END_S)
+        health = operated.ask("cluster", "health")
+        assert (health["nodes_answering"], health["shards_led"]) == (4, SHARDS)

@@ -59,6 +59,8 @@ def test_the_demos_nodes_free_the_space_of_expired_messages(tmp_path):
             for _ in range(96):
                 tally.publish("transfers", bytes(512 << 10))
         wait_for("48 MiB of log to shrink", lambda: max(map(log_mib, nodes)) <= 32, PATIENCE_S, pause_s=1)
+        with Tally(f"tally://{nodes[0].address}", timeout_s=PATIENCE_S) as tally:
+            assert sum(each.first_offset for each in tally.admin.describe_topic("transfers").queues) >= 32
     finally:
         for node in nodes:
             node.kill()

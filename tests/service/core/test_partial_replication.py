@@ -89,7 +89,8 @@ async def test_a_lost_nodes_replica_is_removed_before_its_replacement_is_ready(
     await begin(spread, commands.BeginReplace("node-3", "node-3", "", bytes(32), expires_ms, "ops"))
     spread.node.parts.placing.wake()
     await until(lambda: shard.voters == ("node-1", "node-2"))
-    await until(lambda: shard.learners == ("node-4",))
+    await until(lambda: shard.learners)
+    assert (shard.voters, shard.learners) == (("node-1", "node-2"), ("node-4",))
 
 
 async def test_a_leaving_node_waits_a_limited_time_for_a_down_node(

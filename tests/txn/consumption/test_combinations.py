@@ -166,7 +166,8 @@ class History:
         self.apply(commands.Expire(self.random.choice((2, 1_000))))
 
 
-def run(seed):
+@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(6, 60))])
+def test_each_group_gets_its_messages_in_key_order_and_no_body_is_left(seed):
     history = History(seed)
     weights = {"publish": 14, "cancel": 2, "lease": 40, "settle": 25, "redrive": 8, "reset": 1, "trim": 3, "wait": 5}
     for step in history.random.choices([*weights, "grow"], [*weights.values(), 1], k=400):
@@ -189,14 +190,3 @@ def run(seed):
             history.apply(commands.DiscardDeadLetters(group, "t", 1, queue, offsets))
         history.apply(commands.TrimQueue("t", 1, queue, 1 << 40, 10_000))
     assert not lookup.needed_bodies(view, 0, 1)
-
-
-@pytest.mark.parametrize("seed", range(6))
-def test_each_group_gets_its_messages_in_key_order_and_no_body_is_left(seed):
-    run(seed)
-
-
-@pytest.mark.soak
-def test_many_histories():
-    for seed in range(6, 60):
-        run(seed)

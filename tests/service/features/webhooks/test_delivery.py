@@ -150,14 +150,17 @@ async def test_an_outage_spends_no_attempts(tmp_path, count):
 @pytest.mark.parametrize("concurrency", [1, 16])
 async def test_messages_that_look_like_an_outage_block_no_others_and_become_dead_letters(hooks, receiver, concurrency):
     async def dead_after_more_traffic():
-        await hooks.publish("good")
+        published.extend(await hooks.publish("good"))
         return await hooks.dead_letters()
 
+    published = []
     receiver.answer = lambda request: 502 if request.data == "bad" else 200
     await hooks.publish(*["bad"] * 4)
     await hooks.create(concurrency=concurrency)
     await eventually(dead_after_more_traffic, lambda dead: len(dead) == 4)
     await hooks.until_settled()
+    assert len(await hooks.dead_letters()) == 4
+    assert receiver.data.count("good") == len(published)
 
 
 async def test_a_single_message_is_retried_after_a_503(hooks, receiver):
