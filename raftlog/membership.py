@@ -204,7 +204,7 @@ def split_address(addressed: str) -> tuple[str, int]:
     return member, int(storage_id, 16) if storage_id else 0
 
 
-def founding(voters: tuple[Place, ...], learners: tuple[Place, ...] = ()) -> Configuration:
+def initial_configuration(voters: tuple[Place, ...], learners: tuple[Place, ...] = ()) -> Configuration:
     """Return a shard's initial configuration."""
     return Configuration(_sorted(voters), _sorted(learners))
 

@@ -36,7 +36,7 @@ def test_relative_links_resolve() -> None:
 def test_a_missing_file_and_a_missing_heading_are_found(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(
-        "# May I `sleep`?\n[a](#may-i-sleep) [b](page.md) [c](https://example.org/x) `d[0](x)`\n"
+        "# Is it `ready`?\n[a](#is-it-ready) [b](page.md) [c](https://example.org/x) `d[0](x)`\n"
         "```\n# Comment\ne[0](x)\n```\n[`f`](gone.md) [g](page.md#comment)\n",
         encoding="utf-8",
     )

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from tallymq.proto.broker_logic.validation import RECORDS_MAX
 from tallymq.txn.model.types import PRIORITIES
 
-PATIENCE = 8
+STARVATION_LIMIT = 8
 """A priority that is n below the highest with messages gets one message for every n times this many that pass it."""
 
 
@@ -22,7 +22,7 @@ class PriorityScheduler:
         """Return which of the priorities that have messages is next, and the most messages to lease from it."""
         highest, *lower = sorted(waiting, reverse=True)
         for priority in lower:
-            if due := self._passed[priority] // (PATIENCE * (highest - priority)):
+            if due := self._passed[priority] // (STARVATION_LIMIT * (highest - priority)):
                 return priority, due
         return highest, RECORDS_MAX
 

@@ -37,7 +37,7 @@ from tallymq.txn import machine
 from tallymq.txn.model.commands import RaiseVersion, needs_more_nodes
 from tallymq.txn.model.keys import SEARCHED
 from tallymq.txn.model.outcomes import Result
-from tallymq.txn.model.types import REFUNDS_VERSION, Delete, Effect, Put
+from tallymq.txn.model.types import MACHINE_VERSION_11, Delete, Effect, Put
 
 PENDING_BYTES_MAX = 32 << 20
 """Maximum size of the overlay. It holds several group commits, enough to hide a stall of a few seconds."""
@@ -225,7 +225,7 @@ class Replica:
             if self.shard == METADATA_SHARD and any(map(needs_more_nodes, entry.commands)):
                 more = raised_to(self._store, MORE_NODES_FORMAT)
             for command in entry.commands:
-                if type(command) is RaiseVersion and command.version >= REFUNDS_VERSION:
+                if type(command) is RaiseVersion and command.version >= MACHINE_VERSION_11:
                     more = raised_to(self._store, REFUNDS_FORMAT)
         pairs, notices = self._pairs(index, effects, more)
         self._write(pairs, index)

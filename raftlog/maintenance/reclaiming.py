@@ -58,7 +58,7 @@ COPIED_BYTES_MAX = 4 << 30
 """Most bytes copied in one pass. No space is freed until the last copy."""
 LIVE_SHARE_SHORT = 0.5
 """Minimum `live_share_max` while the disk is filling up: one byte is written per byte freed."""
-LIVE_SHARE_PRESSED = 0.9
+LIVE_SHARE_BLOCKED = 0.9
 """Minimum `live_share_max` while work is blocked on space: nine bytes are written per byte freed."""
 DAMAGED_MAX = 64
 """Most damaged bodies reported per pass, oldest segments first. Repair requests only a few at a time."""
@@ -160,7 +160,7 @@ class Reclaiming:
         """
         self.is_short = False
         """Whether the disk is filling up."""
-        self.is_pressed = False
+        self.is_blocked = False
         """Whether work is blocked on free space."""
         self.free_bytes = 1 << 62
         """Free space at the last measurement, minus the bytes copied since."""
@@ -279,7 +279,7 @@ class Reclaiming:
     def _choose(self, numbers: list[int], survey: _Survey) -> int:
         """Return the last segment to compact in this pass, or 0 for none."""
         limit = min(survey.start_segment, survey.raft_first)
-        least_share = LIVE_SHARE_PRESSED if self.is_pressed else LIVE_SHARE_SHORT if self.is_short else 0
+        least_share = LIVE_SHARE_BLOCKED if self.is_blocked else LIVE_SHARE_SHORT if self.is_short else 0
         share = max(self._live_share_max, least_share)
         # Copies first fill the newest segment's preallocated space, which the disk counts as used.
         free_bytes = max(self.free_bytes + self._log.flushes.reserved_bytes, 0)

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from tallymq.raftlog.membership import Place, decode_configuration, encode_configuration, founding
+from tallymq.raftlog.membership import Place, decode_configuration, encode_configuration, initial_configuration
 from tallymq.raftlog.raft.journal import Journal
 
 
 def first_entry(voters: Iterable[Place]) -> bytes:
     """Return the payload of a new shard's first entry, from the nodes, addresses and directories of its voters."""
     places = (Place(f"{each.node}+1", each.node, each.host, each.port, directory=each.directory) for each in voters)
-    return encode_configuration(founding(tuple(places)))
+    return encode_configuration(initial_configuration(tuple(places)))
 
 
 def seed(journal: Journal, entry: bytes, node: str, directory: bytes) -> None:

@@ -155,7 +155,7 @@ def next_change(
     Args:
         configuration: The shard's configuration, which must be applied.
         places: The nodes that stay in the cluster, with their addresses.
-        wished: The desired members. If it has no voters, nothing is changed.
+        desired: The desired members. If it has no voters, nothing is changed.
         leader: The leader's node.
         has_caught_up: Whether a node's replica is current enough to be promoted.
         reachable: The nodes that the leader hears from.

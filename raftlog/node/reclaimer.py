@@ -111,16 +111,16 @@ class Reclaimer:
         New replicas wait for the space of removed ones, which is spread over all segments. That can take days, so it
         gets no extra share of the loop's time.
         """
-        self._is_full, is_pressed = is_full, is_full or replicas_wait
+        self._is_full, is_blocked = is_full, is_full or replicas_wait
         self._reclaiming.free_bytes = free_bytes
         was_short, self._reclaiming.is_short = self._reclaiming.is_short, free_bytes < self._short_bytes
         if self._reclaiming.is_short and not was_short:
             # Less log is now kept for followers. Start a pass soon: an hour's pause could fill the disk.
             self._took_s = 0.0
             self._flushed.set()
-        if is_pressed and not self._reclaiming.is_pressed:
+        if is_blocked and not self._reclaiming.is_blocked:
             self._flushed.set()
-        self._reclaiming.is_pressed = is_pressed
+        self._reclaiming.is_blocked = is_blocked
 
     async def run(self) -> None:
         """Reclaim space after each flush, until cancelled."""
@@ -194,8 +194,8 @@ class Reclaimer:
         return min(2 * waits_s, STALLED_S_MAX)
 
     def _drop_prefix(self, shard: int, index: int) -> None:
-        # Being pressed counts as short: the lagging follower may itself be waiting for a replica that needs space.
-        retain_after = self._retain_after(shard, self._reclaiming.is_short or self._reclaiming.is_pressed)
+        # Being blocked counts as short: the lagging follower may itself be waiting for a replica that needs space.
+        retain_after = self._retain_after(shard, self._reclaiming.is_short or self._reclaiming.is_blocked)
         index = min(index, retain_after) if retain_after else index
         term = self._log.term_at(shard, index)
         if term is None or index <= self._log.shard_state(shard).base_index:

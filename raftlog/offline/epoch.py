@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from tallymq.raftlog.apply.replica import Overlay, Replica, ShardView
 from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX, check_format
 from tallymq.raftlog.errors import DirectoryRefused
-from tallymq.raftlog.membership import Configuration, Place, encode_configuration, founding
+from tallymq.raftlog.membership import Configuration, Place, encode_configuration, initial_configuration
 from tallymq.raftlog.node.opening import Opened
 from tallymq.raftlog.node.shard_builder import initial_places, wall_ms
 from tallymq.raftlog.offline.storage import checkpoint, despite_stalls, drop_other_generations, replica_of, sync, write
@@ -45,7 +45,7 @@ def new_epoch(newest_ms: int) -> int:
 
 def holds(settings: HostSettings, shard: int) -> bool:
     """Return whether this bootstrap member starts with a replica of a shard."""
-    return founding(*initial_places(settings, shard)).place_on(settings.node) is not None
+    return initial_configuration(*initial_places(settings, shard)).place_on(settings.node) is not None
 
 
 def begin_epoch(opened: Opened, settings: HostSettings, epoch: int, survivor: Survivor | None = None) -> Repairs:
@@ -122,7 +122,7 @@ def _base(replica: Replica, settings: HostSettings, survivor: Survivor | None) -
         member = f"{own.name}+{state.base_index}"
         members = Configuration((Place(member, own.name, own.peer_host, own.peer_port),))
     elif holds(settings, replica.shard):
-        members = founding(*initial_places(settings, replica.shard))
+        members = initial_configuration(*initial_places(settings, replica.shard))
     else:
         return Base(generation=replica.generation + 1)
     return Base(state.base_index, state.epoch, replica.generation, encode_configuration(members))

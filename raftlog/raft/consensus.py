@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
 
-from tallymq.raftlog.membership import Change, Configuration, Membership, Place, founding
+from tallymq.raftlog.membership import Change, Configuration, Membership, Place, initial_configuration
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message, Payload
@@ -111,7 +111,7 @@ class Consensus:
             on_damaged=on_damaged,
             on_configuration=on_configuration,
         )
-        history = ConfigurationHistory(founding(places, learners), directory)
+        history = ConfigurationHistory(initial_configuration(places, learners), directory)
         self.shard = shard
         self._raft = Raft(node, journal, history, applied_index, settings, callbacks, random)
         self._raft.load_configuration(configurations)

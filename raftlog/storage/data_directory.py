@@ -37,6 +37,8 @@ PARTIAL_REPLICATION_FORMAT_VERSION = 2
 LOST_AND_FOUND = "lost+found"
 """ext4 creates this at the root of every file system."""
 _LOCK = "tallymq.lock"
+_BOOTSTRAP_MEMBERS = "founders"
+"""Their key in the identity file, which is part of its format."""
 _IDENTITY = "node.json"
 _IDENTITY_BYTES_MAX = 64 * 1024
 _MIB = 1 << 20
@@ -82,7 +84,7 @@ class DirectoryIdentity:
                 f"{self.shard_count}: set it back; `tallymq shard add` adds shards, and the setting stays as it was."
             )
         self._check_replication_factor(VOTERS_MAX if found["format"] == FORMAT_VERSION else found.get("copies"))
-        self._check_bootstrap_members(found.get("founders"))
+        self._check_bootstrap_members(found.get(_BOOTSTRAP_MEMBERS))
         return True
 
     def _check_replication_factor(self, replication_factor: object) -> None:
@@ -105,9 +107,7 @@ class DirectoryIdentity:
         alone and acknowledge writes that the others never see.
         """
         if not isinstance(bootstrap_members, list) or not all(isinstance(name, str) for name in bootstrap_members):
-            raise DirectoryDamaged(
-                f"The file {self.folder / _IDENTITY} does not list the bootstrap members (founders)."
-            )
+            raise DirectoryDamaged(f"The file {self.folder / _IDENTITY} does not list the bootstrap members.")
         expected = sorted(self.bootstrap_members)
         if not bootstrap_members and expected:
             raise DirectoryOfAnotherNode(
@@ -191,7 +191,7 @@ class DataDirectory:
             "cluster": self._identity.cluster,
             "node": self._identity.node,
             "shard_count": self._identity.shard_count,
-            "founders": sorted(self._identity.bootstrap_members),
+            _BOOTSTRAP_MEMBERS: sorted(self._identity.bootstrap_members),
         }
         if self._identity.replication_factor != VOTERS_MAX:
             identity |= {"format": PARTIAL_REPLICATION_FORMAT_VERSION, "copies": self._identity.replication_factor}
@@ -231,7 +231,7 @@ def owner_of(folder: Path) -> tuple[str, list[str]]:
     found = _read_identity(folder)
     if found is None:
         raise DirectoryRefused(f"{folder} is not the data directory of a node: it has no {_IDENTITY}.")
-    return str(found.get("node")), found.get("founders", [])
+    return str(found.get("node")), found.get(_BOOTSTRAP_MEMBERS, [])
 
 
 def _lock(folder: Path) -> int:

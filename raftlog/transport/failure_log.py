@@ -8,7 +8,7 @@ from collections.abc import Callable
 LOG = logging.getLogger("tallymq.raftlog.transport.links")
 
 REPEATED_S = 60.0
-STRANGERS_MAX = 256
+UNACCEPTED_MAX = 256
 """Maximum number of (host, reason) pairs remembered for unidentified callers."""
 STRANGERS_PER_S = 5
 """Maximum log lines per second about unidentified callers, so that they cannot fill the disk."""
@@ -20,7 +20,7 @@ class FailureLog:
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self._members: dict[str, tuple[str, float]] = {}
-        self._strangers: dict[tuple[str, str], float] = {}
+        self._unaccepted: dict[tuple[str, str], float] = {}
         self._second = 0
         self._logged_in_second = 0
 
@@ -39,16 +39,16 @@ class FailureLog:
         """Note a successful connection, so that the peer's next failure is logged at once."""
         self._members.pop(node, None)
 
-    def stranger(self, address: str, reason: str) -> None:
+    def note_unaccepted(self, address: str, reason: str) -> None:
         """Log an incoming connection that ended before it was accepted."""
         now_s = self._now_s()
         key = (address.rpartition(":")[0], reason)
-        if now_s - self._strangers.get(key, -REPEATED_S) < REPEATED_S or not self._may_log(now_s):
+        if now_s - self._unaccepted.get(key, -REPEATED_S) < REPEATED_S or not self._may_log(now_s):
             return
-        self._strangers.pop(key, None)
-        if len(self._strangers) >= STRANGERS_MAX:
-            del self._strangers[next(iter(self._strangers))]
-        self._strangers[key] = now_s
+        self._unaccepted.pop(key, None)
+        if len(self._unaccepted) >= UNACCEPTED_MAX:
+            del self._unaccepted[next(iter(self._unaccepted))]
+        self._unaccepted[key] = now_s
         LOG.warning("closed a connection with %s before it was accepted: %s", address, reason)
 
     def _may_log(self, now_s: float) -> bool:

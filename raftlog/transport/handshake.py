@@ -157,7 +157,7 @@ class Identity:
             raise HelloRefused("its hello is malformed") from None
         self._check_cluster(hello)
         if hello.node == self.node:
-            raise HelloRefused(stranger(hello.node))
+            raise HelloRefused(not_peer(hello.node))
         if hello.to_node != self.node:
             raise HelloRefused(f"it dialed {hello.to_node!r}, but this node is {self.node!r}")
         if certified_name is not None and hello.node != certified_name:
@@ -183,7 +183,7 @@ class Identity:
             raise HelloRefused(f"it has {replicas} replicas of each shard, this node {self.replication_factor}")
 
 
-def stranger(node: str) -> str:
+def not_peer(node: str) -> str:
     """Return the log text for rejecting a node that is not a peer."""
     return f"it calls itself {node!r}, which is not a peer of this node"
 

@@ -31,7 +31,7 @@ from tallymq.raftlog.transport.handshake import (
     Identity,
     OtherDirectory,
     PeerRejected,
-    stranger,
+    not_peer,
 )
 from tallymq.raftlog.transport.tls import HUNG_UP, accepting_context, check_own, dialling_context, shared_authority, why
 
@@ -275,7 +275,7 @@ class Links:
             # If the node is already connected, a second process with its name must not override its report.
             self.roster.note_bootstrap_members(greeting)
         if greeting.node not in self._peers and not self.roster.is_newcomer(greeting):
-            raise BootstrapMismatch if self.roster.is_foreign(greeting) else HelloRefused(stranger(greeting.node))
+            raise BootstrapMismatch if self.roster.is_foreign(greeting) else HelloRefused(not_peer(greeting.node))
         if rejection := self._rejection_of(greeting):
             raise rejection
         self._duplicates.check(greeting, present.greeting if present is not None else None)
@@ -325,13 +325,13 @@ class Links:
                 text = reason if connection.is_refused_here else f"{reason}; {HUNG_UP}"
                 self._failures.member(connection.expected, connection.address, text, expected=False)
             else:
-                self._failures.stranger(connection.address, reason)
+                self._failures.note_unaccepted(connection.address, reason)
 
     def _not_greeted(self, address: str, error: Exception) -> None:
         """Record an incoming connection that failed during its TLS handshake."""
         self.handshakes_failed += 1
         if not self._stopping:
-            self._failures.stranger(address, HUNG_UP if isinstance(error, ConnectionError) else why(error))
+            self._failures.note_unaccepted(address, HUNG_UP if isinstance(error, ConnectionError) else why(error))
 
     async def _watch(self) -> None:
         """Send keepalives, redial and close idle connections. A crashed machine does not close its own."""

@@ -70,7 +70,7 @@ class Health:
     oldest_in_doubt_ms: int = 0
 
     @property
-    def may_sleep(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether there is no problem."""
         return all(finding.severity != PROBLEM for finding in self.findings)
 
@@ -112,13 +112,13 @@ def _nodes(cluster_view: Survey) -> Iterator[Finding]:
                 "nodes", PROBLEM, answer.node, f"{answer.node} does not answer: {answer.silent}.",
                 "Start it, or see its log and the network to it.",
             )  # fmt: skip
-    for stranger in cluster_view.foreign:
+    for other in cluster_view.foreign:
         what = (
-            f"{stranger.address} was asked and does not answer: {stranger.silent}."
-            if stranger.silent
-            else f"{stranger.address} is {stranger.node} of another cluster, {stranger.cluster!r}."
+            f"{other.address} was asked and does not answer: {other.silent}."
+            if other.silent
+            else f"{other.address} is {other.node} of another cluster, {other.cluster!r}."
         )
-        yield Finding("nodes", PROBLEM, stranger.address, what, "Correct --server, or the node's setting `cluster`.")
+        yield Finding("nodes", PROBLEM, other.address, what, "Correct --server, or the node's setting `cluster`.")
     for gone in cluster_view.removed:
         message = f"{gone.node} was removed from the cluster, and still runs at {gone.address}."
         yield Finding("nodes", NOTICE, gone.node, message, "Stop it, and name other nodes with --server.")

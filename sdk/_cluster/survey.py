@@ -42,10 +42,10 @@ class Answer:
 
 @dataclass
 class Survey:
-    """All nodes of a cluster by name, those that say nothing too, and `foreign`: of other clusters, or nobody's.
+    """All nodes of a cluster by name, including those that did not answer.
 
-    `addresses`: where clients and peers reach each node, as the nodes that answer say. `removed`: those that run though
-    they are no members any more.
+    `foreign` has the addresses that belong to another cluster or to no known node. `addresses` has each node's client
+    and peer address, as reported by the nodes that answered. `removed` has running nodes that are no longer members.
     """
 
     cluster: str

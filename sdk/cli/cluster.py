@@ -96,7 +96,8 @@ def status(run: Run) -> None:
 def health_item(cluster_view: Survey, health: Health, now_ms: int) -> Item:
     """Return the health report as `-o json` prints it."""
     return {
-        "may_sleep": health.may_sleep,
+        "healthy": health.is_healthy,
+        "may_sleep": health.is_healthy,  # The released name of `healthy`.
         "cluster": cluster_view.cluster,
         "time": time_text(now_ms),
         "nodes": len(cluster_view.answers),
@@ -164,7 +165,7 @@ def count_dead_letters(run: Run, cluster_view: Survey) -> dict[str, int] | None:
 
 
 HEALTH_COLUMNS = (
-    Column("MAY I SLEEP", "may_sleep"),
+    Column("HEALTHY", "healthy"),
     Column("CLUSTER", "cluster"),
     Column("NODES ANSWERING", "answering"),
     Column("SHARDS LED", "led"),
@@ -196,5 +197,5 @@ def health(run: Run, ctx: click.Context) -> None:
             run.printer.heading(
                 ("" if place else "\n") + plain_text(f"{finding.severity}: {finding.message} {finding.action}")
             )
-    if not found.may_sleep:
+    if not found.is_healthy:
         ctx.exit(Exit.FAILURE)

@@ -1,9 +1,8 @@
 """A process that offers load: `python -m tallymq.load`, configured by one line of JSON with the fields of `Offer`.
 
-Says "begin" when the measured time begins and "end" when it ends, a line each, then what it found as one line of JSON:
-`operations` and `body_bytes`, `seconds` they took, `client_cpu_s` of this process, `latencies_us` as [time, count],
-`unsent`, `failures` by name, and `last_failure`. Where the service cannot be used it says `{"error": ...}` instead of
-all that, and exits with 1. SIGTERM or Ctrl-C: what is under way ends, and what was found until then is said.
+It prints "begin" and "end" around the measurement, then the result as one line of JSON: `operations`, `body_bytes`,
+`seconds`, `client_cpu_s`, `latencies_us` as [time, count], `unsent`, `failures` by name, and `last_failure`. If the
+service cannot be used, it prints `{"error": ...}` and exits with 1. SIGTERM or Ctrl-C ends the run early with a result.
 """
 
 from __future__ import annotations
@@ -22,13 +21,13 @@ OFFER_BYTES_MAX = 65_536
 
 
 def say(line: str) -> None:
-    """Print a line that somebody waits for."""
+    """Print a line to the parent process at once."""
     sys.stdout.write(line + "\n")
     sys.stdout.flush()
 
 
 async def offer_load(offer: Offer) -> int:
-    """Offer it, say what was found, and return the exit code."""
+    """Run the load, print the result, and return the exit code."""
     try:
         load = Load(offer)
         loop = asyncio.get_running_loop()
@@ -46,7 +45,7 @@ async def offer_load(offer: Offer) -> int:
 
 
 def main() -> int:
-    """Read what is to be offered, and offer it; where whoever started this went before it said so, nothing."""
+    """Read the load from standard input and run it. Do nothing if the parent exited without sending one."""
     offer_json = sys.stdin.readline(OFFER_BYTES_MAX)
     return asyncio.run(offer_load(Offer(**json.loads(offer_json)))) if offer_json else 0
 

@@ -28,7 +28,7 @@ class Latencies:
 
     @property
     def count(self) -> int:
-        """How many operations there are."""
+        """The number of operations."""
         return int(self._histogram.get_total_count())
 
     def pairs(self) -> list[list[int]]:
@@ -41,7 +41,7 @@ class Latencies:
         self._histogram.add(other._histogram)
 
     def percentile_ms(self, percent: float) -> float:
-        """Return the milliseconds within which so many percent of the operations ended; 0 where there are none."""
+        """Return a percentile in milliseconds, or 0 if the histogram is empty."""
         if not self.count:
             return 0.0
         time_us: int = self._histogram.get_value_at_percentile(percent)
@@ -49,21 +49,20 @@ class Latencies:
 
     @property
     def max_ms(self) -> float:
-        """The longest."""
+        """The highest latency."""
         return self.percentile_ms(100.0)
 
     def corrected(self) -> Latencies:
-        """Return them with what a closed loop leaves out.
+        """Return the latencies of a closed loop, corrected for coordinated omission.
 
-        A caller that waits for an answer asks nothing meanwhile, so that a pause of the service shows in one operation
-        of each caller, however many should have come in that time. The operations that would have come at the usual
-        pace, one in a median time, are put in, each as late as it would have been.
+        A waiting caller sends nothing, so a pause of the service shows in only one of its operations. This adds the
+        operations that it would have sent, one per median latency, each as late as it would have been.
         """
         # The second bounds the work where one operation took a million times as long as the others.
         usual_us = max(1, round(self.percentile_ms(50.0) * 1e3), round(self.max_ms))
         whole = Latencies()
         for time_us, count in self.pairs():
-            # Not by the library's own function: it puts a last one in that is less late than usual.
+            # The library's own correction adds a last sample that is below the median.
             for late_us in range(time_us, usual_us - 1, -usual_us) if time_us > usual_us else (time_us,):
                 whole._note_us(late_us, count)
         return whole

@@ -19,7 +19,7 @@ FAILURES_MAX = 100
 
 @dataclass(frozen=True)
 class Offer:
-    """Closed loop at `rate` 0, else so many operations a second. `in_flight` bounds both."""
+    """Closed loop at `rate` 0, otherwise `rate` operations a second. `in_flight` bounds both."""
 
     url: str
     kind: Kind
@@ -39,7 +39,7 @@ class Offer:
 
     @property
     def tls(self) -> Tls | None:
-        """The files, where TLS is wanted."""
+        """The TLS files, if any."""
         if not self.tls_ca:
             return None
         return Tls(self.tls_ca, self.tls_certificate or None, self.tls_key or None)

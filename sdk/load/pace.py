@@ -8,11 +8,11 @@ import time
 from collections.abc import Awaitable, Callable
 
 One = Callable[[float], Awaitable[None]]
-"""Does one operation, given when it was due (`time.perf_counter`). Raises only what is to end everything."""
+"""Does one operation, given when it was due (`time.perf_counter`). An exception ends the run."""
 
 
 async def closed_loop(in_flight: int, one: One, wanted: Callable[[], bool]) -> None:
-    """Let so many callers do one operation after the other while it is wanted; return when all have ended."""
+    """Run `in_flight` callers, each doing one operation after another, until `wanted()` is false."""
 
     async def caller() -> None:
         while wanted():
@@ -27,11 +27,10 @@ UNSENT_STEPS_MAX = 10_000
 
 
 async def open_loop(rate: float, in_flight_max: int, one: One, wanted: Callable[[], bool]) -> list[tuple[float, int]]:
-    """Begin so many operations a second while it is wanted; return when all have ended.
+    """Start `rate` operations a second until `wanted()` is false, then wait for them.
 
-    Whatever became of those before, the next is due when the clock says so, and is timed from then. With
-    `in_flight_max` under way it waits for one to end, so that memory is bounded where more is offered than is borne.
-    Returns when those were due that had not begun at the end, and how many from then on: each, or in even steps.
+    Each is due by the clock, and is timed from then. At most `in_flight_max` run at once, which bounds memory under
+    overload. Returns (due time, count) for the operations that never started, in at most `UNSENT_STEPS_MAX` groups.
     """
     began, slots, count = time.perf_counter(), asyncio.Semaphore(in_flight_max), 0
 
@@ -45,9 +44,9 @@ async def open_loop(rate: float, in_flight_max: int, one: One, wanted: Callable[
         while wanted():
             due = began + count / rate
             early = due - time.perf_counter()
-            if early > LOOK_S:
+            if early > POLL_S:
                 # At a low rate the next may be due long after the end.
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
                 continue
             if early > 0:
                 await asyncio.sleep(early)
@@ -57,20 +56,20 @@ async def open_loop(rate: float, in_flight_max: int, one: One, wanted: Callable[
                 break
             group.create_task(begin(due))
             count += 1
-        # What becomes due while the last ones end is wanted no more.
+        # Operations that fall due while the last ones finish do not count.
         until = max(count, int((time.perf_counter() - began) * rate))
     step = max(1, math.ceil((until - count) / UNSENT_STEPS_MAX))
     return [(began + number / rate, min(step, until - number)) for number in range(count, until, step)]
 
 
-LOOK_S = 0.05
+POLL_S = 0.05
 """How often a wait for a free slot, or for the next operation, checks whether the run has ended."""
 
 
 async def _entered(slots: asyncio.Semaphore, wanted: Callable[[], bool]) -> bool:
     while wanted():
         try:
-            async with asyncio.timeout(LOOK_S):
+            async with asyncio.timeout(POLL_S):
                 await slots.acquire()
         except TimeoutError:
             continue

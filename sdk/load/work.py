@@ -34,7 +34,7 @@ class Found:
     cpu_s: float = 0.0
 
     def to_json(self, body_bytes: int) -> dict[str, object]:
-        """As a load generator says it, see `tallymq.load.__main__`."""
+        """Return the result as `python -m tallymq.load` prints it."""
         return {
             "operations": self.operations,
             "warm_up_operations": self.warm_up_operations,
@@ -79,9 +79,9 @@ class Load:
         self._stopped = True
 
     async def run(self, announce: Callable[[str], None]) -> Found:
-        """Warm up, measure, and return what was found; `announce` is told when the measured time begins and ends.
+        """Warm up, measure, and return the result. `announce` is called when the measurement begins and ends.
 
-        Raises TallyError where the service cannot be used, or too much failed.
+        Raises TallyError if the service cannot be used, or too many operations failed.
         """
         one = {"publish": self._publish, "transactions": self._transact, "end-to-end": self._publish_and_wait}[
             self.offer.kind
@@ -117,7 +117,7 @@ class Load:
             await closed_loop(self.offer.in_flight, timed, wanted)
             return
         for due, count in await open_loop(self.offer.rate, self.offer.in_flight, timed, wanted):
-            # They would have taken longer still.
+            # Their real latency would have been even higher.
             self.found.unsent += count
             self.found.latencies.note(time.perf_counter() - due, count)
 
@@ -144,7 +144,7 @@ class Load:
 
     async def _received(self, message: Message) -> None:
         arrived = self._expected.get(message.body[:NUMBER_BYTES])
-        # It may have come before, or be of an operation that was given up.
+        # It may be a duplicate, or belong to an operation that timed out.
         if arrived is not None and not arrived.done():
             arrived.set_result(None)
 

@@ -37,7 +37,7 @@ BYTES_MAX = 64 * 1024 * 1024
 QUEUES = 4
 QUEUES_MAX = 1_024
 PAGE = 1_000
-LOOK_S = 0.002
+POLL_S = 0.002
 
 _STATES: dict[TransactionState, Literal["in doubt", "committed", "rolled back"]] = {
     TransactionState.IN_DOUBT: "in doubt",
@@ -212,7 +212,7 @@ class Broker:
         while not self._core.is_idle():
             if time.monotonic() >= deadline:
                 raise TimeoutError(self._busy(timeout_s))
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
 
     async def until_idle(self, timeout_s: float = 10.0) -> None:
         """The async form of `wait_until_idle`.
@@ -228,7 +228,7 @@ class Broker:
         while not self._core.is_idle():
             if loop.time() >= deadline:
                 raise TimeoutError(self._busy(timeout_s))
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     def _busy(self, timeout_s: float) -> str:
         with self._core.locked():

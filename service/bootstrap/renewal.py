@@ -29,7 +29,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.tasks import Tasks
-from tallymq.txn.model.types import REFUNDS_VERSION, NodeStage
+from tallymq.txn.model.types import MACHINE_VERSION_11, NodeStage
 from tallymq.txn.queries import lookup
 
 METHOD = "certificates.renew"
@@ -152,7 +152,7 @@ class Renewal:
         host = self._cluster.host
         own = [self._cluster.node] if self.signer.authority is not None else []
         # Older versions do not answer calls between nodes.
-        peers = [node for node in sorted(self._rpc.peers()) if host.machine_version_of(node) >= REFUNDS_VERSION]
+        peers = [node for node in sorted(self._rpc.peers()) if host.machine_version_of(node) >= MACHINE_VERSION_11]
         return [*own, *filter(host.admits, peers)]
 
     async def _call(self, node: str, certificate: bytes) -> bytes:

@@ -20,7 +20,7 @@ from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.replica_queries import access_revision
 from tallymq.service.core.tasks import Tasks
 from tallymq.txn.model.access import AccessKey
-from tallymq.txn.model.types import REFUNDS_VERSION
+from tallymq.txn.model.types import MACHINE_VERSION_11
 
 CHECK_S = 1.0
 UNCONFIRMED_S = 0.1
@@ -94,7 +94,7 @@ class PolicyKeeper:
 
     def _is_outdated(self, node: str) -> bool:
         """Return whether a node is too old to support access state. None can exist while such a node is a member."""
-        return 0 < self._cluster.host.machine_version_of(node) < REFUNDS_VERSION
+        return 0 < self._cluster.host.machine_version_of(node) < MACHINE_VERSION_11
 
     async def _newest_revision(self) -> int:
         metadata = self._cluster.metadata

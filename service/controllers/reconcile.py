@@ -29,7 +29,7 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import group_pages, group_pages_of, has_group_remnants, topic_pages
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.topic_groups import groups_of, is_deleted
-from tallymq.service.core.upgrade import enable_refunds, require_version
+from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.model.answers import GroupInfo, GroupRecord, TopicInfo
 from tallymq.txn.model.commands import Command, PutGroup
 from tallymq.txn.model.types import NO_OPTIONS
@@ -172,7 +172,7 @@ class Reconciler:
                     ]
                     if any(command.sets_policies or command.options_version for command in differing):
                         # The policies or options were committed, so all nodes support them.
-                        await enable_refunds(self._cluster, shard)
+                        await enable_version(self._cluster, shard)
                     await self._propose_all([(shard, command) for command in differing])
                     await asyncio.sleep(0)
             synced.groups.update({record.name: record for record in groups})

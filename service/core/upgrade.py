@@ -12,32 +12,32 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.txn.model.commands import RaiseVersion
-from tallymq.txn.model.types import REFUNDS_VERSION
+from tallymq.txn.model.types import MACHINE_VERSION_11
 from tallymq.txn.queries.cross_shard import recorded_version
 
 
-async def enable_refunds(cluster: Cluster, shard: Shard) -> bool:
+async def enable_version(cluster: Cluster, shard: Shard) -> bool:
     """Commit the version to a shard if all nodes support it; return whether it is in force there. Raises Refused."""
-    if recorded_version(shard.view) >= REFUNDS_VERSION:
+    if recorded_version(shard.view) >= MACHINE_VERSION_11:
         return True
     if not shard.is_leader:
         raise cluster.not_leader(shard)
     if _outdated(cluster, shard):
         return False
-    await cluster.require(shard, RaiseVersion(REFUNDS_VERSION))
+    await cluster.require(shard, RaiseVersion(MACHINE_VERSION_11))
     return True
 
 
 def enable_in_order(cluster: Cluster, shard: Shard) -> bool:
-    """Like `enable_refunds`, without waiting: the version is in force for commands that are proposed afterwards."""
-    if recorded_version(shard.view) >= REFUNDS_VERSION:
+    """Like `enable_version`, without waiting: the version is in force for commands that are proposed afterwards."""
+    if recorded_version(shard.view) >= MACHINE_VERSION_11:
         return True
     if not shard.is_leader:
         raise cluster.not_leader(shard)
     if _outdated(cluster, shard):
         return False
     # If this proposal fails, so does the next, whose caller gets the error.
-    cluster.propose(shard, RaiseVersion(REFUNDS_VERSION)).add_done_callback(
+    cluster.propose(shard, RaiseVersion(MACHINE_VERSION_11)).add_done_callback(
         lambda done: done.cancelled() or done.exception()
     )
     return True
@@ -45,13 +45,13 @@ def enable_in_order(cluster: Cluster, shard: Shard) -> bool:
 
 async def require_version(cluster: Cluster, shard: Shard) -> None:
     """Put the version in force on a shard, for a command that needs it. Raises Refused UPGRADE_UNFINISHED."""
-    if not await enable_refunds(cluster, shard):
+    if not await enable_version(cluster, shard):
         raise _unfinished(cluster, shard)
 
 
 def is_supported(cluster: Cluster, shard: Shard) -> bool:
     """Return whether the version is in force on a shard, or could be."""
-    return recorded_version(shard.view) >= REFUNDS_VERSION or not _outdated(cluster, shard)
+    return recorded_version(shard.view) >= MACHINE_VERSION_11 or not _outdated(cluster, shard)
 
 
 def require_support(cluster: Cluster, shard: Shard) -> None:
@@ -66,8 +66,8 @@ def _unfinished(cluster: Cluster, shard: Shard) -> Refused:
 
 def _outdated(cluster: Cluster, shard: Shard) -> set[str]:
     """Return the nodes that keep the version from a shard. Every node is a member of the metadata shard."""
-    if recorded_version(cluster.metadata.view) >= REFUNDS_VERSION:
+    if recorded_version(cluster.metadata.view) >= MACHINE_VERSION_11:
         return set()
     return {
-        node for each in (cluster.metadata, shard) for node in cluster.members_without_version(each, REFUNDS_VERSION)
+        node for each in (cluster.metadata, shard) for node in cluster.members_without_version(each, MACHINE_VERSION_11)
     }

@@ -94,7 +94,7 @@ class GatewayAcceptor:
             else:
                 await self._run(link, hello, has_certificate=is_tls)
         except GatewayRejected as rejection:
-            self._failures.stranger(address, f"as a gateway, {rejection}")
+            self._failures.note_unaccepted(address, f"as a gateway, {rejection}")
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(rejection))
         except LinkClosed as closed:
             await context.abort(grpc.StatusCode.ABORTED, str(closed))

@@ -24,7 +24,7 @@ from tallymq.service.server.node import host_settings
 def check_settings(settings: ServerSettings) -> None:
     """Raise SettingsError if the settings do not fit the certificates or the data directory.
 
-    Raises DirectoryRefused if the data directory is damaged or has an unknown format, which no setting can mend.
+    Raises DirectoryRefused if the data directory is damaged or has an unknown format, which no setting can fix.
     """
     check_server_certificate(settings)
     open_tokens(settings)

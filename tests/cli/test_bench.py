@@ -153,7 +153,7 @@ def test_what_a_load_left_in_doubt_is_rolled_back_with_its_topic(node: Tallymq, 
         run.close()
     assert topic not in topics(node)
     (left,) = node("transaction", "list", "--in-doubt", "--group", GROUP).data
-    assert left["topic"] == other, "what is on another topic is nobody's business here"
+    assert left["topic"] == other, "transactions on other topics are left alone"
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,7 @@ def test_a_node_and_an_operator_speak_mutual_tls_with_them(bare: Tallymq, tmp_pa
         mine = ("--tls-cert", str(tmp_path / "operator.pem"), "--tls-key", str(tmp_path / "operator-key.pem"))
         assert bare(*ask, *mine).data == []
         stranger = bare(*ask)
-        assert stranger.code == 5, "without a certificate nobody gets in"
+        assert stranger.code == 5, "a client without a certificate is rejected"
         assert "Traceback" not in stranger.err
 
 

@@ -114,7 +114,7 @@ def test_dead_letters_are_deleted_after_their_count_is_confirmed(
     counted = admin.DeleteDeadLettersReply(left=5_006, time_ms=replies.TIME_MS)
     some = admin.DeleteDeadLettersReply(deleted=4_000, left=1_007, more=True)
     server.will("DeleteDeadLetters", counted)
-    assert tallymq(*DELETING).code == 2, "nobody can be asked"
+    assert tallymq(*DELETING).code == 2, "there is no terminal to confirm on"
     monkeypatch.setattr("sys.stdin", Terminal("n\n"))
     given_up = tallymq(*DELETING)
     assert given_up.code == 1
@@ -151,7 +151,7 @@ def test_where_there_are_no_dead_letters_nothing_is_deleted(tallymq: Tallymq, se
     server.will("GetGroup", admin.GetGroupReply(group=replies.group()))
     server.will("ListDeadLetters", admin.ListDeadLettersReply())
     assert "No dead letters." in tallymq(*DELETING).err
-    assert tallymq(*DELETING, "--limit", "5").code == 2, "whoever wants few deleted must not lose all"
+    assert tallymq(*DELETING, "--limit", "5").code == 2, "--limit must not be ignored"
 
 
 def test_cluster_status_shows_nodes_and_shards(tallymq: Tallymq, server: Canned) -> None:

@@ -58,7 +58,7 @@ def found(health: Health) -> list[tuple[str, str, str]]:
 
 def test_a_healthy_cluster_has_no_problems() -> None:
     health = examine(well(), {"bank": 0}, NOW_MS)
-    assert (health.may_sleep, health.findings, health.spare_nodes, health.tightest_shards) == (True, [], 1, [0, 1])
+    assert (health.is_healthy, health.findings, health.spare_nodes, health.tightest_shards) == (True, [], 1, [0, 1])
 
 
 class Counted(list[admin.ShardReport]):
@@ -76,7 +76,7 @@ def test_shards_are_not_rescanned_for_each_of_thousands_of_shards() -> None:
     whole = well()
     for each in whole.answers:
         each.shards = Counted(shard(number, each.node) for number in range(100))
-    assert examine(whole, {}, NOW_MS).may_sleep
+    assert examine(whole, {}, NOW_MS).is_healthy
     assert all(each.shards.times < 100 for each in whole.answers if isinstance(each.shards, Counted))
 
 
@@ -164,7 +164,7 @@ def test_each_problem_is_detected_on_its_own(spoil: Callable[[Survey], None], ch
     spoil(whole)
     health = examine(whole, {}, NOW_MS)
     assert found(health) == [(check, "problem", subject)]
-    assert not health.may_sleep
+    assert not health.is_healthy
     (finding,) = health.findings
     assert check in CHECKS
     assert finding.message.endswith(".")
@@ -264,7 +264,7 @@ def test_dead_letters_and_mixed_versions_are_only_notices() -> None:
     whole.answers[1].report.version = "1.1"
     health = examine(whole, {"bank": 2, "audit": 0}, NOW_MS)
     assert found(health) == [("nodes", "notice", "tally"), ("dead_letters", "notice", "bank")]
-    assert health.may_sleep
+    assert health.is_healthy
     uncounted = examine(well(), None, NOW_MS)
     assert found(uncounted) == [("dead_letters", "notice", "groups")]
     assert "all nodes run this version" in uncounted.findings[0].action, "one of an earlier version never counts them"
@@ -305,7 +305,7 @@ def test_stalled_groups_and_a_filling_disk_are_notices_beyond_the_thresholds_of_
             whole.answers[0].report.idle_consumers.add(group=group, duration_ms=stalled_ms)
         whole.answers[1].report.disk_full_ms = full_ms
         health = examine(whole, {}, NOW_MS)
-        assert health.may_sleep
+        assert health.is_healthy
         return [finding.message for finding in health.findings]
 
     assert messages(300_000, 6 * 3_600_000) == []
@@ -333,7 +333,7 @@ def test_a_node_alone_is_a_notice_not_a_problem() -> None:
         del each.voters[1:]
     health = examine(Survey("tally", [alone], [], {"n1": alone.nodes[0]}), {}, NOW_MS)
     assert found(health) == [("quorum", "notice", "shards 0, 1")]
-    assert health.may_sleep
+    assert health.is_healthy
 
 
 def zoned(whole: Survey, *zones: str) -> Survey:
@@ -345,7 +345,7 @@ def zoned(whole: Survey, *zones: str) -> Survey:
 def test_the_impact_of_losing_one_machine_is_a_notice() -> None:
     health = examine(zoned(well(), "big", "big", "big"), {}, NOW_MS)
     assert found(health) == [("zones", "notice", "big")]
-    assert health.may_sleep
+    assert health.is_healthy
     assert "All replicas of shards 0, 1 are on one machine" in health.findings[0].message
     assert health_item(well(), health, NOW_MS)["zones"] == [
         {"zone": "big", "nodes": list(NAMES), "whole_shards": [0, 1], "stopped_shards": [0, 1]}
@@ -381,7 +381,7 @@ def test_a_node_that_was_removed_and_still_runs_is_named_and_not_believed() -> N
     assert [(finding.severity, finding.action) for finding in findings] == [
         ("notice", "Stop it, and name other nodes with --server.")
     ]
-    assert [each.node for each in _merge_answers({gone.address: gone}).responding] == ["n4"], "nobody else answers"
+    assert [each.node for each in _merge_answers({gone.address: gone}).responding] == ["n4"], "no other node answers"
 
 
 def test_no_dns_lookup_is_made_if_all_nodes_are_known_by_name(monkeypatch: pytest.MonkeyPatch) -> None:

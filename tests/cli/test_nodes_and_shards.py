@@ -119,7 +119,7 @@ def test_what_does_not_exist_is_not_found(program: Tallymq) -> None:
 def test_three_healthy_nodes_report_no_problem(program: Tallymq) -> None:
     data = healthy(program).data
     assert data["checks"] == dict.fromkeys(CHECKS, "ok")
-    assert (data["may_sleep"], data["findings"], data["spare_nodes"]) == (True, [], 1)
+    assert (data["healthy"], data["may_sleep"], data["findings"], data["spare_nodes"]) == (True, True, [], 1)
     assert (data["nodes"], data["nodes_answering"], data["shards"], data["shards_led"]) == (3, 3, 4, 4)
 
 
@@ -136,7 +136,7 @@ def test_a_stopped_node_is_reported_with_no_failure_tolerance_left(program: Tall
     try:
         three.wait_leaders()
         ill = program("cluster", "health")
-        assert (ill.code, ill.data["may_sleep"], ill.data["spare_nodes"]) == (1, False, 0)
+        assert (ill.code, ill.data["healthy"], ill.data["may_sleep"], ill.data["spare_nodes"]) == (1, False, False, 0)
         assert (ill.data["checks"]["nodes"], ill.data["checks"]["quorum"]) == ("problem", "problem")
         (silent,) = [finding for finding in ill.data["findings"] if finding["check"] == "nodes"]
         assert silent["subject"] == "node-3"

@@ -125,7 +125,7 @@ def test_programs_get_the_token_before_anything_is_waited_for(tallymq: Tallymq, 
     added = tallymq(*words, "--yes", "-o", "json")
     assert added.code == 0
     command = added.data["join_command"]
-    assert " --token - " in command, "whoever looks at that machine's processes must not see the token"
+    assert " --token - " in command, "the token must not appear in the process list"
     assert added.data == {"operation": ITEM, "token": TOKEN, "join_command": command, "steps": STEP_ITEMS}
 
 

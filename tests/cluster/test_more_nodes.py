@@ -29,7 +29,7 @@ def metadata(operated: Operated) -> tuple[set[str], set[str]]:
 def test_all_seven_serve_one_is_added_and_one_that_voted_is_replaced(operated: Operated) -> None:
     wait_for("five to vote", lambda: metadata(operated) == (set(NAMES[:5]), set(NAMES[5:])), END_S)
     operated.use("node-7", "node-7")
-    assert operated.ask("cluster", "health")["may_sleep"]
+    assert operated.ask("cluster", "health")["healthy"]
 
     operation, joining = operated.begin("add", "node-8")
     eighth = operated.machine("node-8", joining)
@@ -48,4 +48,4 @@ def test_all_seven_serve_one_is_added_and_one_that_voted_is_replaced(operated: O
     wanted = {"node-1", "node-3", "node-4", "node-5", "node-6"}, {"node-7", "node-8", "node-9"}
     wait_for("another to vote in its place", lambda: metadata(operated) == wanted, END_S)
     operated.use("node-9", "node-9")
-    wait_for("all to be well", lambda: operated.ask("cluster", "health")["may_sleep"], END_S)
+    wait_for("all to be well", lambda: operated.ask("cluster", "health")["healthy"], END_S)

@@ -55,7 +55,7 @@ def test_any_node_answers_for_shards_that_it_does_not_replicate(operated: Operat
             for transaction in listed:
                 assert operated.ask("transaction", "show", transaction["transaction_id"])["state"] == "in_doubt"
             health = operated.ask("cluster", "health")
-            assert (health["may_sleep"], health["spare_nodes"], health["in_doubt"]) == (True, 1, 8)
+            assert (health["healthy"], health["spare_nodes"], health["in_doubt"]) == (True, 1, 8)
             refused = operated.tallymq("topic", "delete", TOPIC, "--yes")
             assert "TOPIC_IN_DOUBT" in refused.stdout + refused.stderr
             operated.ask("topic", "create", f"made-by-{leader}", "--queues", "5")

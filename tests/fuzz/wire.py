@@ -15,7 +15,7 @@ from tallymq.raftlog.membership import (
     Place,
     decode_configuration,
     encode_configuration,
-    founding,
+    initial_configuration,
 )
 from tallymq.raftlog.node.heartbeats import MergedHeartbeats
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RequestVote, VoteReply
@@ -233,4 +233,6 @@ def configuration_seeds() -> list[bytes]:
     """Return a single-node configuration and one in the middle of a membership change."""
     alone, other = Place("node-1", "node-1", "10.0.0.1", 7071), Place("node-2", "node-2", "db.example", 7071)
     came = Place("node-3+17", "node-3", "10.0.0.3", 7071, 0x1122334455667788, returning=True, directory=bytes(16))
-    return [encode_configuration(each) for each in (founding((alone,)), Configuration((alone, other), (came,)))]
+    return [
+        encode_configuration(each) for each in (initial_configuration((alone,)), Configuration((alone, other), (came,)))
+    ]

@@ -66,11 +66,11 @@ def test_work_on_the_critical_path_runs_first(monkeypatch: pytest.MonkeyPatch) -
     assert own.index("sends") < own.index("writes"), "followers get the entry before the leader writes it"
     follower = next(who for who, what in events if what == "has synced" and who != leader)
     others = [what for who, what in events if who == follower]
-    assert others[others.index("has synced") + 1] == "sends", "the leader hears at once of what a follower has synced"
+    assert others[others.index("has synced") + 1] == "sends", "a follower reports its sync at once"
     first_applied = others.index("applies")
     assert others[:first_applied][-1] == "sends", "what a majority has is applied when the leader has its answer"
     until_replied = own[own.index("applies") : own.index("replies")]
-    assert "looks around" not in until_replied, "the client hears at once of what a majority has"
+    assert "looks around" not in until_replied, "the client gets its reply as soon as a quorum has the entry"
 
 
 def test_a_large_frame_is_written_while_nothing_waits_for_its_sending(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -47,7 +47,7 @@ def test_a_pause_is_corrected_for_coordinated_omission() -> None:
 
 def test_the_correction_adds_no_latency_below_the_usual_interval() -> None:
     seen = of(us100=40, us120=30, us130=30)
-    assert seen.corrected().pairs() == seen.pairs(), "nobody paused for as long as another operation takes"
+    assert seen.corrected().pairs() == seen.pairs(), "no latency is twice the median"
     assert of(us100=90, us250=10).corrected().pairs() == of(us100=90, us150=10, us250=10).pairs()
 
 

@@ -26,8 +26,8 @@ from tallymq.raftlog.membership import (
     changed,
     decode_configuration,
     encode_configuration,
-    founding,
     incarnation_of,
+    initial_configuration,
     is_configuration,
     node_of,
 )
@@ -38,7 +38,7 @@ def places(names: str, start: int = 0) -> tuple[Place, ...]:
     return tuple(Place(name + (f"+{start}" if start else ""), name, "host", 7071) for name in names)
 
 
-THREE = founding(places("abc"))
+THREE = initial_configuration(places("abc"))
 FULL = Configuration(places("abcde"), places("ABCDEFGHIJKLMNOPQRSTUVWXYZfghijk"[:LEARNERS_MAX], 9))
 
 
@@ -154,7 +154,7 @@ def test_an_unknown_storage_id_is_set_once_without_changing_the_voters() -> None
     for nothing in ({"a": other}, {"z": one}, {}):
         assert changed(again, Bind(nothing), 59) is ChangeRejection.ALREADY_BOUND
     assert changed(THREE, Bind({"a": b"a few"}), 57) is ChangeRejection.BAD_PLACE
-    assert changed(founding(places("abcdefg")), Bind({"a": one}), 57) is ChangeRejection.TOO_MANY_VOTERS, (
+    assert changed(initial_configuration(places("abcdefg")), Bind({"a": one}), 57) is ChangeRejection.TOO_MANY_VOTERS, (
         "no entry has so many"
     )
 

@@ -12,7 +12,7 @@ from tallymq.raftlog.membership import (
     Configuration,
     Place,
     decode_configuration,
-    founding,
+    initial_configuration,
     is_configuration,
     node_of,
 )
@@ -32,7 +32,7 @@ class Roster:
             [
                 (
                     0,
-                    founding(
+                    initial_configuration(
                         *(
                             tuple(Place(name, name, "", 0) for name in names)
                             for names in world.bootstrap_members_of(shard)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 import google_crc32c
 
 from tallymq.raftlog import errors
-from tallymq.raftlog.membership import Change, ChangeRejection, Membership, Place, changed, founding
+from tallymq.raftlog.membership import Change, ChangeRejection, Membership, Place, changed, initial_configuration
 from tallymq.raftlog.node.proposal_future import Answer
 from tallymq.raftlog.node.shard import LeaderHint
 from tallymq.raftlog.settings import Member
@@ -41,7 +41,9 @@ class InstantShard:
         self.base_index = 0
         self.waiting_bytes = 0
         self.transfer_refusals: list[ChangeRejection] = []
-        self.configuration = founding(tuple(Place(each.node, each.node, each.host, each.port) for each in host.members))
+        self.configuration = initial_configuration(
+            tuple(Place(each.node, each.node, each.host, each.port) for each in host.members)
+        )
         self.is_configuration_applied = True
         self.caught_up: set[str] = set()
         self.changes: list[Change] = []
@@ -53,7 +55,7 @@ class InstantShard:
 
     @voters.setter
     def voters(self, nodes: Sequence[str]) -> None:
-        self.configuration = founding(tuple(Place(node, node, "127.0.0.1", 7071) for node in nodes))
+        self.configuration = initial_configuration(tuple(Place(node, node, "127.0.0.1", 7071) for node in nodes))
 
     @property
     def learners(self) -> tuple[str, ...]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import MARK, DelayedId, DelayedState, Mark, Source, VersionState
-from tallymq.txn.model.types import REFUNDS_VERSION
+from tallymq.txn.model.types import MACHINE_VERSION_11
 
 KEPT_MS = 24 * 60 * 60 * 1000
 INDEXED_AT_ONCE = 1_024
@@ -19,7 +19,7 @@ INDEXED_AT_ONCE = 1_024
 def is_enabled(draft: Draft) -> bool:
     """Return whether new delayed messages are indexed."""
     state = draft.get(keys.MACHINE_VERSION, VersionState)
-    return state is not None and state.version >= REFUNDS_VERSION
+    return state is not None and state.version >= MACHINE_VERSION_11
 
 
 def is_complete(draft: Draft) -> bool:

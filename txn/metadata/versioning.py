@@ -13,12 +13,12 @@ from tallymq.txn.model.commands import RaiseVersion
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done
 from tallymq.txn.model.state import VersionState
-from tallymq.txn.model.types import REFUNDS_VERSION
+from tallymq.txn.model.types import MACHINE_VERSION_11
 
 
 def raise_version(draft: Draft, command: RaiseVersion) -> Done:
     """Record the version, unless a higher one is already recorded."""
-    if command.version >= REFUNDS_VERSION > known(draft):
+    if command.version >= MACHINE_VERSION_11 > known(draft):
         delayed_index.begin(draft)
     if command.version > known(draft):
         draft.put(keys.MACHINE_VERSION, VersionState(command.version))

@@ -14,8 +14,8 @@ from tallymq.txn.model.audit import AuditRecord
 from tallymq.txn.model.layout import AddedShard, Layout
 from tallymq.txn.model.mirror import Checkpoint, Copy, Mirror
 from tallymq.txn.model.types import (
+    MACHINE_VERSION_11,
     NO_OPTIONS,
-    REFUNDS_VERSION,
     Batch,
     Coordinator,
     GroupOptions,
@@ -1118,47 +1118,47 @@ _SINCE: dict[type[Struct], int] = {
     DeleteGroup: 7,
     DropGroup: 7,
     DropDeadLetters: 10,
-    RedriveDeadLetters: REFUNDS_VERSION,
-    DiscardDeadLetters: REFUNDS_VERSION,
-    CancelDelayed: REFUNDS_VERSION,
-    UpdateTopic: REFUNDS_VERSION,
-    Release: REFUNDS_VERSION,
-    FilteredLease: REFUNDS_VERSION,
-    PutTopicPolicy: REFUNDS_VERSION,
-    JoinGroup: REFUNDS_VERSION,
-    PutLayout: REFUNDS_VERSION,
-    ResetQueue: REFUNDS_VERSION,
-    PutMirror: REFUNDS_VERSION,
-    DeleteMirror: REFUNDS_VERSION,
-    StoreCopies: REFUNDS_VERSION,
-    AdvanceGroup: REFUNDS_VERSION,
-    RecordAudit: REFUNDS_VERSION,
-    EndReset: REFUNDS_VERSION,
-    BeginReset: REFUNDS_VERSION,
-    ExpireGroup: REFUNDS_VERSION,
-    CreateWebhook: REFUNDS_VERSION,
-    UpdateWebhook: REFUNDS_VERSION,
-    DeleteWebhook: REFUNDS_VERSION,
-    PutQuotas: REFUNDS_VERSION,
-    DeleteTenant: REFUNDS_VERSION,
-    UpdateGroup: REFUNDS_VERSION,
-    PublishOnce: REFUNDS_VERSION,
-    PrepareOnce: REFUNDS_VERSION,
-    PublishEach: REFUNDS_VERSION,
-    PrepareEach: REFUNDS_VERSION,
-    OpenMqttSession: REFUNDS_VERSION,
-    SaveMqttSession: REFUNDS_VERSION,
-    CloseMqttSession: REFUNDS_VERSION,
-    DropMqttServer: REFUNDS_VERSION,
-    RetainMqttMessage: REFUNDS_VERSION,
-    SweepMqtt: REFUNDS_VERSION,
-    CreateUser: REFUNDS_VERSION,
-    AddKey: REFUNDS_VERSION,
-    DeleteKey: REFUNDS_VERSION,
-    DeleteUser: REFUNDS_VERSION,
-    ChangeGrants: REFUNDS_VERSION,
-    SetAuthMode: REFUNDS_VERSION,
-    RecoverAdministrator: REFUNDS_VERSION,
+    RedriveDeadLetters: MACHINE_VERSION_11,
+    DiscardDeadLetters: MACHINE_VERSION_11,
+    CancelDelayed: MACHINE_VERSION_11,
+    UpdateTopic: MACHINE_VERSION_11,
+    Release: MACHINE_VERSION_11,
+    FilteredLease: MACHINE_VERSION_11,
+    PutTopicPolicy: MACHINE_VERSION_11,
+    JoinGroup: MACHINE_VERSION_11,
+    PutLayout: MACHINE_VERSION_11,
+    ResetQueue: MACHINE_VERSION_11,
+    PutMirror: MACHINE_VERSION_11,
+    DeleteMirror: MACHINE_VERSION_11,
+    StoreCopies: MACHINE_VERSION_11,
+    AdvanceGroup: MACHINE_VERSION_11,
+    RecordAudit: MACHINE_VERSION_11,
+    EndReset: MACHINE_VERSION_11,
+    BeginReset: MACHINE_VERSION_11,
+    ExpireGroup: MACHINE_VERSION_11,
+    CreateWebhook: MACHINE_VERSION_11,
+    UpdateWebhook: MACHINE_VERSION_11,
+    DeleteWebhook: MACHINE_VERSION_11,
+    PutQuotas: MACHINE_VERSION_11,
+    DeleteTenant: MACHINE_VERSION_11,
+    UpdateGroup: MACHINE_VERSION_11,
+    PublishOnce: MACHINE_VERSION_11,
+    PrepareOnce: MACHINE_VERSION_11,
+    PublishEach: MACHINE_VERSION_11,
+    PrepareEach: MACHINE_VERSION_11,
+    OpenMqttSession: MACHINE_VERSION_11,
+    SaveMqttSession: MACHINE_VERSION_11,
+    CloseMqttSession: MACHINE_VERSION_11,
+    DropMqttServer: MACHINE_VERSION_11,
+    RetainMqttMessage: MACHINE_VERSION_11,
+    SweepMqtt: MACHINE_VERSION_11,
+    CreateUser: MACHINE_VERSION_11,
+    AddKey: MACHINE_VERSION_11,
+    DeleteKey: MACHINE_VERSION_11,
+    DeleteUser: MACHINE_VERSION_11,
+    ChangeGrants: MACHINE_VERSION_11,
+    SetAuthMode: MACHINE_VERSION_11,
+    RecoverAdministrator: MACHINE_VERSION_11,
 }
 """The version that introduced each command. The rest date from version 1, except for the fields that `_version`
 checks."""
@@ -1180,12 +1180,12 @@ def _version(command: Command) -> int:
     if type(command) is Publish or type(command) is Prepare:
         return 5 if any(batch.key_hashes for batch in command.batches) else 1
     if type(command) is Decide:
-        return REFUNDS_VERSION if command.principal == ANY_PRINCIPAL else 1
+        return MACHINE_VERSION_11 if command.principal == ANY_PRINCIPAL else 1
     if isinstance(command, RaiseVersion):
         return max(command.version, _SINCE[RaiseVersion])
     if type(command) is CreateTopic or type(command) is EnsureQueue:
         is_grown = type(command) is EnsureQueue and command.grown_count
-        return REFUNDS_VERSION if is_grown or command.options != NO_OPTIONS else 5 if command.ordered_by_key else 1
+        return MACHINE_VERSION_11 if is_grown or command.options != NO_OPTIONS else 5 if command.ordered_by_key else 1
     if isinstance(command, RecordChecks) and any(check.asked or check.answered for check in command.checks):
         return 4
     if (
@@ -1193,7 +1193,7 @@ def _version(command: Command) -> int:
         or (type(command) is Extend and command.begin_attempt)
         or (type(command) is PutGroup and (command.sets_policies or command.options_version))
     ):
-        return REFUNDS_VERSION
+        return MACHINE_VERSION_11
     if (type(command) is Lease and command.key_records_max) or (isinstance(command, PutGroup) and command.deletion):
         return 7
     since = _SINCE.get(type(command), 1)

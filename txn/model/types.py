@@ -17,9 +17,9 @@ nodes and operations; 4, check recipients and answers (CheckSent); 5, key-ordere
 7, several messages of a key per lease, and group deletion; 8, lease tokens that keep increasing when a queue is
 recreated, once all members support it; 9, more than five nodes; 10, dead-letter expiry; 11, refunded attempts,
 JoinGroup, per-topic retry policies and request ids."""
-REFUNDS_VERSION = 11
-"""The leader commits RaiseVersion with this version before a shard's first command that needs it, which also raises the
-state format."""
+MACHINE_VERSION_11 = 11
+"""The version that most commands added since the first release need. The leader commits RaiseVersion with it before a
+shard's first such command, which also raises the state format."""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be

@@ -52,7 +52,7 @@ from tallymq.service.core.replica_queries import (
     shards_of,
 )
 from tallymq.service.core.survey import known
-from tallymq.service.core.upgrade import enable_refunds, require_version
+from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.core.watching import catch_up_followers, poll_until, wait_until
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo
@@ -136,7 +136,7 @@ class GroupAdmin:
         full = with_defaults(name, given)
         values = (full.attempts_max, full.lease_ms, full.backoff_ms_min, full.backoff_ms_max)
         command = PutGroup(name, *values, deletion=deletion_of(metadata, name))
-        if topic and await enable_refunds(self._cluster, metadata):
+        if topic and await enable_version(self._cluster, metadata):
             policy = TopicPolicy(topic, full.attempts_max, given.lease_ms, full.backoff_ms_min, full.backoff_ms_max)
             return await self._put_topic_policy(principal, name, policy, remove=settings is None)
         if topic and settings is None:

@@ -28,7 +28,7 @@ from tallymq.service.core.replica_queries import members
 from tallymq.service.core.topology import MEMBERS, names_of
 from tallymq.txn.metadata.operation import RECORDS_MAX as OPERATIONS_KEPT
 from tallymq.txn.model.commands import Join
-from tallymq.txn.model.types import REFUNDS_VERSION, NodeStage
+from tallymq.txn.model.types import MACHINE_VERSION_11, NodeStage
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.epoch import epoch_of
 
@@ -112,15 +112,15 @@ class JoinAdmin:
         check_range(machine_version, 0, FORMAT_VERSION_MAX, "machine_version")
         metadata = self._cluster.metadata
         await self._cluster.catch_up(metadata)
-        if self._authorizer.policy.revision and machine_version < REFUNDS_VERSION:
+        if self._authorizer.policy.revision and machine_version < MACHINE_VERSION_11:
             raise Refused(
                 Error.OUT_OF_RANGE, f"this cluster has users and grants, which TallyMQ {version} would ignore"
             )
-        if epoch_of(metadata.view) and machine_version < REFUNDS_VERSION:
+        if epoch_of(metadata.view) and machine_version < MACHINE_VERSION_11:
             raise Refused(
                 Error.OUT_OF_RANGE, f"this cluster was restored or recovered, and TallyMQ {version} is too old"
             )
-        if self._cluster.layout.version and machine_version < REFUNDS_VERSION:
+        if self._cluster.layout.version and machine_version < MACHINE_VERSION_11:
             raise Refused(Error.OUT_OF_RANGE, f"this cluster has a stored layout, which TallyMQ {version} cannot read")
         if has_joined:
             return self._confirm_membership(parsed.node, signing.key_digest)

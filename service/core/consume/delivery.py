@@ -27,7 +27,7 @@ from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.time_slices import TimeSlices
-from tallymq.service.core.upgrade import enable_refunds, require_version
+from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Extend, Lease, LeasedRange, machine_version
@@ -215,7 +215,7 @@ class Dispatcher:
         if member.options.start_at_ms:
             await require_version(self._cluster, self.shard)
         if (member.options.refund_expired or member.options.no_backoff) and not self._can_refund:
-            self._can_refund = await enable_refunds(self._cluster, self.shard)
+            self._can_refund = await enable_version(self._cluster, self.shard)
         command = self._command(member, reserved)
         # A group is taken to have no filter until a lease is rejected, so that such groups never look for one.
         is_plain = self._filtered.scan is None and member.options.filter is None

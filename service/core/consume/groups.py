@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.core.upgrade import enable_refunds
+from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.answers import GroupInfo, GroupRecord
 from tallymq.txn.model.commands import PutGroup
@@ -52,5 +52,5 @@ async def ensure_on_shard(cluster: Cluster, shard: Shard, name: str) -> None:
     if lookup.group(shard.view, name) is None:
         known = lookup.group(cluster.metadata.view, name) or default_group(name)
         if known.policies or known.options_version:
-            await enable_refunds(cluster, shard)
+            await enable_version(cluster, shard)
         await cluster.require(shard, put_group(known, deletion_of(cluster.metadata, name), new_only=True))

@@ -19,7 +19,7 @@ from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.upgrade import enable_refunds
+from tallymq.service.core.upgrade import enable_version
 from tallymq.service.observability.traffic import PairCounter, Traffic
 from tallymq.txn.model.commands import Acknowledge, Extend, NegativeAcknowledge, Release
 from tallymq.txn.model.outcomes import RangesDone
@@ -76,7 +76,7 @@ class Leases:
 
     async def _can_refund(self, shard: Shard, group: str) -> bool:
         # A request for an unknown group is rejected, and must not raise the shard's version first.
-        return lookup.group(shard.view, group) is not None and await enable_refunds(self._cluster, shard)
+        return lookup.group(shard.view, group) is not None and await enable_version(self._cluster, shard)
 
     def _place(self, group: str, ranges: Ranges) -> Shard:
         """Validate the ranges and return the one shard that owns them all."""

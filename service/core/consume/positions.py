@@ -12,7 +12,7 @@ from tallymq.service.core.consume.groups import ensure_on_shard
 from tallymq.service.core.consume.model import ConsumerOptions
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.upgrade import enable_refunds, require_version
+from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Command, JoinGroup, Lease
 from tallymq.txn.queries import lookup
@@ -45,7 +45,7 @@ async def join_shard(
         await require_version(cluster, shard)
     await ensure_on_shard(cluster, shard, group)
     commands: list[Command] = []
-    if await enable_refunds(cluster, shard):
+    if await enable_version(cluster, shard):
         commands = [JoinGroup(group, topic.name, topic.topic_id, queues, latest, time_ms)]
     elif latest and fall_back:
         # A group's first lease at the end of a queue fixes its position and finds nothing. At the start of a queue it

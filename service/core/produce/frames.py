@@ -39,7 +39,7 @@ from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.service.core.produce.stale_routes import StaleRoutes
 from tallymq.service.core.quotas.enforcer import Enforcer
-from tallymq.service.core.upgrade import enable_in_order, enable_refunds, require_support
+from tallymq.service.core.upgrade import enable_in_order, enable_version, require_support
 from tallymq.service.observability.traffic import Traffic
 from tallymq.txn.messages.frame import ACCEPTED_AHEAD_MS_MAX, OLD_DELIVERY_AHEAD_MS_MAX
 from tallymq.txn.model.answers import TopicInfo
@@ -103,7 +103,7 @@ class Frames:
         first = frame.batches[0]
         check_name(first.topic, "topic")
         shard = self._cluster.shard_of_queue(self._usable_topic(first.topic), first.queue)
-        if not await enable_refunds(self._cluster, shard):
+        if not await enable_version(self._cluster, shard):
             raise Refused(Error.UPGRADE_UNFINISHED, "request_id")
         if self._cluster.shard_of_queue(self._usable_topic(first.topic), first.queue) is not shard:
             raise Refused(Error.QUEUE_COUNT_CHANGED, f"{first.topic} was recreated")

@@ -39,7 +39,7 @@ def test_a_clock_an_hour_ahead_moves_time_by_the_bound_and_then_slowly() -> None
     clocks.wall_ms += HOUR_MS
     assert stamps.next_ms() == START_MS + STRAY_MS_MAX
     clocks.pass_by(10_000)
-    assert stamps.next_ms() == START_MS + 11_000 + STRAY_MS_MAX, "nobody else says that it is wrong"
+    assert stamps.next_ms() == START_MS + 11_000 + STRAY_MS_MAX, "no other clock contradicts it"
 
 
 def test_a_clock_set_an_hour_back_neither_turns_time_back_nor_stops_it() -> None:
@@ -49,7 +49,7 @@ def test_a_clock_set_an_hour_back_neither_turns_time_back_nor_stops_it() -> None
     clocks.wall_ms -= HOUR_MS
     assert stamps.next_ms() == before
     clocks.pass_by(10_000)
-    assert stamps.next_ms() == before + 9_000 - STRAY_MS_MAX, "nobody else says that it is wrong: time comes back"
+    assert stamps.next_ms() == before + 9_000 - STRAY_MS_MAX, "no other clock contradicts it, so the time moves back"
 
 
 def test_a_new_leader_never_stamps_earlier_than_existing_entries() -> None:

@@ -37,7 +37,7 @@ def test_live_bodies_are_copied_in_bounded_batches(monkeypatch: pytest.MonkeyPat
 
     monkeypatch.setattr(Reclaiming, "_copy_live", noting_compaction)
     monkeypatch.setattr(shard.store, "write", noting_write)
-    assert shard.reclaim(), "files go all the same"
+    assert shard.reclaim(), "segments are still deleted"
     assert 0 < max(carried) <= 15 + SEGMENT_BYTES // BODY_BYTES, "with what the oldest file has"
     assert 0 < max(written) <= 4
     assert all(shard.log.read_slice(0, index, 0, 20) == shard.body(index)[:20] for index in needed)

@@ -71,7 +71,7 @@ def test_below_the_base_only_needed_bodies_are_scrubbed() -> None:
     for index in (7, 8, 30, 50, 59):
         damage(shard, index, 500)
     shard.store.write([(location_key(0, 1), None)])
-    assert found(shard) == [1, 7, 50], "what has no place is to be got, too"
+    assert found(shard) == [1, 7, 50], "a body without a location is requested too"
 
 
 def test_a_body_moved_by_compaction_is_not_reported_as_damaged() -> None:

@@ -52,8 +52,8 @@ class Growing(Cluster):
         place = self.places[name]
         wanted = {"listen_port": place.port, "joins": joins, **self.more, **more}
         settings = settings_for(folder, name, self.members, self.files[name], **wanted)
-        self.ears[name] = RecordingListener()
-        self.hosts[name] = await Host.start(settings, self.ears[name], "test")
+        self.listeners[name] = RecordingListener()
+        self.hosts[name] = await Host.start(settings, self.listeners[name], "test")
         return self.hosts[name]
 
     async def start(self, *names: str) -> None:

@@ -63,14 +63,14 @@ async def test_a_bootstrap_member_with_an_empty_disk_exits_and_its_new_peers_boo
             lambda: (
                 not bootstrap_nothing(cluster, new)
                 or (
-                    cluster.ears["n3"].reasons
+                    cluster.listeners["n3"].reasons
                     and all(f"{name} cannot bootstrap, because" in caplog.text for name in new[1:])
                 )
             ),
             "n3 to end, and the others to hear that there is a cluster",
         )
         assert bootstrap_nothing(cluster, new)
-        assert "run `tallymq node replace n3 n3`" in cluster.ears["n3"].reasons[0]
+        assert "run `tallymq node replace n3 n3`" in cluster.listeners["n3"].reasons[0]
         assert "let it join with `tallymq node add`" in caplog.text
         assert await cluster.publish(0, 1) >= 0
 
@@ -226,7 +226,7 @@ async def test_a_member_with_another_member_list_is_accepted_only_with_a_known_s
     )
     roster._shards = cast("dict[int, Consensus]", {0: shard})
     assert roster.is_foreign(Greeting("n2", b"known", bootstrap_digest=b"other")) == is_foreign
-    assert roster.is_foreign(Greeting("n9", b"known", bootstrap_digest=b"other")), "a stranger is told in any case"
+    assert roster.is_foreign(Greeting("n9", b"known", bootstrap_digest=b"other")), "a non-member is always notified"
     assert not roster.is_foreign(Greeting("n9", b"known"))
     assert not roster.is_foreign(Greeting("n2", b"new", bootstrap_digest=roster.bootstrap.digest))
     roster.stop()
@@ -238,34 +238,34 @@ def test_a_bootstrap_member_waits_for_a_missing_one_until_either_has_dialled(
     """The missing node may be about to report an existing cluster. Most first starts finish within the wait."""
     members = [Member(name, "127.0.0.1", 7071) for name in ALL]
     settings, connected, now_s = settings_for(tmp_path, "n1", members, replication_factor=COPIES), {"n2", "n3"}, 100.0
-    founding = BootstrapGuard(settings, lambda node: node in connected, lambda: now_s)
-    assert not founding.may_bootstrap()
+    guard = BootstrapGuard(settings, lambda node: node in connected, lambda: now_s)
+    assert not guard.may_bootstrap()
     connected |= {"n4", "n5"}
-    assert founding.may_bootstrap(), "nobody is missing"
+    assert guard.may_bootstrap(), "no member is missing"
     connected -= {"n4", "n5"}
     now_s += 2 * settings.peer_idle_ms_max / 1000
-    assert founding.may_bootstrap()
+    assert guard.may_bootstrap()
     connected.clear()
-    assert not founding.may_bootstrap()
+    assert not guard.may_bootstrap()
     assert not caplog.text
     now_s = 130.0
-    assert not founding.may_bootstrap()
+    assert not guard.may_bootstrap()
     assert "n1 cannot bootstrap yet" in caplog.text
 
 
 def test_no_bootstrap_happens_while_a_member_reports_a_different_member_list(tmp_path: Path) -> None:
     members = [Member(name, "127.0.0.1", 7071) for name in ALL]
     settings = settings_for(tmp_path, "n1", members, replication_factor=COPIES)
-    founding = BootstrapGuard(settings, lambda node: True, lambda: 0.0)
-    founding.note_bootstrap_members(Greeting("n9", bootstrap_digest=b"other"), has_data=False)
-    assert founding.may_bootstrap(), "whoever else names this node is to wait, not this one"
-    founding.note_bootstrap_members(Greeting("n2", bootstrap_digest=b"other"), has_data=False)
-    founding.disagree("n3", has_data=False)
-    assert not founding.may_bootstrap()
+    guard = BootstrapGuard(settings, lambda node: True, lambda: 0.0)
+    guard.note_bootstrap_members(Greeting("n9", bootstrap_digest=b"other"), has_data=False)
+    assert guard.may_bootstrap(), "a node outside the member list does not block the bootstrap"
+    guard.note_bootstrap_members(Greeting("n2", bootstrap_digest=b"other"), has_data=False)
+    guard.disagree("n3", has_data=False)
+    assert not guard.may_bootstrap()
     for peer in ("n2", "n3"):
-        assert not founding.may_bootstrap()
-        founding.note_bootstrap_members(Greeting(peer, bootstrap_digest=founding.digest), has_data=False)
-    assert founding.may_bootstrap()
+        assert not guard.may_bootstrap()
+        guard.note_bootstrap_members(Greeting(peer, bootstrap_digest=guard.digest), has_data=False)
+    assert guard.may_bootstrap()
 
 
 @pytest.mark.long

@@ -51,7 +51,7 @@ async def test_a_bootstrap_member_with_an_empty_disk_is_rejected_and_gives_advic
                 await cluster.stop(other)
             await cluster.start(*[other for other in NAMES if other != name])
             await cluster.start_one(name, tmp_path)
-            reasons = cluster.ears[name].reasons
+            reasons = cluster.listeners[name].reasons
             await until(lambda said=reasons: said, f"{name} to be told")
             assert f"run `tallymq node replace {name} {name}`" in reasons[0]
             assert str(tmp_path / name) in reasons[0]
@@ -90,9 +90,9 @@ async def test_a_bootstrap_member_that_lost_its_disk_is_detected_by_the_shard_it
     async def on_rejected() -> bytes:
         await until(lambda: not is_let_in(), "the former connections to end")
         empty = await cluster.start_one("n3", tmp_path)
-        await until(lambda: cluster.ears["n3"].reasons or is_let_in(), "n3 to be answered")
+        await until(lambda: cluster.listeners["n3"].reasons or is_let_in(), "n3 to be answered")
         assert not is_let_in()
-        assert "run `tallymq node replace n3 n3`" in cluster.ears["n3"].reasons[0]
+        assert "run `tallymq node replace n3 n3`" in cluster.listeners["n3"].reasons[0]
         await cluster.stop("n3")
         return empty._opened.start.directory
 
@@ -141,7 +141,10 @@ async def test_an_existing_cluster_records_storage_ids_and_locks_no_member_out(
         await cluster.stop("n3")
         monkeypatch.setattr(host_module, "identity_of", of_an_earlier_version)
         await cluster.start("n3")
-        await until(lambda: cluster.hosts["n3"].connected_peers() == {"n1", "n2"}, "one that tells nothing to be heard")
+        await until(
+            lambda: cluster.hosts["n3"].connected_peers() == {"n1", "n2"},
+            "a node that sends no member list to be accepted",
+        )
     finally:
         for name in list(cluster.hosts):
             await cluster.stop(name)
@@ -173,7 +176,7 @@ async def test_a_voter_that_was_down_while_all_others_were_replaced_finds_them(t
             assert not members.is_newcomer(Greeting("n9", member=stranger)), stranger
         assert members.is_newcomer(Greeting("n9", member=f"n9+{known + 1}"))
         await until(lambda: "n9" in back._links.identity.peers)
-        await until(lambda: "n9" not in back._links.identity.peers, "who has nothing to tell to be nobody again")
+        await until(lambda: "n9" not in back._links.identity.peers, "n9 to be dropped from the peers")
 
 
 async def test_a_node_added_in_place_of_an_unapplied_entry_is_accepted(tmp_path: Path) -> None:
@@ -191,7 +194,7 @@ async def test_a_node_added_in_place_of_an_unapplied_entry_is_accepted(tmp_path:
         leader="",
     )
     members.start(cast("dict[int, Consensus]", {0: shard}))
-    await until(lambda: len(looks) > 1, "another look at who is connected, for what is applied meanwhile decides")
+    await until(lambda: len(looks) > 1, "the connections are checked again after entries are applied")
     assert members.is_newcomer(Greeting("n8", member="n8+5"))
     assert not members.is_newcomer(Greeting("n9", member="n9+4"))
     # It hears a leader but may wait long for its snapshot. Nodes added meanwhile may lead other shards.

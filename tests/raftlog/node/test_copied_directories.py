@@ -58,7 +58,7 @@ async def was_rejected(cluster: Growing, folder: Path, name: str, *by: str, is_a
     # It has the smallest name, so it dials the others from whatever address it has.
     copy = await cluster.start_one(name, folder, listen_port=free_port())
     del cluster.hosts[name]
-    ended = cluster.ears[name].reasons
+    ended = cluster.listeners[name].reasons
     await until(lambda: ended or refusals(cluster, *by) >= before + 2 * len(by), "the copy to be refused by all")
     assert bool(ended) == is_attributed
     assert all("the command that this prints and an empty data directory" in reason for reason in ended)
@@ -123,8 +123,8 @@ async def test_a_dialled_duplicate_is_notified_and_exits_if_it_cannot_record_tha
         heard = listen_for(cluster, "n1", "n2")
         copy = await cluster.start_one("n3", tmp_path / "copy")
         (tmp_path / "copy" / "n3" / f"{STARTS_FILE}.draft").mkdir()
-        await until(lambda: cluster.ears["n3"].reasons, "the copy to end")
-        assert "is one of two copies that n3 has run with" in cluster.ears["n3"].reasons[0]
+        await until(lambda: cluster.listeners["n3"].reasons, "the copy to end")
+        assert "is one of two copies that n3 has run with" in cluster.listeners["n3"].reasons[0]
         assert copy._opened.start.run not in heard
 
 
@@ -133,7 +133,7 @@ async def test_only_members_may_report_a_duplicate_directory(tmp_path: Path) -> 
     async with growing(tmp_path) as cluster:
         before = (tmp_path / "n1" / STARTS_FILE).read_bytes()
         cluster.hosts["n1"]._links.on_rejected("n9", HandshakeRejection.REASON_DUPLICATE_DIRECTORY)
-        assert not cluster.ears["n1"].reasons
+        assert not cluster.listeners["n1"].reasons
         assert (tmp_path / "n1" / STARTS_FILE).read_bytes() == before
 
 

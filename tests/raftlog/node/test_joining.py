@@ -26,21 +26,21 @@ async def test_three_become_five_and_three_again_under_proposals(tmp_path: Path)
         load = Load(cluster)
         await load.more()
         await cluster.join("n4", "n5")
-        assert cluster.hosts["n4"].shards[0].voters == (), "it knows where they are, and not who counts"
+        assert cluster.hosts["n4"].shards[0].voters == (), "it knows the addresses, but not the voters"
         assert [cluster.hosts["n4"].membership(shard) for shard in SHARDS] == ["none"] * 4
         await cluster.reach(ALL)
         await until(lambda: all(cluster.hosts["n5"].membership(shard) == "voter" for shard in SHARDS))
-        assert set(cluster.ears["n5"].members) == set(SHARDS)
+        assert set(cluster.listeners["n5"].members) == set(SHARDS)
         await load.more()
         await cluster.agree_on_members(ALL)
         cluster.tell(without=("n1", "n2"))
         await cluster.reach(("n3", "n4", "n5"))
         for gone in ("n1", "n2"):
-            await until(lambda name=gone: cluster.hosts[name].is_removed, f"{gone} to hear of it")
-            await until(lambda name=gone: not cluster.hosts[name].connected_peers(), f"{gone} to be let go")
+            await until(lambda name=gone: cluster.hosts[name].is_removed, f"{gone} to learn of its removal")
+            await until(lambda name=gone: not cluster.hosts[name].connected_peers(), f"{gone} to be disconnected")
             assert [cluster.hosts[gone].membership(shard) for shard in SHARDS] == ["none"] * 4
             assert all(shard.last_index for shard in cluster.hosts[gone].shards.values()), (
-                "what it has is nobody's to take"
+                "a removed node keeps its data"
             )
             await cluster.stop(gone)
         await load.more()
@@ -51,14 +51,15 @@ async def test_a_node_removed_before_all_shards_added_it_is_notified(tmp_path: P
     """This happens when its addition is cancelled: the other shards never knew it."""
     async with growing(tmp_path) as cluster:
         await cluster.join("n4")
-        newcomer, some = cluster.hosts["n4"], (0, 1)
+        joiner, some = cluster.hosts["n4"], (0, 1)
         for wanted, desired in (("learner", (*NAMES, "n4")), ("none", NAMES)):
             for shard in some:
-                while newcomer.membership(shard) != wanted:
+                while joiner.membership(shard) != wanted:
                     await cluster.step(shard, desired)
                     await asyncio.sleep(0.01)
             cluster.tell(without=("n4",))
-        await until(lambda: newcomer.is_removed, "n4 to hear of it")
+        await until(lambda: joiner.is_removed, "n4 to learn of its removal")
+        assert [joiner.membership(shard) for shard in SHARDS] == ["none"] * 4
 
 
 @pytest.mark.long
@@ -91,12 +92,12 @@ async def test_a_node_without_space_gets_the_metadata_at_once_and_other_shards_l
             await forget(each)
         host = await cluster.start_one("n4", tmp_path, joins=True)
         monkeypatch.setattr(host, "_space_policy", SpacePolicy(settings_for(tmp_path, free_bytes_min=1 << 50)))
-        await until(lambda: isinstance(host.write_error, DiskFull), "n4 to see that it has no room")
+        await until(lambda: isinstance(host.write_error, DiskFull), "n4 to detect its full disk")
         cluster.tell()
         reaching = asyncio.create_task(cluster.reach((*NAMES, "n4")))
         await until(lambda: host.membership(METADATA_SHARD) == "voter", "n4 to have the metadata")
         others = [host.shards[shard] for shard in SHARDS if shard != METADATA_SHARD]
-        await until(lambda: all(shard.leader for shard in others), "n4 to be spoken to")
+        await until(lambda: all(shard.leader for shard in others), "n4 to be contacted by every leader")
         await asyncio.gather(*[cluster.publish(shard, shard) for shard in SHARDS for _ in range(20)])
         assert [shard.last_index for shard in others] == [0, 0, 0]
         monkeypatch.setattr(host, "_space_policy", SpacePolicy(settings_for(tmp_path)))
@@ -115,7 +116,7 @@ async def test_a_replica_that_is_catching_up_knows_its_leader(tmp_path: Path) ->
         await cluster.join("n4")
         changing = asyncio.create_task(cluster.reach((*NAMES, "n4")))
         filled_slowly = cluster.hosts["n4"].shards[1]
-        await until(lambda: filled_slowly.leader in NAMES, "n4 to know who leads")
+        await until(lambda: filled_slowly.leader in NAMES, "n4 to know the leader")
         assert (filled_slowly.last_index, cluster.hosts["n4"].membership(1)) == (0, "none")
         changing.cancel()
 
@@ -129,7 +130,7 @@ async def test_a_removed_leader_transfers_leadership_and_is_notified(tmp_path: P
             gone = cluster.name_of(handle)
             # Without a prior transfer, the leader names its successor once the change is committed.
             assert await handle.change_members(Remove(gone)) is None
-            await until(lambda h=handle: not h.is_leader, f"{gone} to lead shard {shard} no more")
+            await until(lambda h=handle: not h.is_leader, f"{gone} to stop leading shard {shard}")
             assert cluster.hosts[gone].membership(shard) == "none"
             await load.more(10)
             assert cluster.name_of(await cluster.led(shard)) != gone
@@ -148,7 +149,7 @@ async def test_a_dead_node_is_replaced_by_one_of_another_name(tmp_path: Path) ->
         cluster.tell()
         await load.end()
         await cluster.agree_on_members(("n1", "n3", "n4"))
-        # When the removed node returns, no peer talks to it and it disrupts no election.
+        # When the removed node returns, no peer accepts it and it disrupts no election.
         terms = [(await cluster.led(shard)).term for shard in SHARDS]
         await until(lambda: all("n2" not in host._membership._linked for host in cluster.hosts.values()))
         refused = sum(host._links.refused_count for host in cluster.hosts.values())
@@ -208,7 +209,7 @@ async def test_restarted_nodes_use_the_membership_in_their_logs_over_old_setting
         await cluster.agree()
 
 
-@pytest.mark.parametrize("claimed", ["", "n0+999999"], ids=["honest", "says it was added"])
+@pytest.mark.parametrize("claimed", ["", "n0+999999"], ids=["honest", "claims to be added"])
 @pytest.mark.long
 async def test_a_non_member_with_a_cluster_certificate_receives_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, claimed: str
@@ -222,12 +223,12 @@ async def test_a_non_member_with_a_cluster_certificate_receives_nothing(
         load = Load(cluster)
         # Its name makes it the dialer, and no node knows it.
         await cluster.start_one("n0", tmp_path, joins=True)
-        stranger = cluster.hosts.pop("n0")
+        outsider = cluster.hosts.pop("n0")
         await until(lambda: all(host._links.refused_count >= 2 for host in cluster.hosts.values()))
-        assert not stranger.connected_peers()
+        assert not outsider.connected_peers()
         assert all("n0" not in host.connected_peers() for host in cluster.hosts.values())
-        assert all(shard.last_index == 0 for shard in stranger.shards.values())
-        await stranger.stop()
+        assert all(shard.last_index == 0 for shard in outsider.shards.values())
+        await outsider.stop()
         await load.end()
 
 
@@ -241,7 +242,7 @@ async def test_a_node_that_moves_is_found_at_its_new_address(tmp_path: Path) -> 
         # The peers should dial it, but know only its old address.
         assert host.connected_peers() == frozenset()
         cluster.tell()
-        await until(lambda: host.connected_peers() == {"n1", "n2"}, "n3 to be found")
+        await until(lambda: host.connected_peers() == {"n1", "n2"}, "n3 to be connected")
         await cluster.agree()
 
 

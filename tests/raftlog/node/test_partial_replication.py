@@ -79,7 +79,7 @@ async def test_a_former_replica_learns_the_new_storage_ids_of_its_peers(tmp_path
         )
         await cluster.publish(1, 1)
         await cluster.reach_each({1: ("n1", "n3", "n4")})
-        await until(lambda: cluster.hosts["n2"].membership(1) == "none", "n2 to hear that it is out")
+        await until(lambda: cluster.hosts["n2"].membership(1) == "none", "n2 to learn of its removal")
         assert not cluster.hosts["n2"].is_removed
         await cluster.publish(1, 2)
 
@@ -97,7 +97,7 @@ async def test_a_former_replica_learns_the_new_storage_ids_of_its_peers(tmp_path
         await until(lambda: cluster.hosts["n2"].shards[0].applied_index >= applied, "n2 to know it")
         await cluster.stop("n2")
         await cluster.start("n2")
-        await until(lambda: cluster.hosts["n2"].connected_peers() == set(ALL) - {"n2"}, "n2 to hear all others")
+        await until(lambda: cluster.hosts["n2"].connected_peers() == set(ALL) - {"n2"}, "n2 to connect to all others")
         for shard in SHARDS:
             await cluster.publish(shard, 1_000 + shard)
         await cluster.reach_each({1: FOUNDED[1]})
@@ -134,7 +134,7 @@ async def test_a_replica_removed_while_its_node_was_down_is_deleted_and_can_retu
         shard = cluster.hosts["n2"].shards[1]
         assert (cluster.hosts["n2"].membership(1), shard.is_held, shard.health) == ("none", False, "ok")
         await cluster.reach_each({1: ("n1", "n2", "n5")})
-        await until(lambda: cluster.hosts["n2"].membership(1) == "voter", "n2 to hear that it counts again")
+        await until(lambda: cluster.hosts["n2"].membership(1) == "voter", "n2 to learn that it is a voter again")
         await cluster.publish(1, 200)
         await cluster.agree()
         assert not cluster.hosts["n2"].is_removed
@@ -151,7 +151,7 @@ async def test_a_node_reclaims_the_space_of_a_removed_replica(tmp_path: Path) ->
         await until(lambda: host.shards[1].applied_index == host.shards[1].last_index, "n2 to have it all")
         assert host.log_bytes > count * 300_000
         await cluster.reach_each({1: ("n1", "n3", "n4")})
-        await until(lambda: host.log_bytes < 4 * mib, "the files to go")
+        await until(lambda: host.log_bytes < 4 * mib, "the segments to be deleted")
         await cluster.stop("n2")
         await cluster.start("n2")
         await cluster.reach_each({1: ("n1", "n2", "n3")})
@@ -164,10 +164,10 @@ async def test_a_node_detects_its_removal_from_only_the_shards_that_it_replicate
         four = [NodePlace(name) for name in ALL if name != "n5"]
         await cluster.reach_each({shard: desired_voters(four, shard, COPIES) for shard in SHARDS})
         cluster.tell(without=("n5",))
-        await until(lambda: cluster.hosts["n5"].is_removed, "n5 to hear of it")
-        await until(lambda: not cluster.hosts["n5"].connected_peers(), "n5 to be let go")
+        await until(lambda: cluster.hosts["n5"].is_removed, "n5 to learn of its removal")
+        await until(lambda: not cluster.hosts["n5"].connected_peers(), "n5 to be disconnected")
         left = {number: shard.last_index for number, shard in cluster.hosts["n5"].shards.items() if shard.last_index}
-        assert set(left) == {METADATA_SHARD}, "who the nodes are it knows on"
+        assert set(left) == {METADATA_SHARD}, "it still knows the nodes"
 
 
 async def test_members_with_different_replication_factors_reject_each_other(tmp_path: Path) -> None:

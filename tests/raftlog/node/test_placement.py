@@ -198,7 +198,7 @@ def test_every_desired_state_is_reached_by_allowed_steps_without_losing_a_quorum
         if waits:
             assert least >= min(len(before), len(desired), 4)
         elif 2 * len(desired & before & alive) > len(desired & before):
-            assert {place.node for place in configuration.voters} <= desired, "who is not wished goes"
+            assert {place.node for place in configuration.voters} <= desired, "a node that is not desired is removed"
         if desired <= alive:
             assert is_as_desired(configuration, DesiredMembers(desired)), (before, desired, lost, configuration)
 
@@ -319,11 +319,11 @@ def test_a_remaining_member_votes_until_all_desired_voters_do() -> None:
     now = Configuration(members("a b c"))
     assert interim_voters(now, frozenset("abd"), "abcd", "d") == set("abcd")
     assert interim_voters(now, frozenset("abd"), "abd", "") == set("abd"), "it leaves the cluster"
-    assert interim_voters(now, frozenset("ab"), "abc", "") == set("ab"), "nobody is to come"
+    assert interim_voters(now, frozenset("ab"), "abc", "") == set("ab"), "no node is joining"
     (rebuilt,) = members("c")
     two = Configuration(members("a b"), (msgspec.structs.replace(rebuilt, returning=True),))
     assert interim_voters(two, frozenset("abd"), "abcd", "") == set("abcd"), "its copy may be there first"
-    assert interim_voters(two, frozenset("ab"), "abc", "") == set("ab"), "nobody is to come"
+    assert interim_voters(two, frozenset("ab"), "abc", "") == set("ab"), "no node is joining"
     assert interim_voters(now, frozenset("ab"), "abc", "", "bd") == set("abc"), "it lost its disk, and will join again"
     full = Configuration(members("a b c d e"))
     assert interim_voters(full, frozenset("abf"), "abcdef", "g") == set("abcdef"), "it may be dead for good"

@@ -93,7 +93,7 @@ async def test_a_replica_awaiting_a_rebuild_redirects_callers_and_does_not_vote(
             await publish(damaged, 9_001)
         with pytest.raises(NotLeader):
             await damaged.read_barrier()
-        await until(lambda: not cluster.hosts["n3"].shards[1].is_leader, "who leads to miss a majority")
+        await until(lambda: not cluster.hosts["n3"].shards[1].is_leader, "the leader to lose its quorum")
         assert (cluster.leader(1), damaged.health) == (None, LOST)
         await cluster.start("n1")
         assert await cluster.publish(1, 9_002) > 0

@@ -120,7 +120,7 @@ async def test_unpinned_segments_are_deleted_soon_even_on_an_idle_node(tmp_path:
         await until(lambda: host._upkeep.done(flushed), "a flush that cannot free them")
         assert host.reclaiming.freed_bytes == 0
         pin.release()
-        await until(lambda: host.reclaiming.freed_bytes >= 2 * MIB, "the files to go")
+        await until(lambda: host.reclaiming.freed_bytes >= 2 * MIB, "the segments to be deleted")
         check(shard, 30)
 
 

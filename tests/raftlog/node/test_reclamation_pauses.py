@@ -71,7 +71,9 @@ async def test_a_pause_depends_only_on_the_last_pass(tmp_path: Path, monkeypatch
 
     monkeypatch.setattr(reclaiming, "_pass", timed)
     async with flushed(reclaiming):
-        await until(lambda: len(took_s) == 3 and reclaiming._took_s, "a prefix to go, then files, then nothing")
+        await until(
+            lambda: len(took_s) == 3 and reclaiming._took_s, "a prefix to be dropped, then segments, then nothing"
+        )
     assert took_s[-1] <= reclaiming._took_s < sum(took_s)
 
 
@@ -137,7 +139,7 @@ def test_compaction_intensifies_well_before_messages_are_rejected(
         ((short_percent - 1) * percent_bytes, True),
     ):
         reclaiming.note_space(free_bytes, is_full=False, replicas_wait=False)
-        assert (reclaiming._reclaiming.is_short, reclaiming._reclaiming.is_pressed) == (is_short, False)
+        assert (reclaiming._reclaiming.is_short, reclaiming._reclaiming.is_blocked) == (is_short, False)
 
 
 @pytest.mark.parametrize(

@@ -49,7 +49,7 @@ async def test_a_damaged_body_is_found_without_being_read(tmp_path: Path) -> Non
         spoil(host, 2)
         await until(lambda: host.scrubbing.damaged_bodies > 0, "the damage")
         # With no peer to repair from, the node reports the damage and continues.
-        await until(lambda: host.snapshots.shards[1].repair.unrepaired_count > 0, "that nobody has it")
+        await until(lambda: host.snapshots.shards[1].repair.unrepaired_count > 0, "the repair to find no copy")
         assert shard.health == "ok"
 
 
@@ -105,8 +105,8 @@ async def test_damage_that_retains_a_segment_is_repaired_without_a_scrub(tmp_pat
         for host in cluster.hosts.values():
             repair, reclaiming = host.snapshots.shards[1].repair, host.reclaiming
             if host.shards[1] is not leader:
-                await until(lambda repair=repair: repair.repaired_count == 1, "what is damaged to be repaired")
-            await until(lambda reclaiming=reclaiming: reclaiming.freed_bytes > 2 << 20, "files to go")
+                await until(lambda repair=repair: repair.repaired_count == 1, "the damage to be repaired")
+            await until(lambda reclaiming=reclaiming: reclaiming.freed_bytes > 2 << 20, "segments to be deleted")
 
 
 async def test_a_scrub_that_is_switched_off_reads_nothing(tmp_path: Path) -> None:

@@ -41,14 +41,14 @@ class Cluster:
         self.authority = Authority(folder / "certificates")
         self.members = [Member(name, "127.0.0.1", port) for name, port in zip(NAMES, free_ports(3), strict=True)]
         self.hosts: dict[str, Host] = {}
-        self.ears: dict[str, RecordingListener] = {}
+        self.listeners: dict[str, RecordingListener] = {}
         self.more = more
 
     async def start(self, *names: str) -> None:
         for name in names:
             settings = settings_for(self.folder, name, self.members, self.authority.issue(name), **self.more)
-            self.ears[name] = RecordingListener()
-            self.hosts[name] = await Host.start(settings, self.ears[name], "test")
+            self.listeners[name] = RecordingListener()
+            self.hosts[name] = await Host.start(settings, self.listeners[name], "test")
 
     async def campaign_early(self) -> None:
         """Have one node per shard campaign now, so that tests with long election timeouts need not wait for one."""

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from tallymq.proto import raft_pb2
-from tallymq.raftlog.membership import Place, encode_configuration, founding, node_of
+from tallymq.raftlog.membership import Place, encode_configuration, initial_configuration, node_of
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, VoteReply
 from tallymq.raftlog.transport.codec import LENGTH, DecodeError, decode_addressed
 from tests.raftlog.raft.world import SHARD, World
@@ -13,7 +13,11 @@ from tests.raftlog.raft.world import SHARD, World
 PEER = "c"
 NUMBERS = (0, 0, 1, 1, 2, 2, 3, 4, 9, 1 << 32, (1 << 63) - 1)
 MEMBERS = ("", "", "", "a", "b", "c", "b+2", "c+2", "c+3", "b+9", "b@zz", "b@7")
-PAYLOADS = (b"", b"x", encode_configuration(founding(tuple(Place(name, name, "host", 7071) for name in "ac"))))
+PAYLOADS = (
+    b"",
+    b"x",
+    encode_configuration(initial_configuration(tuple(Place(name, name, "host", 7071) for name in "ac"))),
+)
 MESSAGES = 15
 """Messages sent in a row to the same nodes."""
 

@@ -12,7 +12,7 @@ from tallymq.raftlog.membership import (
     Promote,
     Remove,
     encode_configuration,
-    founding,
+    initial_configuration,
 )
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.consensus import ProposalKind, ProposalOutcome
@@ -286,7 +286,7 @@ def test_a_non_member_is_accepted_only_if_it_may_have_been_added_since() -> None
     world = World("abc", manual=True)
     world.quorum_checked = False
     node = world.nodes["b"]
-    configuration = Configuration((*founding(()).voters, *[Place(n, n, "", 0) for n in "abc"]), ())
+    configuration = Configuration((*initial_configuration(()).voters, *[Place(n, n, "", 0) for n in "abc"]), ())
     entry = LogEntry(1, encode_configuration(configuration))
     node.consensus.received("a", AppendEntries(1, 1, 0, 0, 2, (LogEntry(1, b""), entry)))
     node.sync()
@@ -311,8 +311,8 @@ def test_a_damaged_configuration_entry_stops_the_shard() -> None:
 
 
 def test_a_snapshots_configuration_replaces_those_in_the_log() -> None:
-    bootstrap = founding((Place("a", "a", "", 0),))
-    other = encode_configuration(founding((Place("b", "b", "", 0),)))
+    bootstrap = initial_configuration((Place("a", "a", "", 0),))
+    other = encode_configuration(initial_configuration((Place("b", "b", "", 0),)))
     history = ConfigurationHistory(bootstrap)
     history.add(5, other)
     history.rebase(7, b"", is_reset=True)

@@ -9,7 +9,7 @@ from tallymq.raftlog.membership import (
     Promote,
     Remove,
     encode_configuration,
-    founding,
+    initial_configuration,
 )
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RequestVote, VoteReply
@@ -176,7 +176,7 @@ def test_a_node_does_not_take_the_id_of_another_data_directory() -> None:
     """This holds even if an earlier entry lists that member without a directory."""
     unbound, bound = Place("d+3", "d", "host", 1), Place("d+3", "d", "host", 1, directory=b"former directory")
     for directory, own in ((b"former directory", "d+3"), (b"", "d+3"), (b"present directo.", "")):
-        history = ConfigurationHistory(founding(()), directory)
+        history = ConfigurationHistory(initial_configuration(()), directory)
         history.add(3, encode_configuration(Configuration((unbound,))))
         history.add(5, encode_configuration(Configuration((bound,))))
         assert history.own_member("d", 0) == own
@@ -185,6 +185,6 @@ def test_a_node_does_not_take_the_id_of_another_data_directory() -> None:
 def test_a_bootstrap_member_keeps_its_name_whatever_its_directory() -> None:
     """If the directory of a single-node cluster gets a new ID, no other node could re-add it."""
     bound = Place("a", "a", "host", 1, directory=b"former directory")
-    history = ConfigurationHistory(founding((Place("a", "a", "host", 1),)), b"present directo.")
+    history = ConfigurationHistory(initial_configuration((Place("a", "a", "host", 1),)), b"present directo.")
     history.rebase(7, encode_configuration(Configuration((bound,))))
     assert history.own_member("a", 0) == "a"

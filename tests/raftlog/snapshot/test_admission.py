@@ -73,7 +73,7 @@ def test_a_partial_replica_is_discarded_when_the_disk_stays_full(taken: Accepts)
     while pair.now_ms - began_ms < FULL_MS_MAX:
         assert pair.b.snapshots.receiver.stage is not None
         pair.step()
-    assert log._writer.bytes_written - written < 20_000, "but for what was on its way"
+    assert log._writer.bytes_written - written < 20_000, "except for the entries in flight"
     pair.run(lambda: pair.b.snapshots.receiver.stage is None and not pair.b.surplus())
     pair.b.taken, marked = None, count(pair, Chunk)
     wait(pair)
@@ -131,4 +131,4 @@ def test_a_small_replica_fits_on_a_nearly_full_disk() -> None:
     intake = ReplicaAdmission(lambda: None, lambda: GIB, 1000 * GIB, lambda: 0)
     assert intake.admit(1, 1 << 20, has_begun=False)
     assert not intake.admit(2, GIB // 2, has_begun=False)
-    assert intake.admit(3, 0, has_begun=False), "an earlier version does not say how much comes"
+    assert intake.admit(3, 0, has_begun=False), "an earlier version does not send the size"

@@ -273,7 +273,7 @@ def test_a_snapshot_waits_a_bounded_time_for_repairs_and_the_rest_is_requested_a
     assert WAIT_MS_MAX <= pair.now_ms - begun_ms < WAIT_MS_MAX + 1_000
     assert pair.a.snapshots.sender.damaged_bodies == len(wanted)
     asked = {message.index for source, message in pair.sent if source == "a" and isinstance(message, BodyRequest)}
-    assert len(asked) == 2, "nobody is asked for what is not waited for"
+    assert len(asked) == 2, "a body that no reader waits for is not requested"
     # A peer that stays silent loses its link.
     pair.silent, pair.away = set(), {"ba"}
     pair.run(lambda: pair.b.snapshots.next_deadline_ms == NEVER_MS)

@@ -23,7 +23,7 @@ def test_a_wiped_follower_gets_the_state_and_every_body_byte_for_byte() -> None:
     assert pair.a.log.flushes.pins == 0
     state = pair.b.log.shard_state(SHARD)
     assert (state.generation, state.configuration) == (1, b"members at %d" % pair.a.applied)
-    assert (state.term, state.voted_for) == (0, ""), "term and vote are nobody else's"
+    assert (state.term, state.voted_for) == (0, ""), "term and vote are not copied from the leader"
     assert (pair.b.place.restored_to, pair.b.installed) == ([pair.a.applied], 1)
 
 
@@ -75,7 +75,7 @@ def test_a_snapshot_keeps_to_the_rate_it_is_given() -> None:
 def test_the_leader_keeps_applying_while_it_sends_a_consistent_snapshot() -> None:
     pair = started(40)
     pair.run(lambda: any(isinstance(message, Chunk) for _, message in pair.sent))
-    assert pair.a.log.flushes.pins == 1, "what is read must not go"
+    assert pair.a.log.flushes.pins == 1, "a segment that is being read is not deleted"
     index, state = pair.a.applied, pair.a.state()
     fill(pair.a, 20, first=200)
     pair.run(lambda: is_done(pair))

@@ -88,7 +88,7 @@ def test_dead_segments_are_deleted_oldest_first_and_the_next_start_succeeds() ->
     gone = shard.reclaim()
     assert gone == sorted(gone)
     assert len(gone) >= len(before) - 2
-    assert len(shard.store.range(b"\x03", b"\x04", 1000)) <= 12, "places of what is gone are forgotten, too"
+    assert len(shard.store.range(b"\x03", b"\x04", 1000)) <= 12, "the locations of deleted bodies are dropped too"
     again = shard.reopen()
     assert again.shard_state(0).term == 3
     assert again.shard_state(0).voted_for == "node-b"
@@ -120,7 +120,7 @@ def test_segments_are_deleted_while_the_discard_record_waits_for_space() -> None
     assert shard.log.flushes.released > before + 4
 
 
-@pytest.mark.parametrize(("dead_every", "pressure"), [(4, "is_pressed"), (2, "is_short")])
+@pytest.mark.parametrize(("dead_every", "pressure"), [(4, "is_blocked"), (2, "is_short")])
 def test_mostly_live_segments_stay_unless_space_is_short(dead_every: int, pressure: str) -> None:
     """Half-live segments are copied well before messages are rejected, and fuller ones once space is awaited."""
     needed = [index for index in range(1, COUNT + 1) if index % dead_every]
@@ -137,7 +137,7 @@ def test_mostly_live_segments_are_compacted_one_by_one_without_filling_the_disk(
     needed = [index for index in range(1, COUNT + 1) if index % 10]
     shard = OneShard(*needed)
     shard.disk.capacity = shard.disk.used_bytes() + 2 * SEGMENT_BYTES
-    shard.reclaiming.is_pressed = True
+    shard.reclaiming.is_blocked = True
     gone, least = [], shard.disk.capacity
     for _ in range(20):
         shard.reclaiming.free_bytes = shard.disk.free_bytes()
@@ -154,7 +154,7 @@ def test_copies_may_use_the_preallocated_space_of_the_newest_segment() -> None:
     shard = OneShard(*needed)
     reserved_bytes = shard.log.flushes.reserved_bytes
     assert reserved_bytes > 0
-    shard.reclaiming.is_pressed = True
+    shard.reclaiming.is_blocked = True
     shard.reclaiming.free_bytes = FREE_SHARE * 7 * BODY_BYTES - reserved_bytes
     assert len(shard.reclaim()) > 5
 
@@ -205,7 +205,7 @@ def test_a_damaged_body_that_is_needed_keeps_its_file_and_those_after_it() -> No
     assert set(asked) == {(0, 35)}
     before = len(asked)
     shard.reclaim(passes=1)
-    assert len(asked) == before + 1, "whoever was told may have forgotten it, or nobody who has it was there"
+    assert len(asked) == before + 1, "the request is repeated: it may have been lost, or no holder was reachable"
 
 
 def test_no_segment_is_deleted_before_a_flush_has_completed() -> None:

@@ -238,7 +238,7 @@ def test_state_applied_beyond_the_damage_is_kept() -> None:
     state = log.shard_state(0)
     assert (state.storage_id != 0, state.base_index, state.last_index) == (True, 4, 4)
     assert log.read_slice(0, 4, 0, 7) == b"entry 3"
-    assert log.read_slice(0, 3, 0, 7) != b"entry 2", "whoever reads it knows its checksum, and has it repaired"
+    assert log.read_slice(0, 3, 0, 7) != b"entry 2", "the reader detects it by the checksum, and has it repaired"
     with pytest.raises(BodyDamaged):
         log.open_body(0, 3).read(7)
     assert log.shard_state(3).last_index == 6

@@ -201,9 +201,7 @@ def test_a_start_on_a_full_disk_keeps_the_block_that_reveals_a_lost_group_commit
     bad = BadBlocks(disk, name, begin // BLOCK_BYTES)
     bad.capacity = bad.used_bytes()
     free_space_for_startup(bad, Ballast(bad, 0, 0), 1 << 16)
-    assert bad.files[name].data == disk.files[name].data, (
-        "what is left of the round is there for whoever mends the disk"
-    )
+    assert bad.files[name].data == disk.files[name].data, "the rest of the group commit is kept for a manual repair"
     with pytest.raises(LogDamaged, match="the disk reports an error at byte"):
         opened(bad, store, 2, may_lose=False, segment_bytes=1 << 20)
 

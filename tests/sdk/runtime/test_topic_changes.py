@@ -8,7 +8,7 @@ import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Tally, exceptions
 from tallymq.memory import Broker
-from tallymq.proto.broker_logic.priorities import PATIENCE, PriorityScheduler
+from tallymq.proto.broker_logic.priorities import STARVATION_LIMIT, PriorityScheduler
 from tests.support.waiting import until, wait_for
 
 
@@ -102,7 +102,7 @@ def test_the_share_of_a_low_priority_does_not_depend_on_the_size_of_leases(lease
         priority, records_max = scheduler.choose(counts)
         scheduler.served(priority, min(records_max, lease_size), counts)
         counts[priority] += min(records_max, lease_size)
-    assert counts[0] == pytest.approx(9_000 / (9 * PATIENCE), rel=0.2)
+    assert counts[0] == pytest.approx(9_000 / (9 * STARVATION_LIMIT), rel=0.2)
 
 
 def test_a_broadcast_reads_the_keys_of_a_grown_topic_in_order(url, name):

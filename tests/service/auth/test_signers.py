@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2
-from tallymq.raftlog.membership import founding
+from tallymq.raftlog.membership import initial_configuration
 from tallymq.service.core.admin.operations import NO_SIGNER_WARNING
 from tests.service.core.admin.test_operations import NAMES, add, of_three, refused
 from tests.service.running import SECONDS, error_info, running
@@ -24,7 +24,7 @@ async def test_no_operation_starts_without_a_voter_that_can_sign(tmp_path: Path)
     async with running(tmp_path, instant=True, **given) as node:
         await of_three(node)
         places = node.host.shards[0].configuration.voters
-        node.host.shards[0].configuration = founding(places[:2], places[2:])
+        node.host.shards[0].configuration = initial_configuration(places[:2], places[2:])
         node.host.admitting = {"node-3"}
         before = node.state()
         for dry_run in (True, False):

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.errors import DiskFull
-from tallymq.raftlog.membership import AddLearner, Configuration, Place, Promote, founding
+from tallymq.raftlog.membership import AddLearner, Configuration, Place, Promote, initial_configuration
 from tallymq.raftlog.node.placement import NodePlace, desired_voters
 from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.service.auth.authority import fingerprint_of, is_issued_by
@@ -148,7 +148,9 @@ async def test_a_leader_transfers_leadership_instead_of_removing_itself(first: R
 async def test_a_node_removed_from_the_metadata_transfers_all_leadership(first: Running) -> None:
     """It may have missed the operation that removed it from the metadata shard, and will never learn of it now."""
     metadata = first.host.shards[0]
-    metadata.configuration = founding(place for place in metadata.configuration.voters if place.node != "node-1")
+    metadata.configuration = initial_configuration(
+        place for place in metadata.configuration.voters if place.node != "node-1"
+    )
     first.host.lead(0, "node-2")
     first.node.parts.membership_changed(0)
     await until(lambda: not any(shard.is_leader for shard in first.host.shards.values()))
@@ -163,7 +165,9 @@ async def test_a_sole_voter_transfers_leadership_once_there_is_another(first: Ru
     shard.configuration = Configuration(
         (Place("node-1", "node-1", "127.0.0.1", 1),), (Place("node-4+9", "node-4", "127.0.0.1", 4),)
     )
-    metadata.configuration = founding(place for place in metadata.configuration.voters if place.node != "node-1")
+    metadata.configuration = initial_configuration(
+        place for place in metadata.configuration.voters if place.node != "node-1"
+    )
     first.host.lead(0, "node-2")
     first.host.connected = frozenset({"node-4"})
     shard.caught_up.add("node-4")
@@ -285,7 +289,9 @@ async def test_an_unhealthy_replica_blocks_rejoining_under_the_same_name(first: 
 async def test_nothing_moves_before_the_first_operation(first: Running) -> None:
     """Until then the registry may lack a bootstrap member, which is no reason to remove it."""
     shard = first.host.shards[1]
-    shard.configuration = founding((*shard.configuration.voters, Place("node-9", "node-9", "127.0.0.1", 1)))
+    shard.configuration = initial_configuration(
+        (*shard.configuration.voters, Place("node-9", "node-9", "127.0.0.1", 1))
+    )
     first.node.parts.placing.wake()
     await first.create_topic()
     assert shard.changes == []

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2
-from tallymq.raftlog.membership import Place, founding
+from tallymq.raftlog.membership import Place, initial_configuration
 from tallymq.raftlog.node.placement import NodePlace
 from tallymq.raftlog.storage.data_directory import PARTIAL_REPLICATION_FORMAT_VERSION
 from tallymq.service.core import leaderless
@@ -30,7 +30,7 @@ MEMBERS = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70" for
 def are(node: Running, voters: str, learners: str) -> None:
     """Set the metadata shard's voters and learners by node number."""
     places = {name[-1]: Place(name, name, "127.0.0.1", 7071) for name in NAMES}
-    node.host.shards[0].configuration = founding(
+    node.host.shards[0].configuration = initial_configuration(
         tuple(places[number] for number in voters), tuple(places[number] for number in learners)
     )
 
@@ -80,7 +80,7 @@ async def test_a_readded_node_is_placed_by_its_new_zone(seven: Running) -> None:
     nodes = [replace(node, zone="old") for node in lookup.nodes(view(seven))]
     removed = [replace(node, stage=NodeStage.REMOVED) if node.name == "node-7" else node for node in nodes]
     assert NodePlace("node-7", "old") in places_of(nodes, adding="node-7"), "it stays after all"
-    assert NodePlace("node-7") in places_of(removed, adding="node-7"), "nobody says where"
+    assert NodePlace("node-7") in places_of(removed, adding="node-7"), "its zone is unknown"
     assert NodePlace("node-7", "new") in places_of(removed, adding="node-7", zone="new")
 
 

@@ -109,7 +109,9 @@ async def test_a_dead_nodes_replacement_that_is_cancelled_ends_without_the_dead_
     shards[1].caught_up.add("node-4")
     await join(first)
     await until(lambda: "node-4" in {peer.node for peer in first.host.peers})
-    assert all("node-3" in shard.voters for shard in shards.values()), "nobody goes before the newcomer is there"
+    assert all("node-3" in shard.voters for shard in shards.values()), (
+        "no node is removed before its replacement has joined"
+    )
     connect(first, "node-4")
     first.node.parts.placing.wake()
     await until(lambda: set(shards[1].voters) == {"node-1", "node-2", "node-4"})

@@ -319,7 +319,7 @@ class History:
             assert info.held == len(model.lines.held_on(queue))
             assert info.delayed == sum(1 for delayed in model.delayed if delayed[1] == queue)
         assert lookup.in_doubt_total(view) == sum(in_doubt)
-        assert lookup.needed_bodies(view, 0, 10_000) == model.needed(), "exactly what somebody may still ask for"
+        assert lookup.needed_bodies(view, 0, 10_000) == model.needed(), "exactly the bodies that may still be read"
         due = lookup.checks_due(view, now_ms, 10_000)
         checked = {name: half for name, half in doubt.items() if half.role in ("alone", "coordinator")}
         expected = {name for name, half in checked.items() if half.next_check_ms <= now_ms}

@@ -350,13 +350,13 @@ class Model:
                 assert self.logs[name[1]][offset] == one, "the message that has this offset"
                 assert one not in self.rolled_back
                 if offset in in_turn:
-                    assert not due, "first what comes again, then what is new"
+                    assert not due, "redeliveries come before new messages"
                     in_turn.remove(offset)
                 elif offset in group.by_offset:
                     assert offset in due, "not acknowledged, dead, leased to another, too early, or not its turn"
                     due.remove(offset)
                 else:
-                    assert not due, "first what comes again, then what is new"
+                    assert not due, "redeliveries come before new messages"
                     assert offset == group.next_offset, "without gaps"
                     group.next_offset += 1
                     group.by_offset[offset] = Status("new")

@@ -46,7 +46,7 @@ async def test_only_configured_operators_force_a_decision(tmp_path: Path) -> Non
                 await node.admin.DecideTransaction(request, timeout=SECONDS)
             assert error_info(nameless.value).reason == "NOT_AN_OPERATOR"
         assert node.state() == before
-        assert (await transaction(node, id_of(0))).decided_by == "", "whoever may connect may look"
+        assert (await transaction(node, id_of(0))).decided_by == "", "every client may read it"
         reply = await transactions(node).decide_transaction(decision(), Principal("han"))
         assert (reply.transaction.state, reply.transaction.decided_by) == (
             COMMITTED,

@@ -14,7 +14,7 @@ from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.fronts.rocketmq.messages import BODY_BYTES_MAX, PROPERTIES_MAX, timestamp
 from tallymq.service.fronts.rocketmq.service import NOT_SERVED
-from tallymq.txn.model.types import REFUNDS_VERSION
+from tallymq.txn.model.types import MACHINE_VERSION_11
 from tallymq.txn.queries.cross_shard import recorded_version
 from tests.service.bootstrapped import MEMBERS, settle
 from tests.service.fronts.rocketmq.support import ENDPOINTS, Client, half, message, named, next_check
@@ -207,7 +207,7 @@ async def test_no_new_command_is_proposed_until_all_nodes_support_it(tmp_path, m
         for each in (message(), half()):
             assert "UPGRADE_UNFINISHED" in (await client.send(each)).status.message
         assert [each.body for each in await client.receive()] == [b"old"]
-        assert all(recorded_version(each.view) < REFUNDS_VERSION for each in node.host.shards.values())
+        assert all(recorded_version(each.view) < MACHINE_VERSION_11 for each in node.host.shards.values())
         monkeypatch.undo()
         await client.store(message(body=b"new"))
         assert [each.body for each in await client.receive()] == [b"new"]
