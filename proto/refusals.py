@@ -20,7 +20,8 @@ class Refusal(NamedTuple):
         code: The stable code, such as `TMQ-TXN-010`.
         status: The name of the gRPC status; "" for an error raised by the client itself.
         definite: Whether the request certainly had no effect.
-        retryable: Whether the same request may succeed if it is sent again.
+        retryable: Whether the same request may succeed if it is sent again. An error that is not definite loses this
+            flag for a call whose repeat would take effect again.
         message: What happened.
         hint: What to do next.
     """
@@ -38,6 +39,12 @@ def _row(head: str, message: str, hint: str, *, definite: bool = True, retryable
     """Build a row; `head` is "AREA-NNN NAME STATUS", and the status is optional."""
     code, name, *status = head.split()
     return Refusal(name, "TMQ-" + code, "".join(status), definite, retryable, message, hint)
+
+
+_RETRY_IF_SAFE = (
+    "If the error is marked retryable, resend the identical request: it takes effect at most once. A publish or "
+    "prepare needs a request id or a frame identity for that."
+)
 
 
 class Error(StrEnum):
@@ -476,7 +483,7 @@ class Error(StrEnum):
     OUTCOME_UNKNOWN = _row(
         "RAFTLOG-003 OUTCOME_UNKNOWN UNAVAILABLE",
         "The node lost leadership before it knew whether the request was stored: it may have happened.",
-        "Retry the identical request; it is deduplicated and takes effect once.",
+        _RETRY_IF_SAFE,
         definite=False,
         retryable=True,
     )
@@ -520,7 +527,7 @@ class Error(StrEnum):
     TIMED_OUT = _row(
         "SERVICE-004 TIMED_OUT DEADLINE_EXCEEDED",
         "The call timed out before the outcome was known: it may have happened.",
-        "Retry the identical request; it is deduplicated and takes effect once.",
+        _RETRY_IF_SAFE,
         definite=False,
         retryable=True,
     )
@@ -899,7 +906,8 @@ class Error(StrEnum):
     CROSS_ORIGIN = _row(
         "HTTP-007 CROSS_ORIGIN PERMISSION_DENIED",
         "A browser sent the request on behalf of a page from another origin.",
-        "Call the API from a server, or serve the page and the API from one origin.",
+        "Call the API from a server, or serve the page and the API from one origin. A proxy should pass Host on with "
+        "its port, and its name must be in the setting `http_hosts`.",
     )
     UNKNOWN_HOST = _row(
         "HTTP-008 UNKNOWN_HOST PERMISSION_DENIED",
@@ -974,7 +982,7 @@ CLIENT: tuple[Refusal, ...] = (
     _row(
         "SDK-005 OUTCOME_UNKNOWN",
         "The request was sent, but no reply arrived in time: it may have happened.",
-        "Retry the call if it must take effect; it may have happened already.",
+        "If the error is marked retryable, the call is safe to repeat. A publish needs a request_id for that.",
         definite=False,
         retryable=True,
     ),

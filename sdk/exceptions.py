@@ -36,7 +36,7 @@ class TallyError(Exception):
         hint: What to do next.
         definite: True if the operation certainly did not happen. False once any attempt may have arrived, also if a
             later attempt was rejected.
-        retryable: True if the same call may be repeated and may then succeed.
+        retryable: True if it is safe to repeat the same call, and it may then succeed.
 
     Example:
         try:
@@ -97,8 +97,8 @@ class Unavailable(TallyError):
 class OutcomeUnknown(TallyError):
     """The request was sent but not answered in time, so it may have taken effect.
 
-    A half message in this state is rolled back by its check. A decision can safely be repeated. A repeated publish
-    stores a new message, which may be a duplicate.
+    A half message in this state is rolled back by its check. A decision can safely be repeated. A publish without a
+    `request_id` is not `retryable`: its repeat stores a new message, which may be a duplicate.
     """
 
 
@@ -194,6 +194,9 @@ def error_of_refusal(refusal: messaging_pb2.Refusal) -> TallyError:
         error.code, error.name, error.retryable = refusal.code, refusal.name, refusal.retryable
     # A server that retried the call knows more than the table.
     error.definite &= refusal.definite
+    if not error.definite:
+        # It also knows whether a repeat of this call is safe.
+        error.retryable &= refusal.retryable
     return error
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from tallymq.proto.refusals import Error, Refusal
 from tallymq.txn.model import outcomes
 
@@ -48,6 +50,13 @@ class Refused(Exception):
         self.retry_after_ms = retry_after_ms
         self.topic = topic
         super().__init__(f"{error}: {self.message}")
+
+    def amended(self, detail: str = "", **changes: Any) -> Refused:  # noqa: ANN401 - fields of the row
+        """Return a copy, since concurrent calls may share an error, with another detail or other fields of its row."""
+        copy = Refused(self.name, detail or self.detail, self.leader_address, self.time_ms, leader=self.leader)
+        copy.row, copy.topic = self.row._replace(**changes), self.topic
+        copy.retry_after_ms = self.retry_after_ms if copy.row.retryable else 0
+        return copy
 
     @property
     def message(self) -> str:

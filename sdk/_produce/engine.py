@@ -34,7 +34,7 @@ from tallymq._produce.batcher import (
 from tallymq._produce.claims import Claim, Claimed
 from tallymq._produce.dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, timeout_error
 from tallymq._produce.linger import DecisionLinger
-from tallymq._transport.attempts import Attempts
+from tallymq._transport.attempts import STORES_AGAIN, Attempts, forbid_repeat
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
@@ -87,9 +87,13 @@ class Engine:
     async def publish(self, outgoing: Outgoing, timeout_s: float) -> Receipt:
         """Store a message that is visible at once. Raises TallyError."""
         deadline = self.loop.time() + timeout_s
-        receipt: Receipt = await self._store(
-            "idempotent" if outgoing.request_id else "publish", outgoing, deadline, None
-        )
+        kind: Kind = "idempotent" if outgoing.request_id else "publish"
+        try:
+            receipt: Receipt = await self._store(kind, outgoing, deadline, None)
+        except TallyError as error:
+            if not outgoing.request_id:
+                forbid_repeat(error, STORES_AGAIN)
+            raise
         return receipt
 
     async def prepare(self, outgoing: Outgoing, deadline: float, claim: Claim | None = None) -> HalfHandle:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from tallymq.exceptions import OutcomeUnknown, TallyError
 
+STORES_AGAIN = "Publishing it again may store it twice. To make retries safe, give every attempt the same request id."
+ACTS_AGAIN = "A retry may have a further effect. Check whether this call took effect before you repeat it."
+
 
 class Attempts:
     """The failed attempts of one call."""
@@ -33,3 +36,9 @@ def after_unknown_outcome(error: TallyError) -> TallyError:
     error.message = f"{error.message} An earlier attempt may have taken effect."
     error.args, error.definite = (error.message,), False
     return error
+
+
+def forbid_repeat(error: TallyError, hint: str) -> None:
+    """Correct the error of a call whose own attempts are deduplicated, but not a new call by the program."""
+    if not error.definite:
+        error.retryable, error.hint = False, hint if error.retryable else f"{error.hint} {hint}".lstrip()

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from tallymq._base.compression import plain_body
 from tallymq._base.dead_letters import RATE_MAX, Request, Walk
 from tallymq._base.records import check_name, checked_id, readable
-from tallymq._transport.attempts import after_unknown_outcome
+from tallymq._transport.attempts import ACTS_AGAIN, after_unknown_outcome, forbid_repeat
 from tallymq.admin._calls import Caller, check_count, operation
 from tallymq.exceptions import ClosedError, ConfigurationError, DecodeError, TallyError, Unavailable
 from tallymq.proto import admin_pb2 as pb
@@ -244,7 +244,8 @@ class MessageOperations(Caller):
     async def _walk(self, request: Request, rate: int | None, timeout_s: float | None) -> int:
         if rate is not None:
             check_count("rate", rate, 1, RATE_MAX)
-        walk = Walk(request, rate)
+        # The walk plans each page with a dry run, which changes the request.
+        dry_run, walk = request.dry_run, Walk(request, rate)
         try:
             while not walk.is_done:
                 await asyncio.sleep(walk.pause_s)
@@ -252,9 +253,11 @@ class MessageOperations(Caller):
                     raise ClosedError(f"The client was closed after {walk.count:,} dead letters.")
                 walk.answered(await self._call(request, pb.HandledDeadLetters, timeout_s))
         except TallyError as error:
-            if walk.count and not request.dry_run:
-                raise after_unknown_outcome(error) from error.__cause__
-            raise
+            if dry_run:
+                raise
+            reported = after_unknown_outcome(error) if walk.count else error
+            forbid_repeat(reported, ACTS_AGAIN)
+            raise reported from error.__cause__
         return walk.count
 
 

@@ -11,11 +11,12 @@ from tallymq._base.compression import plain_body
 from tallymq._base.records import check_name
 from tallymq._consume.options import filter_text
 from tallymq._consume.received import message_of
+from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin import results
 from tallymq.admin._calls import Awaited, Blocking, check_count, operation
 from tallymq.admin.messages import MessageOperations
 from tallymq.admin.results import Group, GroupReset, GroupStatus, Topic, TopicClass, TopicStatus
-from tallymq.exceptions import REFUSAL_CLASSES, ConfigurationError, UnknownTopic, refusal_error
+from tallymq.exceptions import REFUSAL_CLASSES, ConfigurationError, TallyError, UnknownTopic, refusal_error
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
 from tallymq.types import Duration, Message, Retry, Time, duration_ms
@@ -420,7 +421,12 @@ class Operations(MessageOperations):
         """
         request = _reset_request(name, topic, to, offset, queue)
         request.reapply, request.dry_run, request.request_id = reapply, dry_run, secrets.token_hex(16)
-        reply = await self._call(request, pb.ResetGroupReply, timeout_s)
+        try:
+            reply = await self._call(request, pb.ResetGroupReply, timeout_s)
+        except TallyError as error:
+            if not dry_run:
+                forbid_repeat(error, ACTS_AGAIN)
+            raise
         return results.group_reset_of(reply.reset, reply.queues)
 
     @operation

@@ -40,6 +40,8 @@ class Run:
         """The global options from flags and the environment."""
         self.flags: dict[str, Any] = {}
         """Those from flags."""
+        self.repeat_hint = ""
+        """Set by a command that would take effect again if it were repeated: what to tell after a partial failure."""
         self._warnings = _Warnings(self)
         self._has_fallen_back = False
 

@@ -11,6 +11,7 @@ import click
 
 from tallymq._base.compression import plain_body
 from tallymq._base.dead_letters import RATE_MAX, Request, Walk
+from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.cli.command import PAGE, Group, Run, confirm, pass_run
 from tallymq.cli.delayed import LISTED_MAX
 from tallymq.cli.exits import Exit
@@ -185,6 +186,7 @@ class _Removal:
         selected = list(dict.fromkeys(ids)) or [b""]
         if not yes and not request.dry_run and (count := self._walk_all(selected, None, dry_run=True)):
             confirm(self._question.format(f"{count:,} dead letters of {request.group} on {request.topic}"), yes=False)
+        self._run.repeat_hint = ACTS_AGAIN
         if self._walks:
             # Leave those that arrived after the count.
             request.until_time_ms = max(walk.time_ms for walk in self._walks)

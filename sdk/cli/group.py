@@ -9,6 +9,7 @@ import click
 
 from tallymq._base.formats import size_text, time_text
 from tallymq._cluster.lag import in_seconds, lag_item, with_drain_text
+from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, every_page, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone
@@ -301,6 +302,7 @@ def delete_dead_letters(run: Run, name: str, topic: str, *, yes: bool) -> bool:
         f"Delete {sum(found.left for found in counted.values()):,} dead letters of {name} on {topic} permanently?",
         yes=yes,
     )
+    run.repeat_hint = ACTS_AGAIN
     items: dict[int, Item] = {}
     try:
         for queue, found in counted.items():

@@ -10,6 +10,7 @@ from contextlib import suppress
 import click
 
 from tallymq._base.formats import time_text
+from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.cli.command import Command, Run, confirm, pass_run
 from tallymq.cli.printer import Column, Item, Printer
 from tallymq.cli.values import moment, valid_text
@@ -81,6 +82,7 @@ def reset(run: Run, name: str, topic: str, to: str, queue: int | None, reapply: 
         if dry_run:
             return
         confirm(f"Reset {name} on {topic}?", yes=yes)
+    run.repeat_hint = ACTS_AGAIN
     request.dry_run, request.request_id = False, secrets.token_hex(16)
     _print(run.printer, request, run.write(lambda stubs: stubs.admin.ResetGroup, request))
 

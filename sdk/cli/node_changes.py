@@ -10,6 +10,7 @@ import click
 from tallymq._cluster.joining import PLACE, admitting, join_command
 from tallymq._cluster.progress import UNENDED
 from tallymq._cluster.survey import Survey
+from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.cli.command import Run, confirm, pass_run
 from tallymq.cli.connection import Choose
 from tallymq.cli.failure import refused_here
@@ -168,7 +169,7 @@ def _admit(
         return
     say_plan(run, planned.steps)
     confirm(question, yes=yes)
-    request.dry_run = False
+    request.dry_run, run.repeat_hint = False, ACTS_AGAIN
     begun = run.write(choose, request)
     _print_joining(run, begun, join_addresses)
     _wait_for_end(run, begun.operation, cluster_view, waits=waits)

@@ -132,6 +132,8 @@ def run_command(run: Run, words: list[str]) -> Exit:
         _printer(run).say(partly.message)
         return partly.exit
     except Failure as failure:
+        if run.repeat_hint and failure.retryable and (failure.definite is False or failure.exit is Exit.PARTLY_DONE):
+            failure.retryable, failure.hint = False, run.repeat_hint
         _printer(run).failure(failure)
         return failure.exit
     except click.ClickException as error:

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from tallymq._base.records import message_id, queue_of_key
 from tallymq._consume.received import credit_bytes
+from tallymq._transport.attempts import STORES_AGAIN
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here
@@ -55,6 +56,7 @@ class Publisher:
         self._sequence = 0
         self._queue_count = 0
         """0 lets the service choose the queue."""
+        run.repeat_hint = "" if request_id else STORES_AGAIN
         run.connection.timeout_ms = min(run.connection.timeout_ms, STORED_ONCE_MS)
 
     def choose_queue(self) -> None:

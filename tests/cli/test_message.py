@@ -124,6 +124,12 @@ def test_a_publish_whose_outcome_is_not_known_says_so(tallymq: Tallymq, server: 
     assert "It may have happened." in unknown.err
 
 
+def test_a_publish_that_may_be_stored_is_not_to_be_repeated(tallymq: Tallymq, server: Canned) -> None:
+    server.will("Publish", Refuse("TIMED_OUT"))
+    unknown = tallymq("message", "publish", "transfers", "hello", "--timeout", "300ms", "-o", "json")
+    assert ('"retryable": false' in unknown.err, "may store it twice" in unknown.err) == (True, True)
+
+
 def test_publish_is_not_retried_beyond_the_deduplication_window(tallymq: Tallymq, server: Canned) -> None:
     server.will("Publish", STORED)
     assert tallymq("message", "publish", "transfers", "hello", "--timeout", "5m").code == 0

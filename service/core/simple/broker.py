@@ -28,7 +28,7 @@ from tallymq.service.core.produce.identities import instance_of_producer
 from tallymq.service.core.simple.checks import CheckStream
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.simple.dead_letters import DeadLetters
-from tallymq.service.core.simple.errors import HINTS, HINTS_WITHOUT_REQUEST_ID, hints, not_definite, outcomes
+from tallymq.service.core.simple.errors import hints, not_definite, outcomes
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Read, Received, Sent, TransactionCheck
 from tallymq.service.core.simple.produce import Producer
 from tallymq.service.core.simple.records import received_messages
@@ -69,7 +69,7 @@ class SimpleBroker:
 
         A retry with the same `request_id` stores only what is missing and returns the same message ids.
         """
-        with hints(HINTS if request_id else HINTS_WITHOUT_REQUEST_ID):
+        with hints():
             return await self._producer.send(principal, messages, request_id)
 
     async def send_one(self, principal: Principal, message: Message, *, request_id: str) -> str:
@@ -104,7 +104,7 @@ class SimpleBroker:
         """
         check_name(producer_group, "producer_group")
         check_range(check_after_ms, CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX, "check_after_ms", zero=True)
-        with hints(HINTS if request_id else HINTS_WITHOUT_REQUEST_ID):
+        with hints():
             return await self._producer.prepare(principal, producer_group, messages, request_id, check_after_ms)
 
     async def prepare_reserved(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TypeVar
 
@@ -17,31 +17,36 @@ HINTS = {
         "`tallymq transaction show ID` shows who decided it. Prepare again with a new request_id."
     ),
 }
-_MAY_DUPLICATE = "A retry may store the messages twice. Set request_id to make retries safe."
-HINTS_WITHOUT_REQUEST_ID = HINTS | {Error.OUTCOME_UNKNOWN: _MAY_DUPLICATE, Error.TIMED_OUT: _MAY_DUPLICATE}
+_MISPLACED = frozenset(
+    {
+        *(Error.UNKNOWN_QUEUE, Error.QUEUE_COUNT_CHANGED, Error.QUEUES_ADDED, Error.SEVERAL_SHARDS),
+        *(Error.TOPIC_ORDER_CHANGED, Error.FENCED, Error.DEADLINE_PASSED),
+    }
+)
+"""Errors about how the service, not the caller, has put messages into frames."""
 
 
 @contextmanager
-def hints(by_name: Mapping[Error, str] = HINTS) -> Iterator[None]:
+def hints() -> Iterator[None]:
     """Replace the hints of the errors that leave the block."""
     try:
         yield
     except Refused as error:
-        if error.name not in by_name:
+        if error.name not in HINTS:
             raise
-        raise _amended(error, error.detail, hint=by_name[error.name], definite=error.row.definite) from None
+        raise error.amended(hint=HINTS[error.name]) from None
+
+
+def without_frames(error: Refused) -> Refused:
+    """Return the error of a send or prepare. Its repeat gets new frames, so it may succeed where these failed."""
+    if error.name not in _MISPLACED:
+        return error
+    return error.amended(retryable=True, hint="A topic changed during the call, or a shard was slow. Retry.")
 
 
 def not_definite(error: Refused, done: str) -> Refused:
     """Return `error` for a call that has had, or may have had, the effect that `done` describes."""
-    return _amended(error, f"{error.detail}; {done}" if error.detail else done, hint=error.row.hint, definite=False)
-
-
-def _amended(error: Refused, detail: str, *, hint: str, definite: bool) -> Refused:
-    # A new exception, because concurrent calls may share the original.
-    amended = Refused(error.name, detail, retry_after_ms=error.retry_after_ms, topic=error.topic)
-    amended.row = error.row._replace(hint=hint, definite=definite)
-    return amended
+    return error.amended(f"{error.detail}; {done}" if error.detail else done, definite=False)
 
 
 async def outcomes(calls: Sequence[Awaitable[_Result]]) -> list[_Result | Refused]:

@@ -22,7 +22,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.forwarding.broker import STALE_TOPIC, ForwardingBroker
 from tallymq.service.core.produce.identities import for_producer
 from tallymq.service.core.simple.coalescing import Coalescer
-from tallymq.service.core.simple.errors import not_definite, outcomes
+from tallymq.service.core.simple.errors import not_definite, outcomes, without_frames
 from tallymq.service.core.simple.model import Message, Prepared, Sent
 from tallymq.service.core.simple.placement import Part, place, place_repeatably
 from tallymq.service.core.simple.records import encode_records, message_id
@@ -219,7 +219,7 @@ class Producer:
             except Refused as error:
                 attempt += 1
                 if error.name not in RETRIED or not error.row.definite or attempt == ATTEMPTS_MAX:
-                    raise
+                    raise without_frames(error) from None
             for name in names:
                 self._forwarding.directory.forget(name)
 

@@ -23,6 +23,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.identity.authenticator import Authenticator, Caller, certified_principal
 from tallymq.service.core.lifecycle import Draining, deadline
+from tallymq.service.core.retries import for_call
 from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.fronts.grpc.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
 from tallymq.service.fronts.grpc.status import abort
@@ -203,15 +204,17 @@ class Calls:
         """Add a method: `handle(request, principal)` returns the reply or raises Refused."""
 
         async def call(raw: bytes, context: Context) -> Message:
+            request = None
             try:
                 headers, caller = check_metadata(context, self._cluster), caller_of(context)
                 principal = await self._authenticate(caller, headers) if headers else certified_principal(caller)
                 with self._draining.call(), self._counted(name), deadline(context.time_remaining()):
                     if len(raw) > SMALL_REQUEST_BYTES:
                         await self._parsing.pause()
-                    reply = await handle(decode(request_type, raw, singles, bytes_max), principal)
+                    request = decode(request_type, raw, singles, bytes_max)
+                    reply = await handle(request, principal)
             except Exception as error:
-                await self._fail(name, context, error)
+                await self._fail(name, context, error, request)
                 raise
             self._metrics.count_call(self._metric_prefix + name, "OK")
             return reply
@@ -243,8 +246,11 @@ class Calls:
     def _counted(self, name: str) -> AbstractContextManager[None]:
         return counted(self._draining, self._service, name, self._concurrent_calls_max)
 
-    async def _fail(self, name: str, context: Context, error: Exception) -> None:
+    async def _fail(self, name: str, context: Context, error: Exception, request: Message | None = None) -> None:
         refused = from_exception(error)
+        if request is not None:
+            fields = {field.name: value for field, value in request.ListFields()}
+            refused = for_call(refused, f"{self._service.rpartition('.')[2]}.{name}", fields)
         self._metrics.count_call(self._metric_prefix + name, refused.name)
         if refused.name == Error.INTERNAL_ERROR:
             log.error("call failed", rpc=name, exc_info=error)

@@ -106,6 +106,7 @@ def _route(
         parameters=transcoding.request_type(f"{name}Parameters", in_url, (*in_path, *required)),
         body=transcoding.request_type(method.input_type.name, in_body, required) if in_body else None,
         reply=reply or (transcoding.reply_type(method.output_type) if method.output_type.fields else None),
+        call=f"Admin.{name}",
     )
 
 

@@ -52,7 +52,7 @@ class Api:
         application.router.add_get("/openapi.json", self._describe)
         self.console.add_to(application)
         for route in ROUTES:
-            added = application.router.add_route(route.method, _pattern(route.path), partial(self._serve, route))
+            added = application.router.add_route(route.method, path_pattern(route.path), partial(self._serve, route))
             self._names[added] = route.name
 
     def count(self, request: web.Request, outcome: str) -> None:
@@ -92,7 +92,7 @@ async def _run(route: Route, call: Call) -> object:
         refused = from_exception(error)
         if refused.name == Error.INTERNAL_ERROR:
             log.error("call failed", rpc=route.name, exc_info=error)
-        raise refused from None
+        raise route.reported(refused, call.parameters, call.body) from None
 
 
 def _response(reply: object) -> web.Response:
@@ -118,5 +118,6 @@ def _name_pattern() -> str:
     return rf"[^/]+(?:/(?!(?:{'|'.join(words)})(?:/|$))[^/]+)?"
 
 
-def _pattern(path: str) -> str:
+def path_pattern(path: str) -> str:
+    """Return a route's path in the form that aiohttp matches."""
     return re.sub(r"{(name|topic|\w*group)}", lambda found: f"{{{found[1]}:{_name_pattern()}}}", path)

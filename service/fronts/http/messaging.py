@@ -329,8 +329,11 @@ MESSAGING_ROUTES = (
         _publish,
         PublishParameters,
         reply=Sent,
+        call="Broker.Send",
     ),
-    _batch("/v1/messages", "Send", "Stores a batch of messages.", _send, body=SendRequest, reply=Sent),
+    _batch(
+        "/v1/messages", "Send", "Stores a batch of messages.", _send, body=SendRequest, reply=Sent, call="Broker.Send"
+    ),
     _bare(
         "/v1/topics/{topic}/transactions",
         "PrepareMessage",
@@ -338,6 +341,7 @@ MESSAGING_ROUTES = (
         _prepare_message,
         PrepareParameters,
         reply=Prepared,
+        call="Broker.Prepare",
     ),
     _batch(
         "/v1/transactions",
@@ -346,6 +350,7 @@ MESSAGING_ROUTES = (
         _prepare,
         body=PrepareRequest,
         reply=Prepared,
+        call="Broker.Prepare",
     ),
     _post(
         "/v1/transactions/{transaction_id}/commit",
@@ -377,6 +382,7 @@ MESSAGING_ROUTES = (
         ReceiveParameters,
         reply=ReceiveReply,
         message_types=(cloud_events.STRUCTURED_TYPE, cloud_events.BATCH_TYPE),
+        call="Broker.Receive",
     ),
     _post(
         "/v1/topics/{topic}/groups/{consumer_group}/receive/binary",
@@ -385,6 +391,7 @@ MESSAGING_ROUTES = (
         _receive_binary,
         PollParameters,
         message_types=("*/*",),
+        call="Broker.Receive",
     ),
     _post(
         "/v1/topics/{topic}/read",

@@ -44,7 +44,7 @@ _BY_NAME = {
 
 
 class Problem(msgspec.Struct):
-    """An error. `definite`: the request certainly had no effect. `retryable`: the same request may succeed later."""
+    """An error. `definite`: the request certainly had no effect. `retryable`: it is safe and useful to resend it."""
 
     type: str
     title: str

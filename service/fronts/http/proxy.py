@@ -14,10 +14,12 @@ from yarl import URL
 from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import Address
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.retries import Repeat
 from tallymq.service.fronts.http.admission import Admission
+from tallymq.service.fronts.http.api import ROUTES, path_pattern
 from tallymq.service.fronts.http.console.mount import CONSOLE_PATHS, is_console
 from tallymq.service.fronts.http.guard import CALLER, SUPERVISOR_HEADER, supervisor_claim
-from tallymq.service.fronts.http.routes import MESSAGES_BODY_BYTES_MAX, checked_text
+from tallymq.service.fronts.http.routes import MESSAGES_BODY_BYTES_MAX, Route, checked_text
 from tallymq.service.fronts.http.server import NO_CONTENT_TYPE
 
 CALL_S_MAX = 100.0
@@ -39,10 +41,13 @@ class Proxy:
         self._secret = secret
         self._admission = Admission(calls_max)
         self._session: aiohttp.ClientSession
+        self._routes: dict[web.AbstractRoute, Route] = {}
 
     def add_to(self, application: web.Application) -> None:
         """Add a route for every path of the API."""
         application.cleanup_ctx.append(self._keep_session)
+        for route in ROUTES:
+            self._routes[application.router.add_route(route.method, path_pattern(route.path), self._serve)] = route
         application.router.add_route("*", r"/{path:v1/[\s\S]*|openapi\.json}", self._serve)
         application.router.add_route("*", CONSOLE_PATHS, self._serve)
 
@@ -65,6 +70,15 @@ class Proxy:
         return await self._admission.serve(request, MESSAGES_BODY_BYTES_MAX, partial(self._pass_on, request))
 
     async def _pass_on(self, request: web.Request, body: bytes) -> web.Response:
+        try:
+            return await self._ask_nodes(request, body)
+        except Refused as refused:
+            if route := self._routes.get(request.match_info.route):
+                # If the request does not bind, the node would have rejected it with the same error.
+                raise route.reported(refused, route.bind_parameters(request), route.bind_body(request, body)) from None
+            raise (Repeat.ACTS_AGAIN if request.method == "POST" else Repeat.HARMLESS).applied_to(refused) from None
+
+    async def _ask_nodes(self, request: web.Request, body: bytes) -> web.Response:
         # aiohttp's client would drop invalid bytes silently.
         target = checked_text(request.rel_url.raw_path_qs, "the URL")
         headers = _end_to_end(request.headers)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
 from typing import Annotated, Any, NamedTuple
@@ -17,6 +18,7 @@ from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.retries import for_call
 from tallymq.service.fronts.http.json_text import is_json_type, media_type, parse_json
 from tallymq.service.fronts.http.problems import malformed
 
@@ -68,6 +70,8 @@ class Route:
     body_bytes_max: int = BODY_BYTES_MAX
     message_types: tuple[str, ...] = ()
     """The media types of replies that are messages themselves, for which 204 means that none arrived."""
+    call: str = ""
+    """The gRPC call that it stands for, as `core.retries` names it. Empty if a repeat is always harmless."""
 
     @property
     def path_names(self) -> list[str]:
@@ -105,6 +109,16 @@ class Route:
         if not is_json_type(content_type) and media_type(content_type) not in _UNDECLARED_TYPES:
             raise Refused(Error.UNSUPPORTED_MEDIA_TYPE, "this call takes application/json")
         return parse_json(raw or b"{}", self.body)
+
+    def reported(self, error: Refused, *bound: object) -> Refused:
+        """Return the error to report for a request with these bound parameters and body."""
+        if error.row.definite:
+            return error
+        structs = [msgspec.structs.asdict(each) for each in bound if isinstance(each, Struct)]
+        fields = {name: value for each in structs for name, value in each.items() if value not in (msgspec.UNSET, "")}
+        with suppress(KeyError, ValueError):
+            fields["after"] = bytes.fromhex(fields.pop("after"))
+        return for_call(error, self.call, fields)
 
     def _given(self, request: web.Request) -> Iterator[tuple[str, str]]:
         for name, text in request.match_info.items():

@@ -21,6 +21,7 @@ from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.overload.read_pause import ReadPause
 from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.quotas.connections import Connection
+from tallymq.service.core.retries import Repeat
 from tallymq.service.core.revocation import until_denied
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.fronts.grpc.calls import END, Context, log
@@ -129,16 +130,19 @@ class ProduceStream:
         pending: Pending[Any] | None
         encode: _Encode
         call: Callable[[], Awaitable[object]]
+        is_repeatable = True
         if not self._connection.is_admitted and kind != "decide":
             self._connection.check()
         if kind == "publish":
             frame = frame_of(request.publish, size)
             pending, encode = broker.submit_publish(principal, frame), publish_reply
             call = partial(broker.publish, principal, frame)
+            is_repeatable = frame.identity.instance != 0 or frame.request is not None
         elif kind == "prepare":
             half = half_frame_of(request.prepare, size)
             pending, encode = broker.submit_prepare(principal, half), partial(prepare_reply, half.is_cross_shard)
             call = partial(broker.prepare, principal, half)
+            is_repeatable = half.identity.instance != 0
         elif kind == "decide":
             arguments = principal, request.decide.producer_group, decisions_of(request.decide)
             pending, encode = broker.submit_decisions(*arguments), decide_reply
@@ -147,20 +151,28 @@ class ProduceStream:
             raise Refused(Error.MISSING_FIELD, "request")
         kind = reply_field or kind
         if pending is None:
-            self._waiting.start(self._call_later(call, encode, request.correlation, kind, size))
+            self._waiting.start(self._call_later(call, encode, request.correlation, kind, size, is_repeatable))
         else:
-            pending.when_done(partial(self._finish, pending.result, encode, request.correlation, kind, size))
+            pending.when_done(
+                partial(self._finish, pending.result, encode, request.correlation, kind, size, is_repeatable)
+            )
 
     async def _call_later(
-        self, call: Callable[[], Awaitable[object]], encode: _Encode, correlation: int, kind: str, size: int
+        self,
+        call: Callable[[], Awaitable[object]],
+        encode: _Encode,
+        correlation: int,
+        kind: str,
+        size: int,
+        is_repeatable: bool,
     ) -> None:
         """Serve a frame that is forwarded, or has to wait for topic metadata."""
         try:
             outcome = await call()
         except Exception as error:  # noqa: BLE001 - every failure is reported to the client as an error code
-            self._refuse(correlation, error, size)
+            self._refuse(correlation, error, size, is_repeatable)
         else:
-            self._finish(lambda: outcome, encode, correlation, kind, size)
+            self._finish(lambda: outcome, encode, correlation, kind, size, is_repeatable)
 
     def _finish(
         self,
@@ -169,13 +181,14 @@ class ProduceStream:
         correlation: int,
         kind: str,
         size: int,
+        is_repeatable: bool,
         _done: object = None,
     ) -> None:
         try:
             reply = messaging_pb2.ProduceReply()
             getattr(reply, kind).CopyFrom(encode(result()))
         except Exception as error:  # noqa: BLE001 - every failure is reported to the client as an error code
-            self._refuse(correlation, error, size)
+            self._refuse(correlation, error, size, is_repeatable)
             return
         if kind == "piggyback":
             self._broker.metrics.count_call("Produce.decide", "OK")
@@ -187,8 +200,8 @@ class ProduceStream:
             reply.correlation = correlation
             self._reply(reply, size)
 
-    def _refuse(self, correlation: int, error: Exception, size: int) -> None:
-        refused = from_exception(error)
+    def _refuse(self, correlation: int, error: Exception, size: int, is_repeatable: bool = True) -> None:
+        refused = (Repeat.HARMLESS if is_repeatable else Repeat.STORES_FRAME_AGAIN).applied_to(from_exception(error))
         if refused.name == Error.INTERNAL_ERROR:
             log.error("frame failed", rpc="Produce", detail=refused.detail)
         elif refused.name in (Error.LOAD_SHED, Error.QUOTA_EXCEEDED):

@@ -23,6 +23,7 @@ from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.identity.authenticator import Signature, certified_principal
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.quotas.connections import Connection
+from tallymq.service.core.retries import for_call
 from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.core.transactions.sessions import unless_stalled
 from tallymq.service.fronts.grpc.calls import (
@@ -152,7 +153,7 @@ class Calls:
             yield
 
     def _failure(self, name: str, error: Exception) -> pb.StatusResponse:
-        known = error if isinstance(error, Rejected) else from_exception(error)
+        known = error if isinstance(error, Rejected) else for_call(from_exception(error), f"RocketMQ.{name}", {})
         self._count(name, known.name)
         if known.name == Error.INTERNAL_ERROR:
             log.error("call failed", rpc=name, exc_info=error)

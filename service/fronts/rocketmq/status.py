@@ -5,6 +5,7 @@ from __future__ import annotations
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
+from tallymq.service.fronts.grpc.status import NOT_DEFINITE
 
 OK = pb.Status(code=pb.OK, message="OK")
 
@@ -54,4 +55,7 @@ def status_of(error: Refused | Rejected) -> pb.Status:
         return pb.Status(code=error.code, message=str(error))
     row = error.row
     code = _BY_NAME.get(row.name) or _BY_GRPC_STATUS.get(row.status, pb.INTERNAL_SERVER_ERROR)
-    return pb.Status(code=code, message=f"{row.code} {row.name}: {error.message} {row.hint}")
+    text = f"{row.code} {row.name}: {error.message}{'' if row.definite else NOT_DEFINITE} {row.hint}"
+    # The protocol has no field for it.
+    retry_time = f" Retry time: {error.retry_after_ms} ms." if error.retry_after_ms else ""
+    return pb.Status(code=code, message=text + retry_time)

@@ -61,6 +61,17 @@ async def test_a_call_whose_retries_reach_no_node_has_an_unknown_outcome(node, t
             await deleting
 
 
+async def test_a_program_may_repeat_only_the_administration_that_would_not_act_again(node):
+    async with losing_replies(node) as (tally, _, _):
+        errors = await asyncio.gather(
+            tally.admin.delete_group("billing", timeout_s=1),
+            tally.admin.reset_group("billing", "orders", to="latest", timeout_s=1),
+            tally.admin.delete_dead_letters("billing", "orders", timeout_s=1),
+            return_exceptions=True,
+        )
+    assert [(each.definite, each.retryable) for each in errors] == [(False, True), (False, False), (False, False)]
+
+
 async def test_a_rejected_retry_keeps_its_class_and_is_not_definite(node):
     async with losing_replies(node) as (tally, link, cut):
         creating = asyncio.ensure_future(tally.admin.create_topic("orders", queues=1))

@@ -19,6 +19,7 @@ from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused, clipped, from_exception
 from tallymq.service.core.identity.authenticator import protects_secrets
 from tallymq.service.core.lifecycle import deadline
+from tallymq.service.core.retries import Repeat
 from tallymq.service.fronts.http.console import rendering
 from tallymq.service.fronts.http.console.pages import NAVIGATION, ROUTES
 from tallymq.service.fronts.http.console.sessions import Sessions
@@ -126,7 +127,7 @@ async def _act(action: Action, visit: Visit, exchange: _Exchange) -> web.Respons
         try:
             return await exchange.respond(await _bounded(ACTION_S_MAX, lambda: action.run(visit)))
         except Refused as refused:
-            failure = refused
+            failure = Repeat.ACTS_AGAIN.applied_to(refused)
     try:
         prompt = await _bounded(PAGE_S_MAX, lambda: action.ask(visit))
     except Refused as refused:

@@ -38,3 +38,31 @@ async def test_a_change_that_reached_a_node_is_not_reported_as_never_served():
     async with Client(Server(application)) as client:
         answers = [await (await client.delete("/v1/topics/orders")).text() for _ in range(2)]
     assert answers == ["OUTCOME_UNKNOWN", "NOT_READY"]
+
+
+async def test_an_unanswered_call_is_retryable_only_if_a_repeat_is_safe():
+    async def hang_up(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.close()
+
+    @web.middleware
+    async def tell_retryable(request, handler):
+        try:
+            return await handler(request)
+        except Refused as refused:
+            return web.json_response([refused.row.definite, refused.row.retryable])
+
+    async with await asyncio.start_server(hang_up, "127.0.0.1") as node:
+        application = web.Application(middlewares=[name_errors, tell_retryable])
+        proxy = Proxy([Address(*node.sockets[0].getsockname())], "secret", 8)
+        proxy._serve = partial(proxy._pass_on, body=b"")
+        proxy.add_to(application)
+        async with Client(Server(application)) as client:
+            for path, is_retryable in [
+                ("/v1/topics/orders/messages", False),
+                ("/v1/topics/orders/messages?request_id=a", True),
+                ("/v1/transactions/a/commit", True),
+                ("/v1/topics/orders/groups/billing/dead-letters/redrive", False),
+                ("/console/topic/publish", False),
+            ]:
+                assert await (await client.post(path)).json() == [False, is_retryable], path
