@@ -17,7 +17,8 @@ from tallymq._consume.credit import Credit, Prefetch
 from tallymq._consume.failures import FailedKeys
 from tallymq._consume.groups import join_group
 from tallymq._consume.handlers import ConsumerSpec
-from tallymq._consume.leases import LOST_HINT, LeaseCalls, Leased, Nack, OutcomeBatcher
+from tallymq._consume.leases import LeaseCalls, Leased, Nack, OutcomeBatcher
+from tallymq._consume.lost_leases import LostLeases
 from tallymq._consume.received import Work, credit_bytes, message_of
 from tallymq._consume.subscription import Subscription
 from tallymq._consume.work_queue import WorkQueue
@@ -55,7 +56,8 @@ class Buffer:
         self.subscription = Subscription(engine, spec, self.prefetch, self)
         self.held: dict[Leased, Work] = {}
         self.work_queue = WorkQueue(by_key=spec.ordered == "key")
-        self._calls = LeaseCalls(spec.group, spec.topic, engine.routes, engine.channels)
+        self._lost = LostLeases(engine, spec)
+        self._calls = LeaseCalls(spec.group, spec.topic, engine.routes, engine.channels, self._lost)
         self._batchers: dict[int, OutcomeBatcher] = {}
         self._failures: dict[int, FailedKeys] = {}
         self._received = asyncio.Event()
@@ -68,6 +70,7 @@ class Buffer:
         """Join the group and begin to receive, by `deadline` (loop time). Raises TallyError."""
         has_position = await join_group(self._engine, self._spec, self._calls, shards, deadline)
         self._watcher = asyncio.create_task(self._watch_buffer())
+        self._tasks.append(asyncio.create_task(self._lost.watch_loop()))
         self.subscription.start(has_position=has_position)
 
     async def stop(self) -> None:
@@ -84,6 +87,7 @@ class Buffer:
         self.release([work for work in self.held.values() if not work.running])
         await self.flush(timeout_s)
         await asyncio.gather(*(batcher.close() for batcher in self._batchers.values()))
+        await self._lost.close()
 
     def wanted(self) -> int:
         """Return how many more messages the consumer would take."""
@@ -227,7 +231,7 @@ class Buffer:
             if work.leased in lost and work.leased in self.held:
                 work.lost = True
                 if work.running:
-                    log.warning("Message %s lost its lease while it was handled. %s", work.message.id, LOST_HINT)
+                    self._lost.note(work.leased.queue, work.leased.offset)
 
     @property
     def is_flushed(self) -> bool:

@@ -12,6 +12,7 @@ from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.tasks import stop_tasks
+from tallymq._consume.lost_leases import LostLeases
 from tallymq._transport.attempts import Attempts
 from tallymq._transport.channel import MESSAGING, Channels, Reply
 from tallymq._transport.routes import Routes
@@ -31,10 +32,6 @@ ACK_INTERVAL_S = 0.05
 """Acknowledgements that nothing waits for are sent at most this often per shard, since each call costs a Raft entry."""
 ACKS_MAX = 1_024
 """This many acknowledgements are sent without waiting for the interval."""
-LOST_HINT = (
-    "It is delivered again. A lease is lost when the client cannot extend it in time: an async handler blocks the "
-    "event loop, the process is paused, or the cluster is unreachable"
-)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -84,7 +81,10 @@ def ranges_of(topic: str, leased: Iterable[Leased], count_max: int = OFFSETS_MAX
 class LeaseCalls:
     """Calls about leases of one consumer group and topic, each to the leader of its shard."""
 
-    def __init__(self, group: str, topic: str, routes: Routes, channels: Channels) -> None:
+    def __init__(
+        self, group: str, topic: str, routes: Routes, channels: Channels, lost: LostLeases | None = None
+    ) -> None:
+        self._lost = lost
         self._group = group
         self._topic = topic
         self._routes = routes
@@ -95,15 +95,8 @@ class LeaseCalls:
         for part in _parts(ranges_of(self._topic, leased)):
             request = messaging_pb2.AcknowledgeRequest(consumer_group=self._group, ranges=part)
             reply = await self.call(shard, "Acknowledge", request, messaging_pb2.LeaseReply)
-            for lost in sorted(_lost(part, reply))[:1]:
-                log.warning(
-                    "A message of %s, group %s, was handled after it had lost its lease (queue %d, offset %d). %s",
-                    self._topic,
-                    self._group,
-                    lost.queue,
-                    lost.offset,
-                    LOST_HINT,
-                )
+            if self._lost is not None and (first := min(_lost(part, reply), default=None)):
+                self._lost.note(first.queue, first.offset)
 
     async def nack(self, shard: int, leased: Sequence[Leased], outcome: Nack) -> None:
         """Fail an attempt: the messages are retried or become dead letters."""
@@ -158,18 +151,19 @@ class LeaseCalls:
     ) -> Reply:
         """Call the leader of a shard, retrying for `timeout_s` (GIVE_UP_S). Raises TallyError."""
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + (GIVE_UP_S if timeout_s is None else timeout_s)
+        began = loop.time()
+        deadline = began + (GIVE_UP_S if timeout_s is None else timeout_s)
         attempt, attempts = 0, Attempts()
         while True:
-            address = self._routes.leaders.get(shard)
-            error: TallyError = Unavailable(f"No node is known to lead shard {shard}.")
-            if address is not None:
-                try:
-                    return await self._channels.of(address).unary(
-                        MESSAGING + method, request, reply_type, CALL_TIMEOUT_S
-                    )
-                except TallyError as problem:
-                    error = problem
+            try:
+                if (address := self._routes.leaders.get(shard)) is None:
+                    raise Unavailable(f"No node is known to lead shard {shard}.")
+                return await self._channels.of(address).unary(MESSAGING + method, request, reply_type, CALL_TIMEOUT_S)
+            except TallyError as problem:
+                error = problem
+            finally:
+                if self._lost is not None:
+                    self._lost.call_took(loop.time() - began)
             if not error.retryable or _is_unimplemented(error) or loop.time() >= deadline:
                 raise attempts.final(error)
             attempts.failed(error)
