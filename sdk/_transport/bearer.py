@@ -34,6 +34,7 @@ class Bearer:
         self._replacement, self._replaced_time = "", -math.inf
         self._problem: TallyError | None = None
         self._threads = DaemonThreads(1, "tallymq-credential", left_max=4)
+        self._renewal: asyncio.TimerHandle | None = None
         self.loading: asyncio.Task[None] | None = None
 
     async def current(self) -> str:
@@ -58,8 +59,9 @@ class Bearer:
 
     def close(self) -> None:
         """Stop loading."""
-        if self.loading is not None:
-            self.loading.cancel()
+        for pending in (self.loading, self._renewal):
+            if pending is not None:
+                pending.cancel()
         self._threads.shutdown(wait=False)
 
     def _load_soon(self) -> asyncio.Task[None]:
@@ -70,6 +72,8 @@ class Bearer:
     async def _load(self) -> None:
         """Keep the previous credential if there is no new one, as while a file is being written."""
         fresh_s = FRESH_S_MIN
+        if self._renewal is not None:
+            self._renewal.cancel()
         try:
             self._value = self._source.read() or await self._call_function()
         except TallyError as error:
@@ -83,6 +87,9 @@ class Bearer:
                 left_s = self._expiry_time - time.time()
                 fresh_s = left_s if 0 < left_s < FRESH_S_MIN else min(max(left_s / 2, FRESH_S_MIN), FRESH_S_MAX)
         self._stale_time = time.time() + fresh_s
+        if self._stale_time < self._expiry_time < math.inf:
+            # An idle consumer makes no call, but needs the next token as soon as its streams end.
+            self._renewal = asyncio.get_running_loop().call_later(fresh_s, self._load_soon)
 
     async def _call_function(self) -> str:
         assert self._source.function is not None

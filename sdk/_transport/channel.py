@@ -11,7 +11,7 @@ import contextlib
 import copy
 import os
 import socket
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar, cast
@@ -26,7 +26,8 @@ from grpclib.encoding.proto import ProtoStatusDetailsCodec
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from grpclib.protocol import H2Protocol
 from h2.config import H2Configuration
-from h2.events import RemoteSettingsChanged
+from h2.errors import ErrorCodes
+from h2.events import RemoteSettingsChanged, StreamReset
 from h2.exceptions import NoAvailableStreamIDError
 from h2.exceptions import ProtocolError as Http2Error
 
@@ -62,6 +63,8 @@ FORWARDING = " (forwarding)"
 PROXY_OVERSIZE = "Received :status = '413'"
 """grpclib's text for that HTTP status."""
 PROXY_OVERSIZE_HINT = "Lift the proxy's size limit (nginx: `client_max_body_size 0;`), or send smaller messages."
+_CUT = f"Stream reset by remote party, error_code: {ErrorCodes.INTERNAL_ERROR}"
+"""grpclib's text for the reset that nginx sends."""
 
 OPEN_TIMEOUT_S = 10.0
 """The timeout for opening a stream. grpclib does not notice a lost connection while it waits for buffer space."""
@@ -81,6 +84,10 @@ class Unreachable(ConnectionError):
 
 class CredentialReplaced(Unavailable):
     """The service rejected a stream's credential, and the client has a newer one for the next stream."""
+
+
+class StreamCut(ConnectionError):
+    """The peer reset a stream without a status. nginx does that once a stream's requests exceed its size limit."""
 
 
 class _Encoded(Protocol):
@@ -128,6 +135,7 @@ class _Http2(H2Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._keepalive = Keepalive(self._ping, self._unsent, lambda: self.abort("no answer to a ping"))
         self.processor.processors[RemoteSettingsChanged] = self._settings_received
+        self.processor.processors[StreamReset] = self._reset_received
         # The peer may have reset it already; connection_lost follows then.
         if (connection := transport.get_extra_info("socket")) is not None:
             with contextlib.suppress(OSError):
@@ -139,6 +147,19 @@ class _Http2(H2Protocol):
     def _settings_received(self, event: RemoteSettingsChanged) -> None:
         self.processor.process_remote_settings_changed(event)
         self._settled.set()
+
+    def _reset_received(self, event: StreamReset) -> None:
+        """Let the replies that came before a status be read.
+
+        A server that ends a call first follows its status with a reset, and grpclib would then drop unread replies.
+        Leased messages among them would wait for their leases to expire.
+        """
+        stream = self.processor.streams.get(event.stream_id)
+        if stream is None or stream.trailers is None:
+            self.processor.process_stream_reset(event)
+        else:
+            # A writer that waits for flow control finds the stream closed.
+            stream.window_updated.set()
 
     def data_received(self, data: bytes) -> None:
         self._keepalive.received()
@@ -306,6 +327,16 @@ def error_of_status(error: GRPCError) -> TallyError:
     return OutcomeUnknown(f"{error.status.name}: {error.message or 'no details'}")
 
 
+@contextlib.contextmanager
+def _status_first(stream: Stream[Any, Any]) -> Iterator[None]:
+    """If a write fails because the server has ended the call, raise the call's status instead."""
+    try:
+        yield
+    except Http2Error:
+        stream._maybe_raise()
+        raise
+
+
 class OpenStream(Generic[Reply]):
     """A bidirectional stream."""
 
@@ -322,8 +353,9 @@ class OpenStream(Generic[Reply]):
             raise CredentialReplaced("The credential was replaced.")
 
     async def write(self, message: bytes | Protobuf) -> None:
-        """Send one message, waiting for flow control."""
-        await self._stream.send_message(message)
+        """Send one message, waiting for flow control. It is dropped if the server has ended the stream."""
+        if self._stream._stream.trailers is None:
+            await self._stream.send_message(message)
 
     async def end(self) -> None:
         """Half-close: send no more, but `read` continues until the server ends the stream. Raises one of BROKEN."""
@@ -334,11 +366,13 @@ class OpenStream(Generic[Reply]):
     async def read(self) -> Reply | None:
         """Return the next message, None at the end. Raises TallyError, or one of BROKEN."""
         try:
-            return await self._stream.recv_message()
+            if (reply := await self._stream.recv_message()) is None:
+                self._stream._maybe_raise()
         except GRPCError as error:
             problem = error_of_status(error)
             await self.check_replaced(problem.name)
             raise problem from error
+        return reply
 
 
 class NodeChannel:
@@ -387,7 +421,8 @@ class NodeChannel:
 
     async def _call(self, path: str, request: Protobuf, reply_type: type[Reply], credential: str) -> Reply:
         async with self._request(path, Cardinality.UNARY_UNARY, type(request), reply_type, credential) as stream:
-            await stream.send_message(request, end=True)
+            with _status_first(stream):
+                await stream.send_message(request, end=True)
             reply = await stream.recv_message()
         if reply is None:
             raise OutcomeUnknown(f"{self.address} ended the call without an answer.")
@@ -406,18 +441,25 @@ class NodeChannel:
                 async with asyncio.timeout(OPEN_TIMEOUT_S):
                     await stream.send_request()
                 try:
-                    yield opened
+                    with _status_first(stream):
+                        yield opened
                 finally:
                     # Discard further replies. Without the cancel, leaving would wait for the server to end the stream.
                     with contextlib.suppress(*BROKEN):
                         await stream.cancel()
+                    # It fails on a stream that the server has closed, whose status `read` has reported.
+                    stream._cancel_done = True
         except GRPCError as error:
             problem = error_of_status(error)
             await opened.check_replaced(problem.name)
             if problem.name in DENIED and "grpc-status" not in dict(request._stream.headers or ()):
-                # The server has replied before its status, and grpclib drops unread replies when a stream is reset.
+                # A write failed first, so replies that came before the status may be unread.
                 problem.definite = False
             raise problem from error
+        except StreamTerminatedError as error:
+            if str(error) == _CUT:
+                raise StreamCut("the stream was reset") from error
+            raise
 
     def _request(
         self, path: str, cardinality: Cardinality, request_type: type[Any], reply_type: type[Reply], credential: str

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from tallymq._base.backoff import at_least_s, backoff_s
 from tallymq._base.tasks import stop_tasks
-from tallymq._transport.channel import BROKEN, DENIED, Unreachable
+from tallymq._transport.channel import BROKEN, DENIED, CredentialReplaced, Unreachable
 from tallymq._transport.routes import FRESH_S, Routes
 from tallymq.exceptions import Refused, TallyError
 from tallymq.types import jitter
@@ -99,6 +99,8 @@ class PerNode:
             try:
                 await self._serve(address, opened)
                 problem = "ended"
+            except CredentialReplaced:
+                problem, pause_s, retry = "the credential was replaced", 0.0, 0
             except Unreachable as error:
                 problem = str(error)
                 warn_time = self._unreachable(error, next_warning or began + WARN_AFTER_S)

@@ -376,6 +376,10 @@ class ForwardingBroker:
             self.draining.wait_for(self._tasks.start(release))
 
     async def _release(self, principal: Principal, group: str, ranges: Ranges) -> None:
+        if principal.credential not in ("", "certificate"):
+            # The stream may have ended because its token expired or its key was deleted. As a token without an expiry,
+            # the caller is judged by its grants alone.
+            principal = principal._replace(credential="jwt", expires_ms=0)
         try:
             with deadline(RELEASE_S):
                 async with asyncio.timeout(RELEASE_S):

@@ -15,6 +15,7 @@ from tallymq._transport.bearer import Bearer
 from tallymq._transport.channel import Channels, Unreachable
 from tallymq.exceptions import ConfigurationError, Unavailable
 from tallymq.proto import messaging_pb2
+from tests.support.waiting import until
 
 SECRET = "5ec2e7" * 10
 KEY, OTHER = f"TMQ{'A' * 16}:{SECRET}", f"TMQ{'B' * 16}:{SECRET}"
@@ -100,6 +101,15 @@ async def test_a_slow_function_delays_no_call_while_its_last_token_is_valid(monk
     tokens.put_nowait(second)
     await bearer.loading
     assert await bearer.current() == second
+    bearer.close()
+
+
+async def test_an_idle_client_fetches_its_next_token_before_the_last_one_expires(monkeypatch):
+    monkeypatch.setattr(bearer_module, "FRESH_S_MAX", 0.01)
+    calls = []
+    bearer = Bearer(credential_source(lambda: calls.append(1) or token(exp=time.time() + 600)))
+    await bearer.current()
+    await until(lambda: len(calls) > 2)
     bearer.close()
 
 

@@ -6,6 +6,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from tallymq.proto import admin_pb2
@@ -349,6 +350,24 @@ async def test_a_revocation_ends_every_stream_and_long_poll(secured, monkeypatch
     for task in staying:
         task.cancel()
     await asyncio.wait(staying)
+
+
+@pytest.mark.parametrize("cause", ["key", "token"])
+async def test_unsent_messages_of_a_forwarded_stream_are_released_when_its_credential_ends(secured, monkeypatch, cause):
+    caller, other = [await secured.user(name, *PRODUCER, *CONSUMER) for name in ("ann", "bob")]
+    caller = caller._replace(credential="jwt", expires_ms=now_ms() + 3_600_000) if cause == "token" else caller
+    unsent = []
+    sink = SimpleNamespace(put=unsent.extend, unwritten=lambda: unsent, blocked_s=lambda: None)
+    async with secured.core.forwarding.subscribe(caller, replace(OPTIONS, lease_ms=600_000), sink) as opened:
+        opened.add_credit(1, 1 << 20)
+        await secured.core.simple.send(other, [Message("orders", b"m")])
+        await until(lambda: unsent)
+        if cause == "key":
+            await secured.access.delete_key(ROOT, "ann", caller.credential)
+        else:
+            monkeypatch.setattr("tallymq.service.core.access.time", type("Later", (), {"time": lambda: 1e12}))
+        assert (await opened.ended).name == "UNAUTHENTICATED"
+    assert len(await secured.broker.fetch(other, OPTIONS, wait_ms=30_000)) == 1
 
 
 def test_a_node_serves_no_data_until_it_knows_that_its_policy_is_current():
