@@ -19,6 +19,9 @@ ORDERED_NODE_RECORDS_MIN = 32
 RECORDS_PER_WORKER = 4
 KEY_RECORDS_MAX = 16
 """Messages of one key that a consumer with `ordered="key"` holds at a time."""
+GRANTS_MAX = 16_384
+"""A stream is replaced after this many grants, some 200 KiB. A proxy that limits the sum of a stream's requests would
+otherwise cut it, and the deliveries in flight would wait for their leases to expire."""
 SMOOTHING = 0.2
 """Weight of the newest handler call in the moving average."""
 
@@ -110,8 +113,8 @@ class Credit:
         self._due.set()
 
     async def grant(self, stream: OpenStream[messaging_pb2.SubscribeReply]) -> None:
-        """Send grants until stopped."""
-        while True:
+        """Send grants until stopped, or until the stream has carried GRANTS_MAX."""
+        for _ in range(GRANTS_MAX):
             await self._due.wait()
             if self._stopping:
                 return

@@ -166,7 +166,7 @@ class Subscription:
         return await self._engine.routes.queue_shards(self._topic, deadline)
 
     async def _stream(self, address: str, credit: Credit, opened: Callable[[], None]) -> bool:
-        """Serve one stream until it ends. Return whether a pause ended it."""
+        """Serve one stream until it ends. Return whether the client ended it and wants another."""
         channel = self._engine.channels.of(address)
         async with (
             channel.stream(MESSAGING + "Subscribe", messaging_pb2.SubscribeReply) as stream,
@@ -181,6 +181,7 @@ class Subscription:
             writer = asyncio.create_task(_write(stream, credit))
             try:
                 await self._read(stream, credit, opened)
+                is_half_closed = writer.done() and writer.result()
             finally:
                 writer.cancel()
                 del self._streams[credit]
@@ -188,7 +189,7 @@ class Subscription:
                     self._no_streams.set()
                 if (drained := self._draining.pop(credit, None)) is not None:
                     drained.set()
-            return timeout.when() is not None and drained is None
+            return (timeout.when() is not None or is_half_closed) and drained is None
 
     async def _read(
         self, stream: OpenStream[messaging_pb2.SubscribeReply], credit: Credit, opened: Callable[[], None]
@@ -212,8 +213,10 @@ class Subscription:
         return shards[queue]
 
 
-async def _write(stream: OpenStream[messaging_pb2.SubscribeReply], credit: Credit) -> None:
-    """Grant credit, then half-close. The reader reports a broken stream."""
+async def _write(stream: OpenStream[messaging_pb2.SubscribeReply], credit: Credit) -> bool:
+    """Grant credit, then half-close. Return False if the stream broke, which the reader reports."""
     with suppress(TallyError, *BROKEN):
         await credit.grant(stream)
         await stream.end()
+        return True
+    return False

@@ -1,17 +1,31 @@
-"""The produce stream to one node. Replies arrive in any order; if the stream breaks, every unanswered frame fails."""
+"""The produce stream to one node. Replies arrive in any order; if the stream breaks, every unanswered frame fails.
+
+The link replaces a stream by itself, at once and keeping the order of its frames, if the client has a newer credential
+or a proxy limits the stream's size. nginx applies its limit to the sum of a stream's requests.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Callable
 
 from tallymq._base.tasks import stop_tasks
 from tallymq._produce.batcher import Frame
-from tallymq._transport.channel import BROKEN, MESSAGING, NodeChannel, OpenStream, Unreachable
+from tallymq._transport.channel import (
+    BROKEN,
+    MESSAGING,
+    CredentialReplaced,
+    NodeChannel,
+    OpenStream,
+    StreamCut,
+    Unreachable,
+)
 from tallymq.exceptions import TallyError, Unavailable
 from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.proto.refusals import Error
 
 log = logging.getLogger("tallymq")
 
@@ -19,12 +33,16 @@ IDLE_S = 300.0
 """A stream that is idle for this long is closed. The next frame opens a new one."""
 PIGGYBACK_BYTES_MAX = 512 * 1024
 """The size limit of a frame of messages together with the decisions that it carries."""
+CUT_BYTES_MIN = 64 * 1024
+"""A stream that is reset before it has carried this much has failed for another reason than its size."""
+LIMIT_S = 60.0
+"""How long streams are kept short after one was too long. Then a long one is tried, since short ones are slower."""
 
 
 class ProduceLink:
     """Sends frames to one node, and calls `answered`, `ended` and `failed` on the loop.
 
-    When the stream ends for any reason but idleness, `ended` is called, and then `failed` for each unanswered frame.
+    When a stream fails and is not replaced, `ended` is called, and then `failed` for each unanswered frame.
     """
 
     def __init__(
@@ -42,6 +60,10 @@ class ProduceLink:
         self._unanswered: dict[int, Frame] = {}
         self._wake = asyncio.Event()
         self._accepts_piggyback = False
+        self._stream_requests = self._stream_bytes = 0
+        self._stream_bytes_max, self._limit_time = math.inf, 0.0
+        self._writing = 0
+        """The correlation of the frame that is partly written, and so cannot have been stored by this attempt."""
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -60,6 +82,7 @@ class ProduceLink:
     def forget(self, frame: Frame) -> None:
         """Stop tracking a frame that was rerouted or abandoned."""
         self._unanswered.pop(frame.correlation, None)
+        self._wake.set()
 
     async def close(self) -> None:
         """End the stream."""
@@ -68,10 +91,10 @@ class ProduceLink:
 
     async def _run(self) -> None:
         problem: TallyError = Unavailable(f"{self.address} ended the stream.")
-        was_idle = self._accepts_piggyback = False
+        was_idle = False
         try:
-            async with self._channel.stream(MESSAGING + "Produce", messaging_pb2.ProduceReply) as stream:
-                was_idle = await self._exchange(stream)
+            while not was_idle and await self._serve_stream():
+                was_idle = not self._outgoing
         except TallyError as error:
             problem = error
         except Unreachable as error:
@@ -86,8 +109,53 @@ class ProduceLink:
                 self._ended(self.address)
             self._fail_unanswered(problem)
 
+    async def _serve_stream(self) -> bool:
+        """Run one stream. Return whether another may follow at once. Raises TallyError, or one of BROKEN."""
+        self._accepts_piggyback = False
+        self._stream_requests = self._stream_bytes = self._writing = 0
+        if asyncio.get_running_loop().time() >= self._limit_time:
+            self._stream_bytes_max = math.inf
+        try:
+            async with self._channel.stream(MESSAGING + "Produce", messaging_pb2.ProduceReply) as stream:
+                return await self._exchange(stream)
+        except CredentialReplaced:
+            pass
+        except StreamCut:
+            if self._stream_requests < 2 or self._stream_bytes < CUT_BYTES_MIN:
+                raise
+            self._shorten_streams()
+        except TallyError as error:
+            if error.name != Error.BATCH_TOO_LARGE or not self._stream_requests:
+                raise
+            if self._stream_requests > 1:
+                self._shorten_streams()
+            else:
+                self._fail_oversized(error)
+        self._requeue_unanswered()
+        return True
+
+    def _shorten_streams(self) -> None:
+        """Halve the size of streams. A frame that is too large by itself ends up alone on one, and then fails."""
+        log.info("A stream to %s was cut after %d bytes; using shorter streams", self.address, self._stream_bytes)
+        self._stream_bytes_max = self._stream_bytes // 2
+        self._limit_time = asyncio.get_running_loop().time() + LIMIT_S
+
+    def _fail_oversized(self, error: TallyError) -> None:
+        """Fail the stream's only frame, unless it was withdrawn. It did not reach the node whole."""
+        if self._unanswered and (frame := self._unanswered.popitem()[1]).address == self.address:
+            frame.sent = False
+            self._failed(frame, error)
+
+    def _requeue_unanswered(self) -> None:
+        frames = [frame for frame in self._unanswered.values() if self._is_wanted(frame)]
+        self._unanswered.clear()
+        for frame in frames:
+            frame.maybe_stored |= frame.correlation != self._writing
+            frame.sent = False
+        self._outgoing.extendleft(reversed(frames))
+
     async def _exchange(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> bool:
-        """Run the reader and the writer. Return whether the stream ended because it was idle."""
+        """Run the reader and the writer. Return whether the writer ended the stream, as idle or full."""
         writer = asyncio.create_task(self._write(stream))
         reader = asyncio.create_task(self._read(stream))
         try:
@@ -105,9 +173,14 @@ class ProduceLink:
         # No frame is kept in a local here. A traceback keeps locals in a reference cycle that an idle program may never
         # collect. The frame would then keep its callers' claims alive, and no check could decide their half messages.
         while True:
-            while self._outgoing:
+            while self._outgoing and (self._stream_bytes_max == math.inf or self._has_room()):
                 if request := self._take_request():
+                    self._stream_requests += 1
+                    self._stream_bytes += len(request)
                     await stream.write(request)
+                    self._writing = 0
+            if self._outgoing and not self._unanswered:
+                return
             self._wake.clear()
             try:
                 async with asyncio.timeout(IDLE_S):
@@ -115,6 +188,10 @@ class ProduceLink:
             except TimeoutError:
                 if not self._unanswered and not self._outgoing:
                     return
+
+    def _has_room(self) -> bool:
+        """Return whether the stream can take the next frame. An unused stream takes any frame."""
+        return not self._stream_bytes or self._stream_bytes + len(self._outgoing[0].data) <= self._stream_bytes_max
 
     def _take_request(self) -> bytes:
         """Return the next request, or b"" for a withdrawn frame. Decisions join a frame of messages that follows."""
@@ -125,7 +202,8 @@ class ProduceLink:
         if frame.kind != "decide" or not self._accepts_piggyback or not self._outgoing:
             return frame.data
         carrier = self._outgoing[0]
-        fits = len(frame.data) + len(carrier.data) <= PIGGYBACK_BYTES_MAX
+        size = len(frame.data) + len(carrier.data)
+        fits = size <= PIGGYBACK_BYTES_MAX and self._stream_bytes + size <= self._stream_bytes_max
         if carrier.kind == "decide" or not fits or not self._is_wanted(carrier):
             return frame.data
         self._mark_sent(self._outgoing.popleft())
@@ -138,7 +216,7 @@ class ProduceLink:
         return frame.address == self.address and bool(frame.data)
 
     def _mark_sent(self, frame: Frame) -> None:
-        frame.sent = True
+        frame.sent, self._writing = True, frame.correlation
         frame.sent_time = asyncio.get_running_loop().time()
         self._unanswered[frame.correlation] = frame
 
@@ -156,6 +234,9 @@ class ProduceLink:
 
     def _on_reply(self, reply: messaging_pb2.ProduceReply) -> None:
         self._unanswered.pop(reply.correlation, None)
+        if self._outgoing:
+            # A full stream is replaced once its last frame is answered.
+            self._wake.set()
         self._answered(reply)
 
     def _fail_unanswered(self, problem: TallyError) -> None:

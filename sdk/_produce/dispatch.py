@@ -10,6 +10,7 @@ from tallymq._base.tasks import stop_tasks
 from tallymq._produce import answers
 from tallymq._produce.batcher import RETRY_MARGIN_S, Frame, Hold
 from tallymq._produce.connection import ProduceLink
+from tallymq._transport.attempts import after_unknown_outcome
 from tallymq._transport.channel import DENIED, FORWARDING, Channels
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import OutcomeUnknown, TallyError, Unavailable, UnknownTopic, error_of_refusal, refusal_error
@@ -116,6 +117,9 @@ class Dispatcher:
         """Retry a frame whose stream broke. If it was sent, it may have been stored."""
         if frame.correlation not in self._frames:
             return
+        if problem.name == Error.BATCH_TOO_LARGE and not frame.sent:
+            self._on_oversize(frame, problem)
+            return
         # A node of another cluster rejects the stream before it reads any frame. A node that ends a stream for its
         # caller's access first answers the frames that it has read.
         is_denied = problem.name in DENIED
@@ -129,6 +133,16 @@ class Dispatcher:
             return
         self._routes.refresh_soon()
         self._retry_later(frame, problem)
+
+    def _on_oversize(self, frame: Frame, error: TallyError) -> None:
+        """Fail a frame that exceeds a proxy's size limit, or split it so that only messages that are too large fail."""
+        self._finish(frame)
+        if frame.maybe_stored:
+            answers.fail(frame.items, after_unknown_outcome(answers.copy_of(error)))
+        elif len(frame.items) > 1 and frame.kind != "decide" and frame.cross_shard is None:
+            self._reroute(frame, error.name, error)
+        else:
+            answers.fail(frame.items, error)
 
     def _answered(self, reply: messaging_pb2.ProduceReply) -> None:
         frame = self._frames.get(reply.correlation)

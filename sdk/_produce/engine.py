@@ -345,10 +345,11 @@ class Engine:
         if by_queue:
             self.routes.refresh_soon(frame.topics)
         parts: dict[tuple[str, int], list[Item]] = {}
-        for item in frame.items:
+        for number, item in enumerate(frame.items):
             # Drop items whose caller has given up.
             if not item.future.done():
-                parts.setdefault((item.outgoing.topic, item.queue if by_queue else 0), []).append(item)
+                part = number if name == Error.BATCH_TOO_LARGE else item.queue if by_queue else 0
+                parts.setdefault((item.outgoing.topic, part), []).append(item)
         for (topic, _), items in parts.items():
             if name in RESIZED and len(parts) == 1:
                 self.routes.forget_topic(topic)
