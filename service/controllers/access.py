@@ -11,7 +11,7 @@ import structlog
 
 from tallymq.proto.access_keys import RECOVERY_ERROR_FILE, RECOVERY_FILE, read_recovery
 from tallymq.service.core.access import SYSTEM, Authorizer
-from tallymq.service.core.admin.access import AccessAdmin
+from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import Signature

@@ -10,7 +10,7 @@ import asyncio
 import structlog
 
 from tallymq.service.controllers.dead_letter_counts import DeadLetterCounts
-from tallymq.service.core.admin.groups import DROPPED_AT_ONCE
+from tallymq.service.core.admin.groups.handlers import DROPPED_AT_ONCE
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard

@@ -11,8 +11,7 @@ from typing import NamedTuple
 import structlog
 
 from tallymq.service.controllers.dead_letter_counts import DeadLetterCounts
-from tallymq.service.core.admin.group_lags import GroupLags
-from tallymq.service.core.admin.monitoring import (
+from tallymq.service.core.admin.cluster.monitoring import (
     INTERVAL_MS,
     ConsumerFlow,
     Flows,
@@ -20,6 +19,7 @@ from tallymq.service.core.admin.monitoring import (
     ProducerFlow,
     Sample,
 )
+from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.observability.traffic import PAIRS_MAX, Traffic, quantile_s

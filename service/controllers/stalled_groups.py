@@ -12,8 +12,8 @@ import structlog
 
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import SYSTEM
-from tallymq.service.core.admin.group_lags import GroupLags
-from tallymq.service.core.admin.nodes import StalledGroup
+from tallymq.service.core.admin.cluster.nodes import StalledGroup
+from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import KEEP_ALIVE_S, REMEMBERED_S, Usage

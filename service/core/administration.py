@@ -6,21 +6,21 @@ from tallymq.service.auth.authority import Authority
 from tallymq.service.auth.join_identity import join_identity
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer
-from tallymq.service.core.admin.access import AccessAdmin
-from tallymq.service.core.admin.audit import AuditAdmin
-from tallymq.service.core.admin.dead_letters import DeadLetterAdmin
-from tallymq.service.core.admin.delayed import DelayedAdmin
-from tallymq.service.core.admin.group_lags import GroupLags
-from tallymq.service.core.admin.groups import GroupAdmin
-from tallymq.service.core.admin.joining import JoinAdmin
-from tallymq.service.core.admin.monitoring import MonitoringAdmin
-from tallymq.service.core.admin.nodes import NodeAdmin
-from tallymq.service.core.admin.operations import OperationAdmin
-from tallymq.service.core.admin.replay import ReplayAdmin
-from tallymq.service.core.admin.scaling import ScalingAdmin
-from tallymq.service.core.admin.tenants import TenantAdmin
-from tallymq.service.core.admin.topics import TopicAdmin
-from tallymq.service.core.admin.transactions import TransactionAdmin
+from tallymq.service.core.admin.access.audit import AuditAdmin
+from tallymq.service.core.admin.access.tenants import TenantAdmin
+from tallymq.service.core.admin.access.users import AccessAdmin
+from tallymq.service.core.admin.cluster.joining import JoinAdmin
+from tallymq.service.core.admin.cluster.membership import MembershipAdmin
+from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
+from tallymq.service.core.admin.cluster.nodes import NodeAdmin
+from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
+from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
+from tallymq.service.core.admin.groups.group_lags import GroupLags
+from tallymq.service.core.admin.groups.handlers import GroupAdmin
+from tallymq.service.core.admin.groups.replay import ReplayAdmin
+from tallymq.service.core.admin.topics.delayed import DelayedAdmin
+from tallymq.service.core.admin.topics.handlers import TopicAdmin
+from tallymq.service.core.admin.transactions.handlers import TransactionAdmin
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.dispatch import Dispatcher
@@ -51,7 +51,7 @@ class Administration:
         self.tenants = add(TenantAdmin(cluster, authorizer))
         self.nodes = add(NodeAdmin(cluster, authorizer, settings, group_lags, can_sign=identity.can_sign))
         self.monitoring = add(MonitoringAdmin(cluster.node, settings.data))
-        self.operations = add(OperationAdmin(cluster, identity, absences, is_standalone=is_standalone))
+        self.membership = add(MembershipAdmin(cluster, identity, absences, is_standalone=is_standalone))
         self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority))
         add(TopicAdmin(cluster, authorizer, draining, spread_queues=settings.spread_queues))
         add(ReplayAdmin(cluster))

@@ -17,7 +17,7 @@ from tallymq.raftlog.transport.tls import accepting_context
 from tallymq.service.auth.certificates import peer_files
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.admin.nodes import GatewayStatus
+from tallymq.service.core.admin.cluster.nodes import GatewayStatus
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.fronts.grpc.calls import Context, GenericHandler

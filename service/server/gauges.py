@@ -9,7 +9,7 @@ from typing import Protocol
 
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.retention import Retention
-from tallymq.service.core.admin.group_lags import GroupLags
+from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.overload.policy import OverloadPolicy

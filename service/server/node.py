@@ -190,7 +190,7 @@ class Node:
         admin.nodes.expiry_ms = reloader.expiry_ms
 
         def use_identity(identity: JoinIdentity) -> None:
-            admin.operations.identity = identity
+            admin.membership.identity = identity
 
         def use_authority(authority: Authority | None) -> None:
             assert self.renewal is not None

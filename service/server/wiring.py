@@ -27,9 +27,9 @@ from tallymq.service.controllers.stalled_groups import StalledGroups
 from tallymq.service.controllers.timers import Timers
 from tallymq.service.core import replica_queries, transaction_queries
 from tallymq.service.core.access import build_authorizer
-from tallymq.service.core.admin import delayed
-from tallymq.service.core.admin.group_lags import GroupLags
-from tallymq.service.core.admin.nodes import Warnings
+from tallymq.service.core.admin.cluster.nodes import Warnings
+from tallymq.service.core.admin.groups.group_lags import GroupLags
+from tallymq.service.core.admin.topics import delayed
 from tallymq.service.core.administration import Administration
 from tallymq.service.core.api import Core
 from tallymq.service.core.audit.recorder import Recorder

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallymq.service.core.admin.monitoring import Sample
+from tallymq.service.core.admin.cluster.monitoring import Sample
 from tallymq.service.fronts.http.console import charts
 from tallymq.service.fronts.http.console.activity import by_slot
 from tallymq.service.fronts.http.console.pages.overview import window_of

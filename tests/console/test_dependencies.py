@@ -1,7 +1,7 @@
 """The dependency map marks what is failing and what lies downstream of it, and stays bounded."""
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.service.core.admin.monitoring import ConsumerFlow, Flows, ProducerFlow
+from tallymq.service.core.admin.cluster.monitoring import ConsumerFlow, Flows, ProducerFlow
 from tallymq.service.fronts.http.console.activity import Rates
 from tallymq.service.fronts.http.console.dependencies import GROUPS_MAX, Graph, diagrams
 from tallymq.txn.model.answers import TopicInfo

@@ -10,7 +10,7 @@ import pytest
 from tallymq._base.compression import compress
 from tallymq.proto import messaging_pb2
 from tallymq.proto.access_keys import digest_of, generate_key
-from tallymq.service.core.admin import key_search
+from tallymq.service.core.admin.transactions import key_search
 from tallymq.service.fronts.http.console import sessions
 from tallymq.service.fronts.http.console.pages import ROUTES, search
 from tallymq.service.fronts.http.console.records import body_of, preview_of

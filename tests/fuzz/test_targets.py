@@ -22,7 +22,7 @@ WITHOUT = {
     "tallymq.proto.broker_logic.dead_letters.letter_message",
     "tallymq.proto.broker_logic.scanning.Batches.matching",
     "tallymq.proto.broker_logic.search._matches",
-    "tallymq.service.core.admin.key_search._matches",
+    "tallymq.service.core.admin.transactions.key_search._matches",
     "tallymq.service.core.simple.records.received_messages",
     "tallymq.service.core.simple.transactions.TransactionReader._whole",
     "tallymq.service.core.simple.transactions.TransactionReader.undecided",

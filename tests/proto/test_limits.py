@@ -33,7 +33,9 @@ from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN
 from tallymq.service.config import settings
 from tallymq.service.core import errors
-from tallymq.service.core.admin import access, joining, monitoring, transactions
+from tallymq.service.core.admin.access import users as access
+from tallymq.service.core.admin.cluster import joining, monitoring
+from tallymq.service.core.admin.transactions import handlers as transactions
 from tallymq.service.core.consume import subscription
 from tallymq.service.core.transactions.sessions import CHECKS_MAX, CLIENT_BYTES_MAX
 from tallymq.service.features.backups import admin as backups

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from tallymq.service.core.access import Action
-from tallymq.service.core.admin.access import AccessAdmin, may_change_grants, may_see_permission
-from tallymq.service.core.admin.audit import AuditAdmin, may_read_audit_log
-from tallymq.service.core.admin.dead_letters import DeadLetterAdmin
-from tallymq.service.core.admin.delayed import DelayedAdmin
-from tallymq.service.core.admin.groups import GroupAdmin, may_put_group, may_update_group
-from tallymq.service.core.admin.joining import JoinAdmin
-from tallymq.service.core.admin.monitoring import MonitoringAdmin
-from tallymq.service.core.admin.nodes import NodeAdmin
-from tallymq.service.core.admin.operations import OperationAdmin
-from tallymq.service.core.admin.replay import ReplayAdmin
-from tallymq.service.core.admin.scaling import ScalingAdmin
-from tallymq.service.core.admin.tenants import TenantAdmin, may_describe_tenant, may_see_quotas
-from tallymq.service.core.admin.topics import TopicAdmin, may_create_topic
-from tallymq.service.core.admin.transactions import TransactionAdmin, may_list_transactions
+from tallymq.service.core.admin.access.audit import AuditAdmin, may_read_audit_log
+from tallymq.service.core.admin.access.tenants import TenantAdmin, may_describe_tenant, may_see_quotas
+from tallymq.service.core.admin.access.users import AccessAdmin, may_change_grants, may_see_permission
+from tallymq.service.core.admin.cluster.joining import JoinAdmin
+from tallymq.service.core.admin.cluster.membership import MembershipAdmin
+from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
+from tallymq.service.core.admin.cluster.nodes import NodeAdmin
+from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
+from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
+from tallymq.service.core.admin.groups.handlers import GroupAdmin, may_put_group, may_update_group
+from tallymq.service.core.admin.groups.replay import ReplayAdmin
+from tallymq.service.core.admin.topics.delayed import DelayedAdmin
+from tallymq.service.core.admin.topics.handlers import TopicAdmin, may_create_topic
+from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, may_list_transactions
 from tallymq.service.core.identity.verifier import Verifier
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations import permissions
@@ -210,20 +210,20 @@ OPERATIONS = Table({
         Operation("admin.scaling.undrain_node", ScalingAdmin.undrain_node, METADATA, change_nodes,
                   audit=Audit("node", "node")),
     ),
-    OperationAdmin: (
-        Operation("admin.operations.add_node", OperationAdmin.add_node, METADATA, change_nodes,
+    MembershipAdmin: (
+        Operation("admin.operations.add_node", MembershipAdmin.add_node, METADATA, change_nodes,
                   audit=Audit("node", "node")),
-        Operation("admin.operations.remove_node", OperationAdmin.remove_node, METADATA, change_nodes,
+        Operation("admin.operations.remove_node", MembershipAdmin.remove_node, METADATA, change_nodes,
                   audit=Audit("node", "node")),
-        Operation("admin.operations.replace_node", OperationAdmin.replace_node, METADATA, change_nodes,
+        Operation("admin.operations.replace_node", MembershipAdmin.replace_node, METADATA, change_nodes,
                   audit=Audit("node", "node")),
-        Operation("admin.operations.transfer_shard", OperationAdmin.transfer_shard, SHARD, change_nodes,
+        Operation("admin.operations.transfer_shard", MembershipAdmin.transfer_shard, SHARD, change_nodes,
                   audit=Audit("shard", "number")),
-        Operation("admin.operations.list_operations", OperationAdmin.list_operations, METADATA, describe_cluster,
+        Operation("admin.operations.list_operations", MembershipAdmin.list_operations, METADATA, describe_cluster,
                   retry=True),
-        Operation("admin.operations.get_operation", OperationAdmin.get_operation, METADATA, describe_cluster,
+        Operation("admin.operations.get_operation", MembershipAdmin.get_operation, METADATA, describe_cluster,
                   retry=True),
-        Operation("admin.operations.cancel_operation", OperationAdmin.cancel_operation, METADATA, change_nodes,
+        Operation("admin.operations.cancel_operation", MembershipAdmin.cancel_operation, METADATA, change_nodes,
                   audit=Audit("operation", "number")),
     ),
     JoinAdmin: (

@@ -21,7 +21,7 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
 )
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.delayed import DelayedAdmin
+from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.forwarding.broadcast import Broadcasts
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.produce.identities import instance_of_producer

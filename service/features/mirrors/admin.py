@@ -13,7 +13,7 @@ from tallymq.proto.broker_logic.layout import set_size
 from tallymq.proto.broker_logic.validation import check_name
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import SYSTEM, Principal
-from tallymq.service.core.admin.topics import TopicAdmin
+from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.operations.calls import Calls

@@ -2,7 +2,7 @@
 
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.core.access import SYSTEM
-from tallymq.service.core.admin.topics import TopicAdmin
+from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.features.interface import Loops, Node
 from tallymq.service.features.mirrors.admin import MirrorAdmin
 from tallymq.service.features.mirrors.link import GrpcLink

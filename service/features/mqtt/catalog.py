@@ -11,7 +11,7 @@ from tallymq.proto.broker_logic.broadcast import Position, ReadOptions
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.topics import TopicAdmin
+from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.messaging import Messaging

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.service.core.admin.audit import AuditFilter, AuditPage
+from tallymq.service.core.admin.access.audit import AuditFilter, AuditPage
 
 
 def filter_of(request: pb.ListAuditRecordsRequest) -> AuditFilter:

@@ -18,19 +18,19 @@ from tallymq.proto.broker_logic.search import found_reply, search_of
 from tallymq.proto.broker_logic.topics import changes_of, holder_message, options_of, topic_message
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.audit import AuditAdmin
-from tallymq.service.core.admin.dead_letters import DeadLetterAdmin
-from tallymq.service.core.admin.delayed import DelayedAdmin
-from tallymq.service.core.admin.groups import GroupAdmin
-from tallymq.service.core.admin.joining import JoinAdmin
-from tallymq.service.core.admin.monitoring import MonitoringAdmin
-from tallymq.service.core.admin.nodes import NodeAdmin
-from tallymq.service.core.admin.operations import OperationAdmin
-from tallymq.service.core.admin.replay import ReplayAdmin
-from tallymq.service.core.admin.scaling import ScalingAdmin
-from tallymq.service.core.admin.tenants import TenantAdmin
-from tallymq.service.core.admin.topics import TopicAdmin
-from tallymq.service.core.admin.transactions import TransactionAdmin, TransactionFilter
+from tallymq.service.core.admin.access.audit import AuditAdmin
+from tallymq.service.core.admin.access.tenants import TenantAdmin
+from tallymq.service.core.admin.cluster.joining import JoinAdmin
+from tallymq.service.core.admin.cluster.membership import MembershipAdmin
+from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
+from tallymq.service.core.admin.cluster.nodes import NodeAdmin
+from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
+from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
+from tallymq.service.core.admin.groups.handlers import GroupAdmin
+from tallymq.service.core.admin.groups.replay import ReplayAdmin
+from tallymq.service.core.admin.topics.delayed import DelayedAdmin
+from tallymq.service.core.admin.topics.handlers import TopicAdmin
+from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.operations.calls import Calls
@@ -372,7 +372,7 @@ class Admin(AccessHandlers):
     async def add_node(self, request: pb.AddNodeRequest, principal: Principal) -> pb.AddNodeReply:
         """Handle AddNode."""
         change = await self._call(
-            OperationAdmin.add_node,
+            MembershipAdmin.add_node,
             principal,
             request.node,
             zone=request.zone,
@@ -383,13 +383,13 @@ class Admin(AccessHandlers):
 
     async def remove_node(self, request: pb.RemoveNodeRequest, principal: Principal) -> pb.RemoveNodeReply:
         """Handle RemoveNode."""
-        change = await self._call(OperationAdmin.remove_node, principal, request.node, dry_run=request.dry_run)
+        change = await self._call(MembershipAdmin.remove_node, principal, request.node, dry_run=request.dry_run)
         return pb.RemoveNodeReply(**replies.change(change))
 
     async def replace_node(self, request: pb.ReplaceNodeRequest, principal: Principal) -> pb.ReplaceNodeReply:
         """Handle ReplaceNode."""
         change = await self._call(
-            OperationAdmin.replace_node,
+            MembershipAdmin.replace_node,
             principal,
             request.node,
             request.by,
@@ -402,7 +402,7 @@ class Admin(AccessHandlers):
     async def transfer_shard(self, request: pb.TransferShardRequest, principal: Principal) -> pb.TransferShardReply:
         """Handle TransferShard."""
         steps, leader = await self._call(
-            OperationAdmin.transfer_shard, principal, request.shard, request.node, dry_run=request.dry_run
+            MembershipAdmin.transfer_shard, principal, request.shard, request.node, dry_run=request.dry_run
         )
         return pb.TransferShardReply(steps=map(replies.step, steps), leader=leader)
 
@@ -433,12 +433,12 @@ class Admin(AccessHandlers):
 
     async def list_operations(self, request: pb.ListOperationsRequest, principal: Principal) -> pb.ListOperationsReply:
         """Handle ListOperations."""
-        found = await self._call(OperationAdmin.list_operations, principal, request.before, request.limit)
+        found = await self._call(MembershipAdmin.list_operations, principal, request.before, request.limit)
         return pb.ListOperationsReply(operations=map(replies.operation, found))
 
     async def get_operation(self, request: pb.GetOperationRequest, principal: Principal) -> pb.GetOperationReply:
         """Handle GetOperation."""
-        found = await self._call(OperationAdmin.get_operation, principal, request.operation)
+        found = await self._call(MembershipAdmin.get_operation, principal, request.operation)
         return pb.GetOperationReply(operation=replies.operation(found))
 
     async def cancel_operation(
@@ -446,7 +446,7 @@ class Admin(AccessHandlers):
     ) -> pb.CancelOperationReply:
         """Handle CancelOperation."""
         change = await self._call(
-            OperationAdmin.cancel_operation, principal, request.operation, dry_run=request.dry_run
+            MembershipAdmin.cancel_operation, principal, request.operation, dry_run=request.dry_run
         )
         return pb.CancelOperationReply(**replies.change(change))
 

@@ -8,12 +8,12 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.encoding import transaction_message
 from tallymq.proto.broker_logic.lag import lag_messages
-from tallymq.service.core.admin.joining import Admission
-from tallymq.service.core.admin.nodes import NodeReport, NodeStatus, ShardReport, ShardStatus
-from tallymq.service.core.admin.operations import MembershipChange, Operation
-from tallymq.service.core.admin.plans import Step, StepKind
-from tallymq.service.core.admin.timeline import Event
-from tallymq.service.core.admin.transactions import StoredMessage
+from tallymq.service.core.admin.cluster.joining import Admission
+from tallymq.service.core.admin.cluster.membership import MembershipChange, Operation
+from tallymq.service.core.admin.cluster.nodes import NodeReport, NodeStatus, ShardReport, ShardStatus
+from tallymq.service.core.admin.cluster.plans import Step, StepKind
+from tallymq.service.core.admin.transactions.handlers import StoredMessage
+from tallymq.service.core.admin.transactions.timeline import Event
 from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
 
 _OPERATION_KINDS = {

@@ -176,7 +176,7 @@ async def test_tokens_and_signatures_follow_a_new_ca(tmp_path, made):
     async with running(tmp_path, instant=True, peer_ca_key=str(made.key_path), **as_peer(files)) as node:
         admin, new = node.node.parts.admin, Authority(made.folder)
         new.issue("node-1")
-        await until(lambda: admin.operations.identity.authority == fingerprint_of(new.certificate))
+        await until(lambda: admin.membership.identity.authority == fingerprint_of(new.certificate))
         await until(lambda: admin.joining.authority.certificate == new.certificate)
         assert node.node.renewal.signer.authority is admin.joining.authority
 

@@ -9,7 +9,7 @@ import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import initial_configuration
-from tallymq.service.core.admin.operations import NO_SIGNER_WARNING
+from tallymq.service.core.admin.cluster.membership import NO_SIGNER_WARNING
 from tests.service.core.admin.test_operations import NAMES, add, of_three, refused
 from tests.service.running import SECONDS, error_info, running
 from tests.support.certificates import Authority

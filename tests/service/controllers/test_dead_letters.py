@@ -12,7 +12,7 @@ import pytest
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
 from tallymq.service.controllers import dead_letters
-from tallymq.service.core.admin import groups as admin_groups
+from tallymq.service.core.admin.groups import handlers as admin_groups
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.answers import GroupPosition
 from tallymq.txn.model.commands import DropDeadLetters

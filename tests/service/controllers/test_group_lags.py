@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.core.admin import group_lags
+from tallymq.service.core.admin.groups import group_lags
 from tests.service.running import SECONDS, Running, batch, bodies
 
 TOPIC = "transfers"

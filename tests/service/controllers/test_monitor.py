@@ -3,7 +3,7 @@
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
 from tallymq.service.controllers.monitor import disk_full_ms
-from tallymq.service.core.admin.monitoring import SAMPLES_MAX, Sample
+from tallymq.service.core.admin.cluster.monitoring import SAMPLES_MAX, Sample
 from tests.service.core.transactions.test_checks import id_of, prepare
 from tests.service.running import batch, bodies
 

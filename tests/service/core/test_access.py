@@ -19,7 +19,7 @@ from tallymq.proto.refusals import Error
 from tallymq.service.controllers import access as controller
 from tallymq.service.core import revocation
 from tallymq.service.core.access import CLUSTER, SYSTEM, UNRESOLVED, Action, Authorizer, Principal, Resource
-from tallymq.service.core.admin.transactions import TransactionFilter
+from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.policy import Policy

@@ -21,8 +21,8 @@ from tallymq.proto.broker_logic.resets import ResetRequest
 from tallymq.proto.broker_logic.search import Search
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal
-from tallymq.service.core.admin.audit import AuditFilter
-from tallymq.service.core.admin.transactions import TransactionFilter
+from tallymq.service.core.admin.access.audit import AuditFilter
+from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.lifecycle import deadline, time_left_s
@@ -213,4 +213,4 @@ def test_only_decide_transaction_can_build_a_command_with_operator_rights() -> N
             elif isinstance(call, ast.Call) and ast.unparse(call.func).endswith("Decide.forced"):
                 forcing.append(path.relative_to(SERVICE).as_posix())
     assert others
-    assert forcing == ["core/admin/transactions.py"]
+    assert forcing == ["core/admin/transactions/handlers.py"]

@@ -15,7 +15,8 @@ from tallymq.proto import messaging_pb2 as M  # noqa: N812
 from tallymq.service.controllers import reconcile
 from tallymq.service.controllers.retention import ShardRetention
 from tallymq.service.core import replica_queries, time_slices
-from tallymq.service.core.admin import group_lags, topics
+from tallymq.service.core.admin.groups import group_lags
+from tallymq.service.core.admin.topics import handlers as topics
 from tallymq.service.core.consume import delivery, member
 from tallymq.service.fronts.grpc import calls
 from tallymq.txn.maintenance import trimming

@@ -11,7 +11,7 @@ from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from tallymq._cluster.survey import Survey
-from tallymq.service.core.admin.monitoring import INTERVAL_MS, SAMPLES_MAX, Flows, MonitoringAdmin, Sample
+from tallymq.service.core.admin.cluster.monitoring import INTERVAL_MS, SAMPLES_MAX, Flows, MonitoringAdmin, Sample
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.formats import now_ms

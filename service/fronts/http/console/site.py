@@ -14,7 +14,7 @@ import structlog
 from aiohttp import web
 
 from tallymq.proto.refusals import Error
-from tallymq.service.core.admin.access import AccessAdmin
+from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused, clipped, from_exception
 from tallymq.service.core.identity.authenticator import protects_secrets

@@ -11,7 +11,7 @@ from tallymq.proto.parsing import ParseError
 from tallymq.proto.refusals import Error
 from tallymq.service.core import policy
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.access import AuthStatus
+from tallymq.service.core.admin.access.users import AuthStatus
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.admin.handlers import Admin

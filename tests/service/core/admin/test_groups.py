@@ -15,7 +15,7 @@ from tallymq.proto.broker_logic.groups import GroupSettings
 from tallymq.raftlog.errors import DiskFull
 from tallymq.service.core import replica_queries
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin import nodes as admin_nodes
+from tallymq.service.core.admin.cluster import nodes as admin_nodes
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import Command, DropGroup, EnsureQueue, PutGroup

@@ -3,8 +3,8 @@
 import pytest
 
 from tallymq.raftlog.node.placement import DesiredMembers
-from tallymq.service.core.admin import plans
-from tallymq.service.core.admin.plans import Replicas, Step, StepKind
+from tallymq.service.core.admin.cluster import plans
+from tallymq.service.core.admin.cluster.plans import Replicas, Step, StepKind
 from tallymq.service.core.errors import Refused
 
 ABC, FIVE = frozenset("abc"), frozenset("abcde")

@@ -8,8 +8,8 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.messaging_pb2 import ClaimFilterRequest
 from tallymq.raftlog.errors import Overloaded
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin import audit as listing
-from tallymq.service.core.admin.audit import AuditFilter
+from tallymq.service.core.admin.access import audit as listing
+from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.audit import denials, outbox
 from tallymq.service.core.errors import Refused
 from tallymq.txn.metadata import audit

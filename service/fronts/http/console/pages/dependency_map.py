@@ -9,8 +9,8 @@ from tallymq._base.formats import show_rate
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
-from tallymq.service.core.admin.groups import GroupAdmin
-from tallymq.service.core.admin.topics import TopicAdmin
+from tallymq.service.core.admin.groups.handlers import GroupAdmin
+from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.fronts.http.console.activity import get_rates
 from tallymq.service.fronts.http.console.dependencies import Graph, diagrams
 from tallymq.service.fronts.http.console.pages import groups, topics

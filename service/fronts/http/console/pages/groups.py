@@ -14,7 +14,7 @@ from tallymq._cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.lag import lag_messages
-from tallymq.service.core.admin.groups import GroupAdmin, ListedGroup
+from tallymq.service.core.admin.groups.handlers import GroupAdmin, ListedGroup
 from tallymq.service.fronts.http.console.formats import counted, utc_text
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.survey import survey

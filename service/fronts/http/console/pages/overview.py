@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from tallymq._cluster.health import Finding, examine
-from tallymq.service.core.admin.monitoring import INTERVAL_MS, Sample
+from tallymq.service.core.admin.cluster.monitoring import INTERVAL_MS, Sample
 from tallymq.service.fronts.http.console import charts
 from tallymq.service.fronts.http.console.activity import History, get_history, get_rates
 from tallymq.service.fronts.http.console.formats import age_text, now_ms

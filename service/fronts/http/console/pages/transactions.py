@@ -7,7 +7,7 @@ from functools import partial
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
-from tallymq.service.core.admin.transactions import OPERATOR_BYTES_MAX
+from tallymq.service.core.admin.transactions.handlers import OPERATOR_BYTES_MAX
 from tallymq.service.core.errors import Refused, clipped
 from tallymq.service.fronts.http.console.formats import counted
 from tallymq.service.fronts.http.console.pages.messages import get_message

@@ -27,7 +27,7 @@ from tallymq.proto.broker_logic.validation import (
 )
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
-from tallymq.service.core.admin.shard_loads import ShardLoads
+from tallymq.service.core.admin.topics.shard_loads import ShardLoads
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import deliveries_of
 from tallymq.service.core.consume.model import Delivered

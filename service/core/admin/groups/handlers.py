@@ -34,7 +34,7 @@ from tallymq.proto.broker_logic.validation import (
 )
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
-from tallymq.service.core.admin.group_lags import GroupLags
+from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.filter_claims import FilterClaims

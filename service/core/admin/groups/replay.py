@@ -12,7 +12,7 @@ from tallymq.proto.broker_logic.resets import ResetRequest, ResetResult, begin_c
 from tallymq.proto.broker_logic.search import Found, Search, check_search, scan
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.groups import find_group
+from tallymq.service.core.admin.groups.handlers import find_group
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard

@@ -22,7 +22,7 @@ from tallymq.service.auth.certificates import SHOWN_TO
 from tallymq.service.config.loading import is_public
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer, Principal
-from tallymq.service.core.admin.group_lags import GroupLags
+from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard

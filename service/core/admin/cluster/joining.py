@@ -18,8 +18,8 @@ from tallymq.service.config.loading import is_ip, is_loopback
 from tallymq.service.config.settings import AGREED, Address, ServerSettings
 from tallymq.service.config.values import parse_address
 from tallymq.service.core.access import Authorizer, Principal
-from tallymq.service.core.admin.nodes import NodeStatus, node_statuses
-from tallymq.service.core.admin.operations import check_applies
+from tallymq.service.core.admin.cluster.membership import check_applies
+from tallymq.service.core.admin.cluster.nodes import NodeStatus, node_statuses
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import concerns
 from tallymq.service.core.errors import Refused

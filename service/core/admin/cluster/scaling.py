@@ -17,9 +17,9 @@ from tallymq.raftlog.node.added_shards import first_entry
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN, NodePlace
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin import plans
-from tallymq.service.core.admin.operations import check_applies, replicas_of
-from tallymq.service.core.admin.plans import Replicas, Step
+from tallymq.service.core.admin.cluster import plans
+from tallymq.service.core.admin.cluster.membership import check_applies, replicas_of
+from tallymq.service.core.admin.cluster.plans import Replicas, Step
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.replica_queries import members

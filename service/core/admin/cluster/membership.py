@@ -31,8 +31,8 @@ from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
 from tallymq.service.auth.join_identity import JoinIdentity
 from tallymq.service.auth.tokens import SECRET_BYTES, Token
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin import plans
-from tallymq.service.core.admin.plans import Replicas, Step, StepKind
+from tallymq.service.core.admin.cluster import plans
+from tallymq.service.core.admin.cluster.plans import Replicas, Step, StepKind
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import about_to_change
 from tallymq.service.core.errors import Refused, clipped, from_outcome
@@ -94,7 +94,7 @@ class MembershipChange:
     token: str = field(default="", repr=False)
 
 
-class OperationAdmin:
+class MembershipAdmin:
     """Membership use cases. `is_standalone`: the node is configured without peers and keeps no node registry."""
 
     def __init__(

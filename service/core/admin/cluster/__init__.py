@@ -1,0 +1,1 @@
+"""The cluster: `nodes`, `monitoring`, changes of `membership` with their `plans`, `scaling` and `joining`."""

@@ -1,0 +1,1 @@
+"""Consumer groups: their `handlers`, `group_lags` and `dead_letters`, and `replay` for resets and searches."""

@@ -1,0 +1,1 @@
+"""Topics: their `handlers`, the `shard_loads` that place their queues, and their `delayed` messages."""
