@@ -20,9 +20,6 @@ Fields = Mapping[str, Any]
 class Repeat(Enum):
     """What the repeat of a call does if the first attempt took effect: whether it is safe, and the hint."""
 
-    is_safe: bool
-    hint: str
-
     HARMLESS = True, ""
     LEASES_OTHERS = True, "Poll again. Any messages that this call leased are delivered again when their lease ends."
     HAS_NEW_ID = True, "The client's own retries are stored once. Sending the messages anew may store them twice."
@@ -41,8 +38,8 @@ class Repeat(Enum):
         if row.definite or self is Repeat.HARMLESS:
             return error
         # The hint of a retryable error says to retry, and any other says what to correct.
-        hint = self.hint if row.retryable else f"{row.hint} {self.hint}"
-        return error.amended(hint=hint, retryable=row.retryable and self.is_safe)
+        text = self.hint if row.retryable else f"{row.hint} {self.hint}"
+        return error.amended(hint=text, retryable=row.retryable and self.is_safe)
 
 
 def _has_request_id(fields: Fields) -> bool:
