@@ -18,7 +18,7 @@ Invariants:
   client's GOAWAY text verbatim.
 
 Reading order: `server.node`, `server.wiring`, `core.operations`, `core.broker`, `fronts.native.messaging`, then
-`core.produce`, `core.consume`, `core.transactions`, `core.admin` and `controllers`.
+`core.produce`, `core.consume`, `core.transactions`, `core.admin`, `controllers` and `features`.
 """
 
 import os

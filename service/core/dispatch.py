@@ -8,7 +8,6 @@ The audit comes first, so that it can record a denial under the name of the chan
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextvars import Context
 from functools import partial
 from typing import TypeVar
 
@@ -79,8 +78,7 @@ class Dispatcher:
         return signature_of(operation.handler), partial(self._forwarded, operation.short_name, step)
 
     def _find(self, name: str) -> tuple[Operation, _Step]:
-        # The tasks that a feature starts must not inherit the deadline of its first caller.
-        Context().run(self.load, name.rpartition(".")[0])
+        self.load(name.rpartition(".")[0])
         if name not in self._served:
             not_served(name)
         return self._served[name]

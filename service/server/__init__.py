@@ -1,1 +1,1 @@
-"""The server process: startup, wiring, shutdown and the supervisor of `--processes`."""
+"""The server process: the `components` of a `node` and a `gateway`, and the `supervisor` of `--processes`."""

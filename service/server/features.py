@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextvars import Context
 from functools import partial
 
 from tallymq.raftlog.settings import METADATA_SHARD
@@ -56,4 +57,5 @@ class LoadedFeatures:
     def _build(self, feature: Feature) -> None:
         loops = self.loops[feature] = feature.load("node").build(self._node)
         if loops is not None and self._is_running:
-            loops.start()
+            # Its tasks must not inherit the deadline of the call that happened to load it.
+            Context().run(loops.start)

@@ -29,9 +29,9 @@ from tallymq.txn.model.mirror import Mirror
 from tallymq.txn.model.types import TopicOptions
 
 STREAMS_MAX = 1_024
-"""Per mirror, when it is created. Each keeps a call open at the source."""
+"""The limit on a new mirror's streams. Each holds a long poll at the source."""
 PROGRESS_S = 1.5
-"""How long a status waits for another node."""
+"""The timeout for another node's progress report."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class MirrorAdmin:
         self._at_node = at_node
 
     async def create_mirror(self, principal: Principal, mirror: Mirror, login: Login) -> MirrorStatus:
-        """Create or extend a mirror, and create its missing topics. The source must answer, and tells its name."""
+        """Create or extend a mirror, and its missing topics. The source must be reachable: it reports its name."""
         cluster, mirror = self._cluster, checked_mirror(mirror, login)
         await cluster.catch_up(cluster.metadata)
         sealed = login.seal(self._runner.secrets, mirror.name)
@@ -80,7 +80,7 @@ class MirrorAdmin:
         return (await self._statuses([await self._find(name)]))[0]
 
     async def list_streams(self, principal: Principal) -> list[tuple[str, int, Progress]]:
-        """Return the mirror, queue and state of each stream that this node copies."""
+        """Return the mirror, queue and progress of each stream that this node replicates."""
         return self._runner.progress()
 
     async def _describe(self, mirror: Mirror, login: Login) -> dict[str, SourceTopic]:

@@ -1,4 +1,4 @@
-"""The source's side of a mirror. It only reads, so an absent or slow target costs it nothing."""
+"""Serves the reads of mirrors at their source. It stores nothing for them, so a slow target has no effect here."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
 from tallymq.txn.queries.mirror_stream import Run, Stream
 
 RUNS_MAX = 512
-"""The most batches in a page. The target stores a page with one command."""
+"""The limit on the batches of a page, which the target stores with one command."""
 
 
 def find_stream(shard: Shard, topic: TopicInfo, queue: int) -> Stream:
-    """Return the queues of a stream. Raises Refused if the shard does not have them, or no longer."""
+    """Return a stream's queues. Raises Refused while they are being created or deleted."""
     stream = mirror_stream.stream_of(reading(shard.view), topic.name, topic.topic_id, queue)
     if not stream:
         raise Refused(Error.TOPIC_NOT_READY, topic.name)
@@ -37,7 +37,7 @@ def find_stream(shard: Shard, topic: TopicInfo, queue: int) -> Stream:
 
 
 class MirrorSource:
-    """The use cases that another site's mirror calls."""
+    """The operations that a target cluster calls."""
 
     def __init__(self, cluster: Cluster, authorizer: Authorizer, draining: Draining) -> None:
         self._cluster = cluster
@@ -50,14 +50,14 @@ class MirrorSource:
         return SourceTopic.of(self._cluster.name, self._cluster.topic(topic))
 
     async def browse_for_mirror(self, principal: Principal, request: Read) -> Page:
-        """On a stream's leader: return its next messages, waiting up to `wait_ms` for the first."""
+        """On a stream's leader: return the next page, waiting up to `wait_ms` for the first message."""
         _check(request)
         cluster = self._cluster
         await cluster.wait_for_topic(request.topic)
         topic = cluster.topic(request.topic)
         described = SourceTopic.of(cluster.name, topic)
         if request.queue >= described.stream_count:
-            # The target's topic has more queues.
+            # The target's topic has more queues than this one, so there is nothing to read.
             with Tasks() as tasks:
                 await tasks.until_first(self._draining, timeout_s=request.wait_ms / 1_000)
             return Page(described, request.checkpoints)
@@ -102,7 +102,7 @@ class MirrorSource:
         )
 
     async def _load(self, shard: Shard, runs: Sequence[Run], bytes_left: int) -> tuple[list[CopiedBatch], int]:
-        """Return the batches that fit a page, and how many runs that passes. The first always fits."""
+        """Return the batches that fit a page, at least one, and the number of runs that they consume."""
         found: list[CopiedBatch] = []
         stored, records_left = Batches(shard.read), APPLY_COST_MAX
         for passed, run in enumerate(runs):

@@ -10,6 +10,7 @@ import aiohttp
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import broker_pb2, messaging_pb2
+from tallymq.service.core.lifecycle import deadline, time_left_s
 from tallymq.service.features import FEATURES
 from tallymq.txn.model.commands import OpenMqttSession, PutMirror
 from tallymq.txn.model.mirror import Mirror
@@ -55,8 +56,8 @@ def test_the_registry_names_every_package_with_the_subjects_of_its_operations():
     packages = {PACKAGE + each.parent.name for each in folder.glob("*/__init__.py")}
     assert {each.package for each in FEATURES} == packages
     for feature in FEATURES:
-        subjects = {each.name.rpartition(".")[0] for each in feature.load("operations").OPERATIONS}
-        assert subjects == set(feature.subjects)
+        rows = feature.load("operations").OPERATIONS.by_handler.values()
+        assert {each.name.rpartition(".")[0] for each in rows} == set(feature.subjects)
 
 
 async def test_a_mirror_that_another_node_created_runs_at_once_and_after_a_restart(tmp_path):
@@ -89,6 +90,15 @@ async def test_a_new_leader_ends_the_mqtt_sessions_of_a_dead_server_without_any_
         assert not node.node.parts.features.loops
         node.node.leadership(0, True)
         await until(lambda: metadata.view.get(server) is None)
+
+
+async def test_loops_do_not_inherit_the_deadline_of_the_call_that_loads_them(tmp_path, monkeypatch):
+    seen = []
+    monkeypatch.setattr(PACKAGE + "mqtt.keeper.MqttKeeper.start", lambda _: seen.append(time_left_s()))
+    async with running(tmp_path, instant=True) as node:
+        with deadline(1):
+            node.node.parts.features.load("mqtt")
+    assert seen == [None]
 
 
 if __name__ == "__main__":
