@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import os
-from collections.abc import Awaitable, Coroutine
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Coroutine
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
+from typing import Any, Literal, Self, TypeVar, Unpack, overload
 
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
@@ -19,20 +18,17 @@ from tallymq._consume.options import pull_spec, subscribe_spec
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
-from tallymq._runtime.flows import EngineCall, Flow, Work
+from tallymq._runtime.flows import Flow, Work
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.host import watch_fork
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.signals import on_sigterm
 from tallymq.admin import AsyncAdmin
-from tallymq.databases.adapter import adapter_of
+from tallymq.databases.adapter import has_savepoints
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.receiving import AsyncReceiver
 from tallymq.types import Body, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
-
-if TYPE_CHECKING:
-    from sqlalchemy.ext.asyncio import AsyncSession
 
 Result = TypeVar("Result")
 
@@ -120,7 +116,7 @@ class AsyncTally(Registry):
     @overload
     def publish(
         self,
-        session: AsyncSession,
+        db: object,
         topic: str,
         body: Body,
         /,
@@ -136,21 +132,20 @@ class AsyncTally(Registry):
         timeout_s: float | None = None,
         **options: Unpack[MessageOptions],
     ) -> Coroutine[Any, Any, Receipt] | Awaitable[None]:
-        """Publish a message: `publish(topic, body)` at once, or `publish(session, topic, body)` with a commit.
+        """Publish a message: `publish(topic, body)` at once, or `publish(db, topic, body)` with a commit.
 
-        With a bound SQLAlchemy session the message is only queued, and awaiting is optional. The session's commit
-        stores its messages, within the shortest of their timeouts, and raises any error in doing so.
+        With `db` the message is only queued, and awaiting is optional: see `Tally.publish`.
 
         Args:
-            *arguments: The session (optional), the topic and the body, by position. The body is bytes, a string, or a
+            *arguments: `db` (optional), the topic and the body, by position. The body is bytes, a string, or a
                 value to encode as JSON.
             request_id: Stores the message once, however often it is published with this id within the topic's
-                deduplication window, also by other processes. At most 255 bytes, and not with a session.
+                deduplication window, also by other processes. At most 255 bytes, and not with `db`.
             timeout_s: Overrides the client's timeout.
             **options: See `MessageOptions`.
 
         Returns:
-            An awaitable. Without a session it gives a `Receipt` once a majority has the message on stable storage.
+            An awaitable. Without `db` it gives a `Receipt` once a majority has the message on stable storage.
 
         Raises:
             TallyError: See `Tally.publish`.
@@ -165,9 +160,7 @@ class AsyncTally(Registry):
             sent = with_request_id(sent, request_id, session)
         if session is None:
             return self._drive(flows.publish(sent, self._timeout(timeout_s)))
-        from tallymq._runtime.binding import add
-
-        add(self, session, sent, self._timeout(timeout_s))
+        self._publish_with(session, sent, timeout_s)
         return Done()
 
     async def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
@@ -223,7 +216,7 @@ class AsyncTally(Registry):
 
         Args:
             connection: An async connection or session of asyncpg, psycopg, aiosqlite, aiomysql or SQLAlchemy, with no
-                transaction open.
+                transaction open. With a handler's `db`, the block is a savepoint of the handler's transaction.
             timeout_s: The time allowed for storing the messages. Overrides the client's timeout.
 
         Returns:
@@ -237,11 +230,7 @@ class AsyncTally(Registry):
                 await connection.execute("UPDATE account SET balance = balance - 100 WHERE id = 1")
                 tx.publish("transfers", {"amount": 100})
         """
-        self._require_checker("transaction()")
-        adapter = adapter_of(connection)
-        if not adapter.is_async:
-            raise ConfigurationError("An AsyncTally takes async connections.", hint="Use Tally with this one.")
-        return AsyncTransaction(self, Work(adapter, connection, self._timeout(timeout_s), self.by_status))
+        return AsyncTransaction(self, self._transaction_on(connection, timeout_s))
 
     def bind(self, target: object) -> None:
         """Make SQLAlchemy's async sessions send messages with their commit.
@@ -398,34 +387,51 @@ class AsyncTally(Registry):
 
     async def _drive(self, flow: Flow[Result], begun: bool = False) -> Result:
         """Run a flow on this loop."""
-        runtime = await self._opened(begun)
-        try:
-            call = next(flow)
-            while True:
-                try:
-                    value = call.on(runtime) if isinstance(call, EngineCall) else call.run()
-                    if inspect.isawaitable(value):
-                        value = await value
-                except BaseException as error:  # noqa: BLE001 - the flow handles it
-                    call = flow.throw(error)
-                else:
-                    call = flow.send(value)
-        except StopIteration as stop:
-            result: Result = stop.value
-            return result
+        return await flows.run_async(flow, await self._opened(begun))
 
 
 class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransaction", None]):
     """A database transaction and its messages. `AsyncTally.transaction` creates it."""
 
     def __init__(self, tally: AsyncTally, work: Work) -> None:
-        super().__init__(work, tally.settings)
+        super().__init__(work, tally.settings, tally._transactions)
         self._tally = tally
+        self._nested = self._savepoint() if work.is_of_handler else None
+
+    def savepoint(self) -> AbstractAsyncContextManager[None]:
+        """Open a savepoint. See `Transaction.savepoint`.
+
+        Raises:
+            ConfigurationError: It was called outside the `async with` block.
+
+        Example:
+            with contextlib.suppress(UniqueViolationError):
+                async with tx.savepoint():
+                    tx.publish("orders", order)
+                    await insert(connection, order)
+        """
+        self._require_open()
+        return self._savepoint()
+
+    @asynccontextmanager
+    async def _savepoint(self) -> AsyncIterator[None]:
+        if has_savepoints(self._work.adapter):
+            async with self._work.adapter.savepoint(self._work.connection):
+                yield
+            return
+        savepoint = flows.Savepoint(self._work)
+        await self._tally._drive(savepoint.begin(), begun=True)
+        try:
+            yield
+        except BaseException:
+            await self._tally._drive(savepoint.end(roll_back=True), begun=True)
+            raise
+        await self._tally._drive(savepoint.end(roll_back=False), begun=True)
 
     async def __aenter__(self) -> Self:
         self._enter()
         try:
-            await self._tally._drive(flows.begin(self._work))
+            await (self._tally._drive(self._begin()) if self._nested is None else self._nested.__aenter__())
         except BaseException:
             self._open = False
             raise
@@ -436,8 +442,10 @@ class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransa
     ) -> None:
         self._check_process()
         self._open = False
-        end = flows.finish(self._work) if error is None else flows.abandon(self._work)
-        await self._tally._drive(end, begun=True)
+        if self._nested is None:
+            await self._tally._drive(self._end(error), begun=True)
+        else:
+            await self._nested.__aexit__(kind, error, trace)
 
 
 class AsyncHalf(BaseHalf):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import threading
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
+from typing import Any, Literal, Self, TypeVar, Unpack, overload
 
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
@@ -22,13 +23,9 @@ from tallymq._runtime.host import Host
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.signals import on_sigterm
 from tallymq.admin import Admin
-from tallymq.databases.adapter import adapter_of
-from tallymq.exceptions import ConfigurationError
+from tallymq.databases.adapter import has_savepoints
 from tallymq.receiving import Receiver
 from tallymq.types import Body, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
-
-if TYPE_CHECKING:
-    from sqlalchemy.orm import Session
 
 Result = TypeVar("Result")
 
@@ -137,7 +134,7 @@ class Tally(Registry):
     @overload
     def publish(
         self,
-        session: Session,
+        db: object,
         topic: str,
         body: Body,
         /,
@@ -153,27 +150,28 @@ class Tally(Registry):
         timeout_s: float | None = None,
         **options: Unpack[MessageOptions],
     ) -> Receipt | None:
-        """Publish a message: `publish(topic, body)` at once, or `publish(session, topic, body)` with a commit.
+        """Publish a message: `publish(topic, body)` at once, or `publish(db, topic, body)` with a commit.
 
-        With a bound SQLAlchemy session the message is only queued. The session's commit stores its messages, within the
-        shortest of their timeouts, and raises any error in doing so.
+        `db` is a handler's `db`, the connection of an open `transaction()` block, or a bound SQLAlchemy session. The
+        message is then only queued. The commit stores its messages, within the shortest of their timeouts, and raises
+        any error in doing so. In a handler they commit with its effect and its inbox row, once.
 
         Args:
-            *arguments: The session (optional), the topic and the body, by position. The body is bytes, a string, or a
+            *arguments: `db` (optional), the topic and the body, by position. The body is bytes, a string, or a
                 value to encode as JSON, such as a dict, a dataclass or a pydantic model.
             request_id: Stores the message once, however often it is published with this id within the topic's
-                deduplication window, also by other processes. At most 255 bytes, and not with a session.
+                deduplication window, also by other processes. At most 255 bytes, and not with `db`.
             timeout_s: Overrides the client's timeout.
             **options: See `MessageOptions`.
 
         Returns:
-            A `Receipt`, once a majority has the message on stable storage. None with a session.
+            A `Receipt`, once a majority has the message on stable storage. None with `db`.
 
         Raises:
             Refused: The message was rejected, for example with `UnknownTopic` or `RequestIdReused`.
             Unavailable: No leader was reached in time. The message was not stored.
             OutcomeUnknown: No reply came in time. The message may have been stored.
-            ConfigurationError: The session is not bound to this client.
+            ConfigurationError: This client has no transaction on `db`, or no `checker`.
             TypeError: An argument has the wrong type.
 
         Example:
@@ -185,9 +183,7 @@ class Tally(Registry):
             sent = with_request_id(sent, request_id, session)
         if session is None:
             return self._drive(flows.publish(sent, self._timeout(timeout_s)))
-        from tallymq._runtime.binding import add
-
-        add(self, session, sent, self._timeout(timeout_s))
+        self._publish_with(session, sent, timeout_s)
         return None
 
     def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
@@ -250,7 +246,7 @@ class Tally(Registry):
 
         Args:
             connection: A connection or session of sqlite3, psycopg, psycopg2, PyMySQL, mysqlclient or SQLAlchemy, with
-                no transaction open.
+                no transaction open. With a handler's `db`, the block is a savepoint of the handler's transaction.
             timeout_s: The time allowed for storing the messages. Overrides the client's timeout.
 
         Returns:
@@ -264,11 +260,7 @@ class Tally(Registry):
                 connection.execute("UPDATE account SET balance = balance - 100 WHERE id = 1")
                 tx.publish("transfers", {"amount": 100})
         """
-        self._require_checker("transaction()")
-        adapter = adapter_of(connection)
-        if adapter.is_async:
-            raise ConfigurationError("A Tally takes blocking connections.", hint="Use AsyncTally with this one.")
-        return Transaction(self, Work(adapter, connection, self._timeout(timeout_s), self.by_status))
+        return Transaction(self, self._transaction_on(connection, timeout_s))
 
     def bind(self, target: object) -> None:
         """Make SQLAlchemy sessions send messages with their commit. Binding the same target again has no effect.
@@ -375,18 +367,7 @@ class Tally(Registry):
 
     def _drive(self, flow: Flow[Result]) -> Result:
         """Run a flow: engine calls on the engine's thread, database calls on this one."""
-        try:
-            call = next(flow)
-            while True:
-                try:
-                    value = self._on_engine(call) if isinstance(call, EngineCall) else call.run()
-                except BaseException as error:  # noqa: BLE001 - the flow handles it
-                    call = flow.throw(error)
-                else:
-                    call = flow.send(value)
-        except StopIteration as stop:
-            result: Result = stop.value
-            return result
+        return flows.run(flow, self._on_engine)
 
     def _on_engine(self, call: EngineCall) -> object:
         if self.settings.broker is not None:
@@ -402,13 +383,48 @@ class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
     """A database transaction and its messages. `Tally.transaction` creates it."""
 
     def __init__(self, tally: Tally, work: Work) -> None:
-        super().__init__(work, tally.settings)
+        super().__init__(work, tally.settings, tally._transactions)
         self._tally = tally
+        self._nested = self._savepoint() if work.is_of_handler else None
+
+    def savepoint(self) -> AbstractContextManager[None]:
+        """Open a savepoint. An exception that leaves it undoes its changes and withdraws its messages, and goes on.
+
+        Savepoints may be nested, and mixed with those of the driver's or the ORM's own API.
+
+        Raises:
+            ConfigurationError: It was called outside the `with` block.
+
+        Example:
+            with contextlib.suppress(IntegrityError), tx.savepoint():
+                tx.publish("orders", order)
+                insert(connection, order)
+        """
+        self._require_open()
+        return self._savepoint()
+
+    @contextmanager
+    def _savepoint(self) -> Iterator[None]:
+        if has_savepoints(self._work.adapter):
+            with self._work.adapter.savepoint(self._work.connection):
+                yield
+            return
+        savepoint = flows.Savepoint(self._work)
+        self._tally._drive(savepoint.begin())
+        try:
+            yield
+        except BaseException:
+            self._tally._drive(savepoint.end(roll_back=True))
+            raise
+        self._tally._drive(savepoint.end(roll_back=False))
 
     def __enter__(self) -> Self:
         self._enter()
         try:
-            self._tally._drive(flows.begin(self._work))
+            if self._nested is None:
+                self._tally._drive(self._begin())
+            else:
+                self._nested.__enter__()
         except BaseException:
             self._open = False
             raise
@@ -419,7 +435,10 @@ class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
     ) -> None:
         self._check_process()
         self._open = False
-        self._tally._drive(flows.finish(self._work) if error is None else flows.abandon(self._work))
+        if self._nested is None:
+            self._tally._drive(self._end(error))
+        else:
+            self._nested.__exit__(kind, error, trace)
 
 
 class Half(BaseHalf):

@@ -64,7 +64,7 @@ def published(arguments: tuple[Any, ...], options: Mapping[str, object]) -> tupl
     is_valid = isinstance(topic, str) and not any(each is None or isinstance(each, str) for each in session)
     if not is_valid or not options.keys().isdisjoint({"session", "topic", "body"}):
         raise TypeError(
-            "publish() takes (topic, body) or (session, topic, body) by position, and everything else by "
+            "publish() takes (topic, body) or (db, topic, body) by position, and everything else by "
             'keyword: publish("transfers", body, key="it").'
         )
     return session[0] if session else None, topic, body
@@ -135,7 +135,7 @@ def outgoing(
 def with_request_id(message: Outgoing, request_id: str, session: object) -> Outgoing:
     """Return the message with a request id and the hash of its content. Raises like `outgoing`."""
     if session is not None:
-        raise TypeError("request_id is for publish(topic, body): a session's messages are stored with its commit.")
+        raise TypeError("request_id is for publish(topic, body): a transaction's messages are stored with its commit.")
     if not _text(request_id, "request_id").isprintable() or not 1 <= len(request_id.encode()) <= REQUEST_ID_BYTES_MAX:
         raise ConfigurationError(f"request_id is 1 to {REQUEST_ID_BYTES_MAX} bytes of printable characters.")
     record = messaging_pb2.Record.FromString(message.record)

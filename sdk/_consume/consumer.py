@@ -13,7 +13,7 @@ from tallymq._base.tasks import end_tasks
 from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
-from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage
+from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage, RunAlone
 from tallymq._consume.isolation import Isolation, Slot
 from tallymq._consume.leases import Nack, cut_reason
 from tallymq._consume.received import Work
@@ -98,13 +98,19 @@ class Consumer:
         """Handle several messages together; if that fails, each alone, so that only a bad one fails."""
         works = self._buffer.drop_lost(works)
         together = len({work.message.id for work in works}) == len(works) > 1
-        if not together or any(work.suspect for work in works) or not await self._handle_batch(worker, works):
+        if not together or any(map(self._is_suspect, works)) or not await self._handle_batch(worker, works):
             for work in works:
-                await self._handle_alone(worker, work)
+                try:
+                    await self._handle_alone(worker, work)
+                except RunAlone:
+                    await self._handle_alone(worker, work)
         try:
             await worker.clean()
         except Exception as error:  # noqa: BLE001 - whatever a driver raises, it is tried again
             log.info("Could not delete old key locks of %s: %s", self._spec.topic, describe_error(error))
+
+    def _is_suspect(self, work: Work) -> bool:
+        return work.suspect or self._outage.is_suspect(work.message)
 
     async def _handle_batch(self, worker: Worker, works: list[Work]) -> bool:
         await worker.wait_for_thread()
@@ -130,10 +136,11 @@ class Consumer:
         if not self._buffer.drop_lost([work]):
             return
         await worker.wait_for_thread()
-        if work.suspect and not self._isolation.blocks(self):
+        suspect = self._is_suspect(work)
+        if suspect and not self._isolation.blocks(self):
             # The consumer drains for this one. Further suspects may go to other consumers meanwhile.
             self._reserved[worker] = [work]
-        with closing(self._isolation.enter(self, suspect=work.suspect)) as slot:
+        with closing(self._isolation.enter(self, suspect=suspect)) as slot:
             try:
                 if not await self._call(worker, [work], slot):
                     log.info(
@@ -143,6 +150,8 @@ class Consumer:
                 # Its lease is lost, or close() releases it.
                 self._buffer.drop_lost([work])
                 return
+            except RunAlone:
+                raise
             except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
                 self._buffer.settle(work, _nack_for(work.message, error))
             else:

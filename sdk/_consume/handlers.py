@@ -18,7 +18,7 @@ from tallymq._base import tracing
 from tallymq._base.callables import finish, is_async, reject_generator
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
-from tallymq._consume.inbox import Inbox
+from tallymq._consume.inbox import HandlerTimeout, Inbox, Sender
 from tallymq._consume.key_locks import SplitBatch
 from tallymq._consume.signature import Signature
 from tallymq.databases import steps
@@ -66,6 +66,8 @@ class ConsumerSpec:
     where: str = ""
     broadcast: bool = False
     """If set, `group` is empty."""
+    sender: Sender | None = None
+    """Set when the consumer starts."""
 
     @property
     def is_async(self) -> bool:
@@ -75,10 +77,6 @@ class ConsumerSpec:
 
 class HandlerExited(Exception):
     """A handler raised a BaseException such as SystemExit, which would stop the event loop. The attempt fails."""
-
-
-class HandlerTimeout(Exception):
-    """A handler call took longer than `handler_timeout_s`."""
 
 
 class _Call:
@@ -130,7 +128,7 @@ class Worker:
     def _new_resources(self) -> tuple[DaemonThreads | None, Inbox | None]:
         spec = self._spec
         thread = None if spec.is_async else DaemonThreads(1, self._name)
-        return thread, None if spec.source is None else Inbox(spec.source, spec.group, spec.topic)
+        return thread, None if spec.source is None else Inbox(spec.source, spec.group, spec.topic, spec.sender)
 
     @property
     def reached_handler(self) -> bool:

@@ -1,6 +1,7 @@
 """One worker's transactions in the consumer's database.
 
-The handler's effect and the inbox row that proves it commit together, so a second delivery changes nothing.
+The handler's effect and the inbox row that proves it commit together, so a second delivery changes nothing. The
+messages that the handler publishes on its connection commit with them.
 """
 
 from __future__ import annotations
@@ -10,20 +11,22 @@ import inspect
 import logging
 import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from typing import Any
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Protocol
 
 from tallymq._base.backoff import backoff_s
 from tallymq._consume.key_locks import KeyLocks, SplitBatch
 from tallymq.databases import errors, steps
-from tallymq.databases.adapter import Adapter, begin_unmarked, drive, drive_async
+from tallymq.databases.adapter import Adapter, begin_unmarked, drive, drive_async, was_lost
 from tallymq.databases.sources import Source
 from tallymq.databases.steps import Plain
-from tallymq.types import Message
+from tallymq.exceptions import TallyError
+from tallymq.types import Message, Reject, RetryLater
 
 log = logging.getLogger("tallymq")
 
 CONFLICT_RETRIES_MAX = 10
-"""Retries of a transaction whose own statements or COMMIT hit a serialization failure or a deadlock."""
+"""Retries of a transaction that hit a serialization failure or a deadlock."""
 CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX = 0.005, 0.25
 
 _IN_FAILED_TRANSACTION = "25P02"
@@ -39,16 +42,54 @@ class RolledBack(Exception):
         )
 
 
+class HandlerTimeout(Exception):
+    """A handler call took longer than `handler_timeout_s`."""
+
+
+class ConnectionLost(Exception):
+    """The database connection broke during the transaction. The error that showed it is the cause."""
+
+
+class SendFailed(Exception):
+    """The service could not store the handler's messages now. The error that says why is the cause."""
+
+
+_VERDICTS = (Reject, RetryLater, HandlerTimeout)
+"""These decide the attempt, whatever happened to the transaction."""
+
+
+class Published(Protocol):
+    """What a handler has published on its connection."""
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the driver's own commit will do."""
+
+
+class Sender(Protocol):
+    """The client's side of a handler's transaction."""
+
+    def collect(self, adapter: Adapter, connection: object) -> AbstractContextManager[Published]:
+        """Take the messages that are published on this connection during the block."""
+
+    def commit(self, published: Any, /) -> None:  # noqa: ANN401 - the result of `collect`
+        """Store the messages and commit the transaction, from a worker's thread."""
+
+    async def commit_async(self, published: Any, /) -> None:  # noqa: ANN401 - the same
+        """The async form of `commit`."""
+
+
 class Inbox:
     """Used by one worker: the blocking methods on its thread, or the async ones on the event loop."""
 
-    def __init__(self, source: Source, group: str, topic: str) -> None:
+    def __init__(self, source: Source, group: str, topic: str, sender: Sender | None = None) -> None:
         self._source = source
+        self._sender = sender
         self._group = group
         self._kept: tuple[Adapter, Any] | None = None
         self._claimed_ms = 0
-        self._in_handler = False
-        """True from the call of the handler until it returns, so also after it raised."""
+        self._published: Published | None = None
+        """Set once the handler of the current transaction has returned."""
         self.key_locks = KeyLocks(group, topic)
 
     def handle(self, messages: Sequence[Message], handler: Callable[[Any], None]) -> bool:
@@ -57,9 +98,9 @@ class Inbox:
         def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             first = drive(adapter, connection, self.claims(adapter.dialect, messages))
             if first:
-                self._in_handler = True
-                handler(connection)
-                self._in_handler = False
+                with self._collect(adapter, connection) as published:
+                    handler(connection)
+                self._published = published
                 drive(adapter, connection, self._still_claimed(adapter.dialect, messages))
             return first
 
@@ -71,13 +112,16 @@ class Inbox:
         async def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
             first = await drive_async(adapter, connection, self.claims(adapter.dialect, messages))
             if first:
-                self._in_handler = True
-                await handler(connection)
-                self._in_handler = False
+                with self._collect(adapter, connection) as published:
+                    await handler(connection)
+                self._published = published
                 await drive_async(adapter, connection, self._still_claimed(adapter.dialect, messages))
             return first
 
         return await self._async_in_transaction(work)
+
+    def _collect(self, adapter: Adapter, connection: object) -> AbstractContextManager[Published | None]:
+        return nullcontext() if self._sender is None else self._sender.collect(adapter, connection)
 
     def run(self, make: Callable[[str], Plain], commit: bool) -> None:
         """Run the statements of `make(dialect)` in a transaction, then commit or roll back."""
@@ -148,85 +192,113 @@ class Inbox:
             raise RolledBack("its transaction was rolled back, by the handler or with an error that it caught")
 
     def _in_transaction(self, work: Callable[[Adapter, Any], bool]) -> bool:
-        """Run `work` in a transaction, and commit if it returns True. Retry after a conflict."""
+        """Run `work` in a transaction, and commit if it returns True. Retry after a conflict.
+
+        Raises ConnectionLost and SendFailed in place of the errors that they stand for.
+        """
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
                 return self._try_transaction(work)
             except Exception as error:
-                if not self._may_retry(error):
+                if not _may_retry(error):
                     raise
             time.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
         return self._try_transaction(work)
 
-    def _may_retry(self, error: Exception) -> bool:
-        """Return whether a conflict hit the inbox's statements or COMMIT. One in the handler fails the attempt."""
-        return not self._in_handler and errors.is_conflict(error)
-
     def _try_transaction(self, work: Callable[[Adapter, Any], bool]) -> bool:
-        self._in_handler = False
         adapter, connection = self._kept or self._source.open_blocking()
-        self._kept = None
-        clean = False
+        self._kept = self._published = None
         try:
             begin_unmarked(adapter, connection)
             done = work(adapter, connection)
-            if done:
+            if not done:
+                adapter.rollback(connection)
+            elif sender := self._needed_sender():
+                sender.commit(self._published)
+            else:
                 adapter.commit(connection)
-            else:
-                adapter.rollback(connection)
-            clean = True
-            return done
-        finally:
-            self._return_connection(adapter, connection, clean)
+        except BaseException as error:
+            self._explain(error, is_lost=self._discard(adapter, connection))
+            raise
+        self._put_away(adapter, connection)
+        return done
 
-    def _return_connection(self, adapter: Adapter, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
+    def _discard(self, adapter: Adapter, connection: object) -> bool:
+        """Roll back after an error and give the connection up. Return whether it was broken."""
         try:
-            if not clean:
-                adapter.rollback(connection)
+            adapter.rollback(connection)
+            return was_lost(adapter, connection)
+        except Exception:  # noqa: BLE001 - only a broken connection cannot roll back
+            return True
         finally:
-            if clean and not self._source.pooled:
-                self._kept = (adapter, connection)
-            else:
+            try:
                 self._source.give_back(adapter, connection)
+            except Exception as error:  # noqa: BLE001 - the transaction's own error matters more
+                _log_not_closed(error)
+
+    def _put_away(self, adapter: Adapter, connection: object) -> Any:  # noqa: ANN401 - None or an awaitable
+        if self._source.pooled:
+            return self._source.give_back(adapter, connection)
+        self._kept = (adapter, connection)
+        return None
+
+    def _needed_sender(self) -> Sender | None:
+        return None if self._published is None or self._published.is_plain else self._sender
+
+    def _explain(self, error: BaseException, *, is_lost: bool) -> None:
+        """Raise ConnectionLost or SendFailed if that is why the transaction failed."""
+        if not isinstance(error, Exception) or isinstance(error, _VERDICTS):
+            return
+        if is_lost:
+            raise ConnectionLost(f"{type(error).__name__}: {error}") from error
+        if self._published is not None and isinstance(error, TallyError) and error.retryable:
+            raise SendFailed(str(error)) from error
 
     async def _async_in_transaction(self, work: Callable[[Adapter, Any], Awaitable[bool]]) -> bool:
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
                 return await self._try_async_transaction(work)
             except Exception as error:
-                if not self._may_retry(error):
+                if not _may_retry(error):
                     raise
             await asyncio.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
         return await self._try_async_transaction(work)
 
     async def _try_async_transaction(self, work: Callable[[Adapter, Any], Awaitable[bool]]) -> bool:
-        self._in_handler = False
         adapter, connection = self._kept or await self._source.open_async()
-        self._kept = None
-        clean = False
+        self._kept = self._published = None
         try:
             await begin_unmarked(adapter, connection)
             done = await work(adapter, connection)
-            if done:
+            if not done:
+                await adapter.rollback(connection)
+            elif sender := self._needed_sender():
+                await sender.commit_async(self._published)
+            else:
                 await adapter.commit(connection)
-            else:
-                await adapter.rollback(connection)
-            clean = True
-            return done
-        finally:
-            await asyncio.shield(self._return_connection_async(adapter, connection, clean))
+        except BaseException as error:
+            self._explain(error, is_lost=await asyncio.shield(self._discard_async(adapter, connection)))
+            raise
+        if inspect.isawaitable(returning := self._put_away(adapter, connection)):
+            await asyncio.shield(returning)
+        return done
 
-    async def _return_connection_async(self, adapter: Adapter, connection: Any, clean: bool) -> None:  # noqa: ANN401 - any driver's
+    async def _discard_async(self, adapter: Adapter, connection: object) -> bool:
         try:
-            if not clean:
-                await adapter.rollback(connection)
+            await adapter.rollback(connection)
+            return was_lost(adapter, connection)
+        except Exception:  # noqa: BLE001 - only a broken connection cannot roll back
+            return True
         finally:
-            if clean and not self._source.pooled:
-                self._kept = (adapter, connection)
-            else:
-                given = self._source.give_back(adapter, connection)
-                if inspect.isawaitable(given):
-                    await given
+            try:
+                if inspect.isawaitable(returning := self._source.give_back(adapter, connection)):
+                    await returning
+            except Exception as error:  # noqa: BLE001 - the transaction's own error matters more
+                _log_not_closed(error)
+
+
+def _may_retry(error: Exception) -> bool:
+    return not isinstance(error, (ConnectionLost, *_VERDICTS)) and errors.is_conflict(error)
 
 
 def _all_new(messages: Sequence[Message], claimed: int) -> bool:

@@ -1,13 +1,20 @@
-"""While the inbox database is unreachable, messages wait and use no attempts."""
+"""Messages wait, and use no attempts, while their transaction fails for a reason that is not theirs.
+
+The reasons are an unreachable inbox database, a connection that breaks under the handler, and a service that cannot
+store what the handler has published. A message may itself break the connection, or crash the database and so break
+those of its neighbours. So one that keeps losing connections runs alone, and from then on each loss uses an attempt.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Sequence
 
 from tallymq._base.backoff import backoff_s
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
+from tallymq._consume.inbox import ConnectionLost, SendFailed
 from tallymq._consume.key_locks import SplitBatch
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message
@@ -19,10 +26,18 @@ WARN_S = 300.0
 """Interval between warnings during an outage."""
 CLAIM_FAILURES_MAX = 3
 """An attempt fails once its message could not be claimed this often although the database was reachable."""
+FREE_LOSSES_MAX = 4
+"""How many connections may break under a message's handler before it runs alone."""
+TRACKED_MESSAGES_MAX = 65_536
+"""The most messages whose losses are remembered."""
 
 
 class HandlingCancelled(Exception):
     """The messages are no longer to be handled here: the consumer is closing, or a lease is lost."""
+
+
+class RunAlone(Exception):
+    """The message has lost too many connections. It is to be handled again, as a suspect."""
 
 
 class InboxOutage:
@@ -33,19 +48,31 @@ class InboxOutage:
         self._waiting = 0
         self._warn_time = 0.0
         self._closing = asyncio.Event()
+        self._losses: dict[str, int] = {}
+        """By message id, oldest first: the connections that broke under its handler."""
 
     def close(self) -> None:
         """End all waits."""
         self._closing.set()
 
+    def is_suspect(self, message: Message) -> bool:
+        """Return whether a message must run alone, because it may be what breaks the connections."""
+        return self._losses.get(message.id, 0) >= FREE_LOSSES_MAX
+
     async def handle(self, worker: Worker, messages: Sequence[Message], is_lost: Callable[[], bool]) -> bool:
-        """Call Worker.handle as soon as the database is reachable. Raises HandlingCancelled."""
-        refused = 0
+        """Call Worker.handle as soon as it can succeed. Raises HandlingCancelled and RunAlone."""
+        refused = retries = 0
         while True:
             try:
-                return await worker.handle(messages)
+                is_new = await worker.handle(messages)
             except (SplitBatch, StaleAttempt):
                 raise
+            except SendFailed as error:
+                self._warn("What the handler of %s, group %s, published cannot be stored; it runs again: %s", error)
+            except ConnectionLost as error:
+                if worker.reached_handler and self._count_loss(messages, error):
+                    await self._wait(worker, messages[0], is_lost)
+                    raise RunAlone from error
             except Exception as error:
                 refused += 1
                 if worker.reached_handler or refused == CLAIM_FAILURES_MAX:
@@ -53,7 +80,36 @@ class InboxOutage:
                 log.info(
                     "Could not claim %d messages of %s: %s", len(messages), self._spec.topic, describe_error(error)
                 )
+            else:
+                self._forget_losses(messages)
+                return is_new
+            if retries:
+                await self._pause(retries - 1, is_lost)
+            retries += 1
             await self._wait(worker, messages[0], is_lost)
+
+    def _count_loss(self, messages: Sequence[Message], error: ConnectionLost) -> bool:
+        """Return whether a message has now become a suspect. Raises `error` if one was a suspect already."""
+        if any(map(self.is_suspect, messages)):
+            raise error
+        log.info("A connection broke under the handler of %s, which runs again: %s", self._spec.topic, error)
+        while len(self._losses) > TRACKED_MESSAGES_MAX:
+            del self._losses[next(iter(self._losses))]
+        for message in messages:
+            self._losses[message.id] = self._losses.pop(message.id, 0) + 1
+        return any(map(self.is_suspect, messages))
+
+    def _forget_losses(self, messages: Sequence[Message]) -> None:
+        if self._losses:
+            for message in messages:
+                self._losses.pop(message.id, None)
+
+    async def _pause(self, retries: int, is_lost: Callable[[], bool]) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(backoff_s(retries, PAUSE_S_MIN, PAUSE_S_MAX)):
+                await self._closing.wait()
+        if self._closing.is_set() or is_lost():
+            raise HandlingCancelled
 
     async def _wait(self, worker: Worker, template: Message, is_lost: Callable[[], bool]) -> None:
         """Return once this worker can claim messages; at once if only its cached connection was broken."""
@@ -63,13 +119,8 @@ class InboxOutage:
             while (error := await worker.probe_claim(template)) is not None:
                 self._note(0 if is_waiting else 1, error)
                 is_waiting = True
-                try:
-                    async with asyncio.timeout(backoff_s(retries, PAUSE_S_MIN, PAUSE_S_MAX)):
-                        await self._closing.wait()
-                except TimeoutError:
-                    retries += 1
-                if self._closing.is_set() or is_lost():
-                    raise HandlingCancelled
+                await self._pause(retries, is_lost)
+                retries += 1
         finally:
             if is_waiting:
                 self._note(-1)
@@ -77,12 +128,15 @@ class InboxOutage:
     def _note(self, change: int, error: BaseException | None = None) -> None:
         """Count the waiting workers, and log when an outage begins, lasts and ends."""
         self._waiting += change
+        if error is not None:
+            if self._waiting == change:
+                self._warn_time = 0.0
+            self._warn("The inbox of %s, group %s, is unreachable; messages wait for it: %s", error)
+        elif self._waiting == 0 and not self._closing.is_set():
+            log.info("The inbox of %s, group %s, is reachable again", self._spec.topic, self._spec.group)
+
+    def _warn(self, text: str, error: BaseException) -> None:
         now = asyncio.get_running_loop().time()
-        of = (self._spec.topic, self._spec.group)
-        if error is not None and (self._waiting == change or now >= self._warn_time):
+        if now >= self._warn_time:
             self._warn_time = now + WARN_S
-            log.warning(
-                "The inbox of %s, group %s, is unreachable; messages wait for it: %s", *of, describe_error(error)
-            )
-        elif error is None and self._waiting == 0 and not self._closing.is_set():
-            log.info("The inbox of %s, group %s, is reachable again", *of)
+            log.warning(text, self._spec.topic, self._spec.group, describe_error(error))

@@ -1,7 +1,7 @@
 """Sends messages with the commit of SQLAlchemy sessions.
 
-`before_commit`, `after_commit` and `after_soft_rollback` also fire for savepoints. So each message records the
-savepoints that it was published in. Rolling one of them back drops the message, and only the outermost commit sends it.
+`before_commit` and `after_commit` also fire for savepoints. Only the outermost commit sends
+the messages; rolling back a savepoint withdraws those that were published in it.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from tallymq._base import tracing
 from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
 from tallymq._runtime import flows
-from tallymq._runtime.flows import EngineCall, Flow, Work
+from tallymq._runtime.flows import Flow, Work
 from tallymq._runtime.runtime import Runtime
 from tallymq.databases.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
+from tallymq.databases.savepoints import Savepoints, Stop
 from tallymq.databases.sqlalchemy import (
     adapter_for,
     has_changes,
@@ -31,6 +32,7 @@ from tallymq.databases.sqlalchemy import (
     note_markers,
     rolled_back,
 )
+from tallymq.databases.sqlalchemy_savepoints import follow
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
 
@@ -48,10 +50,9 @@ _ENGINES = "tallymq engines"
 
 @dataclass(frozen=True, slots=True)
 class _Published:
-    """A message, the transactions that it was published in (innermost first), and its timeout."""
+    """A message and its timeout."""
 
     outgoing: Outgoing
-    within: tuple[SessionTransaction, ...]
     timeout_s: float
 
 
@@ -71,6 +72,12 @@ class _Pending:
     """The delivery path, reported once the transaction has committed."""
     has_committed: bool = False
     crash: SimulatedCrash | None = None
+    savepoints: Savepoints = field(init=False)
+    stops: list[Stop] = field(default_factory=list)
+    """Not empty once the savepoints are followed, from the first message on."""
+
+    def __post_init__(self) -> None:
+        self.savepoints = Savepoints.over(self.messages)
 
 
 class Owner(Protocol):
@@ -98,7 +105,6 @@ class Binding:
         event.listen(self._session_class, "before_commit", self._once(self._before_commit))
         event.listen(self._session_class, "after_flush_postexec", self._once(self._after_flush))
         event.listen(self._session_class, "after_commit", self._once(self._after_commit))
-        event.listen(self._session_class, "after_soft_rollback", self._once(self._after_soft_rollback))
         event.listen(self._session_class, "after_transaction_end", self._once(self._after_transaction_end))
 
     def _once(self, listener: Callable[..., None]) -> Callable[..., None]:
@@ -113,14 +119,16 @@ class Binding:
     def _pending(self, session: Session) -> _Pending | None:
         return session.info.get(_key(self._owner))
 
-    def _after_begin(self, session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
+    def _after_begin(self, session: Session, transaction: SessionTransaction, connection: Connection) -> None:
         session.info.setdefault(_ENGINES, {})[connection.engine] = connection.get_transaction()
         # The session's other engines may use autocommit, as read-only ones often do.
         if _is_for_markers(session, connection):
+            pending = self._pending(session)
+            if pending is not None and pending.stops and transaction.parent is None:
+                pending.stops.append(follow(pending.savepoints, connection))
             try:
                 need_transactions(connection)
             except ConfigurationError as error:
-                pending = self._pending(session)
                 if pending is not None and pending.messages:
                     raise
                 session.info[_AUTOCOMMIT] = error
@@ -164,6 +172,7 @@ class Binding:
             self._drive(flows.store(work))
         note_markers(session.connection())
         pending.messages.clear()
+        pending.savepoints.reset()
         pending.delivery_path = work.delivery_path
         (pending.within_savepoints if session.in_nested_transaction() else pending.stored).append(work)
 
@@ -204,11 +213,6 @@ class Binding:
             # Raise it after the session has returned its connection. The test did not ask for a connection leak.
             pending.crash = crash
 
-    def _after_soft_rollback(self, session: Session, previous: SessionTransaction) -> None:
-        pending = self._pending(session)
-        if pending is not None and previous.nested:
-            pending.messages = [message for message in pending.messages if previous not in message.within]
-
     def _after_transaction_end(self, session: Session, transaction: SessionTransaction) -> None:
         pending = self._pending(session)
         if transaction.parent is None:
@@ -220,6 +224,8 @@ class Binding:
         if pending is None or transaction is not pending.root:
             return
         del session.info[_key(self._owner)]
+        for stop in pending.stops:
+            stop()
         if pending.crash is not None:
             raise pending.crash
         for work in pending.stored + pending.within_savepoints:
@@ -315,12 +321,20 @@ def delivery_path_of(owner: Owner, session: Any) -> DeliveryPath | None:  # noqa
     return delivery_path
 
 
-def _bound_session(owner: Owner, session: Any) -> Session:  # noqa: ANN401 - checked here
+def is_bound(owner: Owner, session: object) -> bool:
+    """Return whether this is a session that sends the owner's messages with its commit."""
+    return isinstance(_plain(session), tuple(owner._bound))
+
+
+def _plain(session: Any) -> Any:  # noqa: ANN401 - whatever the caller gave
     if isinstance(session, scoped_session | async_scoped_session):
         session = session()
-    if isinstance(session, AsyncSession):
-        session = session.sync_session
-    if not isinstance(session, Session) or not isinstance(session, tuple(owner._bound)):
+    return session.sync_session if isinstance(session, AsyncSession) else session
+
+
+def _bound_session(owner: Owner, session: Any) -> Session:  # noqa: ANN401 - checked here
+    session = _plain(session)
+    if not isinstance(session, Session) or not is_bound(owner, session):
         raise ConfigurationError(
             f"Sessions of {type(session).__name__} are not bound to this client.",
             hint="Call bind() with the session class or session maker once, at start.",
@@ -343,15 +357,18 @@ def add(
         session.begin()
     if _AUTOCOMMIT in session.info:
         raise session.info[_AUTOCOMMIT]
-    within = _open_transactions(session)
     pending = session.info.get(_key(owner))
-    if pending is None or pending.root is not within[-1]:
+    if pending is None or pending.root is not session.get_transaction():
         pending = _new_pending(owner, session)
     if pending.is_collected and _is_ending(pending.root):
         if not session._flushing:
             raise ConfigurationError("The session is committing already; publish before commit().")
         _guard(session, pending)
-    pending.messages.append(_Published(tracing.created(outgoing), tuple(within), timeout_s))
+    if not pending.stops:
+        begun = (root.connection for root in session.info.get(_ENGINES, {}).values() if root is not None)
+        own = [connection for connection in begun if _is_for_markers(session, connection)]
+        pending.stops.append(follow(pending.savepoints, session, *own))
+    pending.messages.append(_Published(tracing.created(outgoing), timeout_s))
 
 
 def bind_blocking(owner: Owner, target: object, drive: Drive) -> type[Session]:
@@ -372,17 +389,7 @@ def bind_async(owner: Owner, target: object, opened: Callable[[], Awaitable[Runt
     def drive(flow: Flow[None]) -> None:
         """Run a flow. SQLAlchemy runs its events in a greenlet, where waiting does not block the loop."""
         runtime = await_only(opened())
-        try:
-            call = next(flow)
-            while True:
-                try:
-                    value = await_only(call.on(runtime)) if isinstance(call, EngineCall) else call.run()
-                except BaseException as error:  # noqa: BLE001 - the flow handles it
-                    call = flow.throw(error)
-                else:
-                    call = flow.send(value)
-        except StopIteration:
-            return
+        flows.run(flow, lambda call: await_only(call.on(runtime)))
 
     session_class = _blocking_class(target)
     Binding(owner, session_class, drive).listen()

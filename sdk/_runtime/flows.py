@@ -10,6 +10,8 @@ marker, and its check rolls it back.
 
 from __future__ import annotations
 
+import inspect
+import itertools
 import logging
 from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass
@@ -28,8 +30,10 @@ from tallymq.databases.adapter import (
     detects_rollback,
     drive,
     drive_async,
+    has_savepoints,
     reads_mark_with_markers,
 )
+from tallymq.databases.savepoints import Savepoints, Stop
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError
 from tallymq.proto.headers import PG_XACT_HEADER
 from tallymq.types import DeliveryPath, Receipt
@@ -76,11 +80,66 @@ class Work:
         self.outgoing: list[Outgoing] = []
         self.opened: dict[int, HalfHandle] = {}
         self.delivery_path: DeliveryPath | None = None
+        self.is_of_handler = False
+        """True for a handler's transaction. The inbox begins it, and checks that it has not been rolled back."""
+        self.has_failed_savepoint = False
+        """True if a savepoint could not be ended. What a commit would keep is then unknown."""
+        self._stop_following: Stop | None = None
+
+    def add(self, message: Outgoing) -> None:
+        """Queue a message. Rolling back a savepoint that is open now withdraws it."""
+        if self._stop_following is None and has_savepoints(self.adapter):
+            self._stop_following = self.adapter.follow_savepoints(self.connection, Savepoints.over(self.outgoing))
+        self.outgoing.append(tracing.created(message))
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the driver's own commit is all that it takes to finish."""
+        return not self.outgoing and not self.has_failed_savepoint
+
+    def close(self) -> None:
+        """Stop following savepoints: the application's part of the transaction is over."""
+        if self._stop_following is not None:
+            self._stop_following()
 
     @property
     def handles(self) -> list[HalfHandle]:
         """The stored half messages, in publishing order."""
         return [self.opened[number] for number in sorted(self.opened)]
+
+
+def run(flow: Flow[Result], on_engine: Callable[[EngineCall], object]) -> Result:
+    """Run a flow to its end: database calls on this thread, and engine calls through `on_engine`, which blocks."""
+    try:
+        call = next(flow)
+        while True:
+            try:
+                value = on_engine(call) if isinstance(call, EngineCall) else call.run()
+            except BaseException as error:  # noqa: BLE001 - the flow handles it
+                call = flow.throw(error)
+            else:
+                call = flow.send(value)
+    except StopIteration as stop:
+        result: Result = stop.value
+        return result
+
+
+async def run_async(flow: Flow[Result], runtime: Runtime) -> Result:
+    """Run a flow to its end on the engine's loop."""
+    try:
+        call = next(flow)
+        while True:
+            try:
+                value = call.on(runtime) if isinstance(call, EngineCall) else call.run()
+                if inspect.isawaitable(value):
+                    value = await value
+            except BaseException as error:  # noqa: BLE001 - the flow handles it
+                call = flow.throw(error)
+            else:
+                call = flow.send(value)
+    except StopIteration as stop:
+        result: Result = stop.value
+        return result
 
 
 def on_engine(run: Callable[[Runtime], Awaitable[Result]]) -> Flow[Result]:
@@ -130,9 +189,43 @@ def begin(work: Work) -> Flow[None]:
             raise
 
 
+class Savepoint:
+    """A savepoint on a driver that has no API for them."""
+
+    _numbers = itertools.count(1)
+
+    def __init__(self, work: Work) -> None:
+        self._work = work
+        self._name = f"tallymq_{next(self._numbers)}"
+        self._position = len(work.outgoing)
+
+    def begin(self) -> Flow[None]:
+        """Set the savepoint."""
+        yield from _write(self._work, self._statements("SAVEPOINT"))
+
+    def end(self, *, roll_back: bool) -> Flow[None]:
+        """Release the savepoint, or roll it back. If that fails, the transaction can no longer commit."""
+        work = self._work
+        if roll_back:
+            del work.outgoing[self._position :]
+        try:
+            yield from _write(work, self._statements(*["ROLLBACK TO SAVEPOINT"] * roll_back, "RELEASE SAVEPOINT"))
+        except BaseException as error:
+            work.has_failed_savepoint = True
+            # The caller must see the error that caused the rollback, such as a deadlock that ended the transaction.
+            if not roll_back or not isinstance(error, Exception):
+                raise
+
+    def _statements(self, *verbs: str) -> steps.Plain:
+        for verb in verbs:
+            yield steps.Statement(f"{verb} {self._name}")
+
+
 def _require_not_undone(work: Work) -> Flow[None]:
     """Raise ConfigurationError if the database has already rolled back the work that the messages describe."""
     adapter = work.adapter
+    if work.is_of_handler:
+        return
     if not detects_rollback(adapter):
         yield from _write(work, undone.need_mark())
     elif (yield DatabaseCall(lambda: adapter.is_undone(work.connection))):
@@ -146,7 +239,8 @@ def store(work: Work) -> Flow[None]:
     On an error the half messages are rolled back. Rolling back the database is left to the caller.
     """
     try:
-        checks_later = not work.by_status and reads_mark_with_markers(work.adapter, work.connection)
+        has_mark = not work.by_status and not work.is_of_handler
+        checks_later = has_mark and reads_mark_with_markers(work.adapter, work.connection)
         if not checks_later:
             yield from _require_not_undone(work)
         if work.by_status:
@@ -202,6 +296,9 @@ def finish(work: Work) -> Flow[None]:
     """Commit the application's database transaction together with its messages."""
     # Only an SQLAlchemy session has flush().
     flush = getattr(work.connection, "flush", None) if work.outgoing else None
+    if work.has_failed_savepoint:
+        yield from _roll_back(work)
+        raise undone.undone()
     if work.outgoing:
         try:
             if flush is not None:

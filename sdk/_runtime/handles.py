@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import Unpack
 
-from tallymq._base import tracing
 from tallymq._base.records import outgoing
 from tallymq._base.settings import Settings
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
-from tallymq._runtime.flows import Flow, Work, decide
+from tallymq._runtime.flows import Flow, Work, abandon, begin, decide, finish
+from tallymq._runtime.open_transactions import OpenTransactions
 from tallymq.exceptions import AlreadyDecided, ConfigurationError, ForkedHandleError, HandleExpired
 from tallymq.types import Body, DeliveryPath, MessageOptions
 
@@ -29,9 +29,10 @@ class Forkable:
 class BaseTransaction(Forkable):
     """Messages that become visible if and only if the database transaction commits."""
 
-    def __init__(self, work: Work, settings: Settings) -> None:
+    def __init__(self, work: Work, settings: Settings, transactions: OpenTransactions) -> None:
         super().__init__()
         self._work = work
+        self._transactions = transactions
         self._settings = settings
         self._open = False
         self._was_entered = False
@@ -53,15 +54,13 @@ class BaseTransaction(Forkable):
             Refused: The message exceeds a limit, or the topic name is invalid.
             TypeError: An argument has the wrong type.
         """
-        self._check_process()
-        if not self._open:
-            raise ConfigurationError("The transaction is not open.", hint="Publish inside the with block.")
+        self._require_open()
         sent = outgoing(topic, body, compression=self._settings.compression, encoder=self._settings.encoder, **options)
-        self._work.outgoing.append(tracing.created(sent))
+        self._work.add(sent)
 
     @property
     def message_ids(self) -> list[str]:
-        """After the block: the message ids in publishing order. Empty if the messages went to the outbox."""
+        """After the block: the message ids in publishing order. Empty with the outbox, and inside a handler."""
         return [each for handle in self._work.handles for each in handle.ids or (handle.id,)]
 
     @property
@@ -73,6 +72,19 @@ class BaseTransaction(Forkable):
     def way(self) -> DeliveryPath | None:
         """The earlier name of `delivery_path`."""
         return self.delivery_path
+
+    def _require_open(self) -> None:
+        self._check_process()
+        if not self._open:
+            raise ConfigurationError("The transaction is not open.", hint="Use it inside the with block.")
+
+    def _begin(self) -> Flow[None]:
+        yield from begin(self._work)
+        self._transactions.add(self._work)
+
+    def _end(self, error: BaseException | None) -> Flow[None]:
+        self._transactions.remove(self._work)
+        return finish(self._work) if error is None else abandon(self._work)
 
     def _enter(self) -> None:
         self._check_process()

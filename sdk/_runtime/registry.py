@@ -8,13 +8,17 @@ from dataclasses import replace
 from typing import Any, TypeVar, Unpack
 
 from tallymq._base.callables import check_function, name_of
-from tallymq._base.records import check_name
+from tallymq._base.records import Outgoing, check_name
 from tallymq._base.settings import MEMORY, Settings, check_seconds
 from tallymq._consume.handlers import ConsumerSpec, Handler
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import Signature, signature_of, warn_if_not_decoded
 from tallymq._optional import load
+from tallymq._runtime.flows import Work
+from tallymq._runtime.open_transactions import HandlerSender, OpenTransactions
+from tallymq._runtime.runtime import Runtime
 from tallymq._transactions.checks import CheckFunction
+from tallymq.databases.adapter import adapter_of, packages_of
 from tallymq.databases.sources import Source, source_of
 from tallymq.databases.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq.exceptions import ConfigurationError
@@ -44,6 +48,7 @@ class Registry:
         self._asked_to_start = 0
         """The length of `consumers` at the last start()."""
         self._bound: list[type[Any]] = []
+        self._transactions = OpenTransactions(settings.timeout_s, self.by_status)
         self._inbox: Source | None = None if inbox is None else source_of(inbox)
         if self.checker is not None:
             self._require_group("checker=")
@@ -74,6 +79,46 @@ class Registry:
                 f"{what} needs checker=, the database that resolves transactions in doubt.",
                 hint="Give the client a URL, an engine, a pool, or a function that connects to the same database.",
             )
+
+    def _sender(self, runtime: Runtime) -> HandlerSender:
+        return HandlerSender(self._transactions, runtime)
+
+    def _transaction_on(self, connection: object, timeout_s: float | None) -> Work:
+        """Return a new transaction for a block, or the handler's if `connection` is a handler's `db`."""
+        self._require_checker("transaction()")
+        adapter = adapter_of(connection)
+        if adapter.is_async and not self._takes_async:
+            raise ConfigurationError("A Tally takes blocking connections.", hint="Use AsyncTally with this one.")
+        if self._takes_async and not adapter.is_async:
+            raise ConfigurationError("An AsyncTally takes async connections.", hint="Use Tally with this one.")
+        work = self._transactions.of(connection)
+        if work is None or not work.is_of_handler:
+            return self._transactions.new(adapter, connection, self._timeout(timeout_s))
+        self._shorten_timeout(work, timeout_s)
+        return work
+
+    def _shorten_timeout(self, work: Work, timeout_s: float | None) -> None:
+        if timeout_s is not None:
+            work.timeout_s = min(work.timeout_s, self._timeout(timeout_s))
+
+    def _publish_with(self, connection: object, message: Outgoing, timeout_s: float | None) -> None:
+        """Queue a message for the commit of a bound session, a block or a handler's transaction."""
+        work = self._transactions.of(connection)
+        if "sqlalchemy" in packages_of(connection) and hasattr(connection, "flush"):
+            from tallymq._runtime import binding
+
+            if work is None or binding.is_bound(self, connection):
+                binding.add(self, connection, message, self._timeout(timeout_s))
+                return
+        if work is None:
+            raise ConfigurationError(
+                f"This client has no transaction open on the {type(connection).__name__} that publish() was given.",
+                hint="Give it the db of one of this client's handlers while that runs, the connection of an open "
+                "transaction() block, or a bound SQLAlchemy session.",
+            )
+        self._require_checker("publish() in a handler's transaction")
+        self._shorten_timeout(work, timeout_s)
+        work.add(message)
 
     def _require_check_source(self) -> None:
         if self.settings.group and self.checker is None and not self.functions:

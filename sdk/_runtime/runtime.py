@@ -14,6 +14,7 @@ from tallymq._base.settings import SETTLE_S_MIN, Settings
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
 from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.inbox import Sender
 from tallymq._consume.isolation import Isolation
 from tallymq._consume.puller import Puller, PullSpec
 from tallymq._produce.batcher import HalfHandle
@@ -46,6 +47,8 @@ class Registrations(Protocol):
     checker: Source | None
     functions: dict[str, CheckFunction]
     consumers: list[ConsumerSpec]
+
+    def _sender(self, runtime: Runtime) -> Sender: ...
 
 
 def _unchanged(outgoing: Outgoing) -> Outgoing:
@@ -141,7 +144,7 @@ class Runtime:
             if number not in self._started:
                 spec = await _with_inbox_kind(registered)
                 await self._probe_inbox(spec)
-                consumer = Consumer(self.engine, spec, self._isolation)
+                consumer = Consumer(self.engine, replace(spec, sender=self._registry._sender(self)), self._isolation)
                 await consumer.start(deadline)
                 self._started[number] = consumer
 

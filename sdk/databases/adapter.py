@@ -8,6 +8,7 @@ import importlib
 from collections.abc import Generator
 from typing import Any, Protocol, TypeGuard, TypeVar, cast, runtime_checkable
 
+from tallymq.databases.savepoints import Savepoints, Stop
 from tallymq.databases.steps import Rows, Statement
 from tallymq.exceptions import ConfigurationError
 
@@ -79,6 +80,29 @@ def detects_rollback(adapter: object) -> TypeGuard[DetectsRollback]:
     return hasattr(adapter, "is_undone")
 
 
+class HasSavepoints(Protocol):
+    """An adapter whose library has savepoints in its API. With the other drivers they are statements."""
+
+    def savepoint(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection; a context manager
+        """Return the library's savepoint block."""
+
+    def follow_savepoints(self, connection: Any, savepoints: Savepoints) -> Stop:  # noqa: ANN401 - a driver's connection
+        """Report the savepoints of the transaction of `begin` from now on. It does no I/O."""
+
+
+def has_savepoints(adapter: object) -> TypeGuard[HasSavepoints]:
+    """Return whether an adapter is a HasSavepoints."""
+    return hasattr(adapter, "savepoint")
+
+
+def was_lost(adapter: Adapter, connection: object) -> bool:
+    """After a `rollback` that did not raise, return whether the connection broke during the transaction.
+
+    With most drivers the rollback of a broken connection raises, so their adapters have no such method.
+    """
+    return hasattr(adapter, "was_lost") and adapter.was_lost(connection)
+
+
 def reads_mark_with_markers(adapter: Adapter, connection: object) -> bool:
     """Return whether the insert of the markers can answer for `is_undone`, which saves a round trip."""
     return hasattr(adapter, "reads_mark_with_markers") and adapter.reads_mark_with_markers(connection)
@@ -87,6 +111,11 @@ def reads_mark_with_markers(adapter: Adapter, connection: object) -> bool:
 def begin_unmarked(adapter: Adapter, connection: object) -> Any:  # noqa: ANN401 - None or an awaitable of None
     """Begin a transaction that starts with one of the client's own statements, and is never passed to `is_undone`."""
     return getattr(adapter, "begin_unmarked", adapter.begin)(connection)
+
+
+def packages_of(value: object) -> set[str]:
+    """Return the top-level packages of a value's class and its bases. Programs subclass those of libraries."""
+    return {each.__module__.partition(".")[0] for each in type(value).__mro__}
 
 
 def adapter_of(connection: object) -> Adapter:

@@ -2,13 +2,33 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
 from tallymq.databases import errors
 from tallymq.databases.adapter import Adapter
+from tallymq.databases.savepoints import Savepoints, Stop
 from tallymq.databases.steps import Rows, Statement, with_style
+
+_followed: dict[object, Savepoints] = {}
+_execute = asyncpg.Connection.execute
+
+
+@functools.wraps(_execute)
+async def _execute_and_report(connection: object, query: str, *arguments: object, **options: object) -> object:
+    """Replace Connection.execute for the whole process. asyncpg's savepoint blocks send their statements through it.
+
+    A query logger would not do: it is called a loop iteration later, when the program may have published again.
+    """
+    status = await _execute(connection, query, *arguments, **options)
+    if savepoints := _followed.get(connection):
+        savepoints.executed(query)
+    return status
+
+
+asyncpg.Connection.execute = _execute_and_report
 
 
 class AsyncpgAdapter:
@@ -56,6 +76,21 @@ class AsyncpgAdapter:
         """See DetectsRollback. asyncpg has no rollback(), and begins no new transaction after a manual ROLLBACK."""
         return not self.in_transaction(connection)
 
+    def savepoint(self, connection: Any) -> object:  # noqa: ANN401 - asyncpg ships no types
+        """See HasSavepoints."""
+        return connection.transaction()
+
+    def follow_savepoints(self, connection: Any, savepoints: Savepoints) -> Stop:  # noqa: ANN401 - asyncpg ships no types
+        """See HasSavepoints."""
+        plain = _behind_proxy(connection)
+        _followed[plain] = savepoints
+        return lambda: _followed.pop(plain, None)
+
+    def was_lost(self, connection: Any) -> bool:  # noqa: ANN401 - asyncpg ships no types
+        """See `adapter.was_lost`."""
+        plain = _behind_proxy(connection)
+        return plain is None or bool(plain.is_closed())
+
     async def commit(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
         """Commit."""
         await self._transactions.pop(id(connection)).commit()
@@ -73,6 +108,11 @@ class AsyncpgAdapter:
     def is_ambiguous(self, error: BaseException) -> bool:
         """Decide by SQLSTATE. A lost connection is always ambiguous."""
         return not isinstance(error, asyncpg.PostgresError) or errors.is_ambiguous_on_postgresql(error)
+
+
+def _behind_proxy(connection: Any) -> Any:  # noqa: ANN401 - asyncpg ships no types
+    """Return the connection that a pool's proxy stands for, or None once the pool has taken it back."""
+    return connection._con if isinstance(connection, asyncpg.pool.PoolConnectionProxy) else connection
 
 
 _ADAPTER = AsyncpgAdapter()

@@ -6,6 +6,7 @@ _CONFLICTS = {"40001", "40P01", 1020, 1213}
 """PostgreSQL's serialization failure and deadlock; MariaDB's snapshot conflict and MySQL's deadlock."""
 _MYSQL_NOT_COMMITTED = {1062, 1205, 1213}
 """Duplicate key, lock wait timeout and deadlock."""
+_CAUSES_MAX = 8
 
 
 def original(error: BaseException) -> BaseException:
@@ -25,8 +26,16 @@ def codes(error: BaseException) -> set[object]:
 
 
 def is_conflict(error: BaseException) -> bool:
-    """Tell whether the database aborted the transaction because of a concurrent one, so that a retry may succeed."""
-    return not codes(error).isdisjoint(_CONFLICTS)
+    """Tell whether the database aborted the transaction because of a concurrent one, so that a retry may succeed.
+
+    The conflict may be behind a later error: after MySQL's deadlock, rolling back a savepoint fails too.
+    """
+    cause: BaseException | None = error
+    for _ in range(_CAUSES_MAX):
+        if cause is None or not codes(cause).isdisjoint(_CONFLICTS):
+            return cause is not None
+        cause = cause.__cause__ or cause.__context__
+    return False
 
 
 def is_ambiguous_on_postgresql(error: BaseException) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import weakref
 from typing import Any
 
@@ -11,6 +12,7 @@ from psycopg.pq import TransactionStatus
 
 from tallymq.databases import errors
 from tallymq.databases.adapter import Adapter
+from tallymq.databases.savepoints import Savepoints, Stop
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.databases.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
 
@@ -22,6 +24,7 @@ _NOT_OPEN = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
 
 _autocommit_before: weakref.WeakKeyDictionary[Blocking | Async, bool] = weakref.WeakKeyDictionary()
 """The setting that `own` found on each connection."""
+_followed: dict[Blocking | Async, Savepoints] = {}
 
 
 class PsycopgAdapter:
@@ -80,6 +83,15 @@ class PsycopgAdapter:
         pgconn = connection.pgconn
         return pgconn.transaction_status == TransactionStatus.INTRANS and not pgconn.pipeline_status
 
+    def savepoint(self, connection: Blocking | Async) -> object:
+        """See HasSavepoints."""
+        return connection.transaction()
+
+    def follow_savepoints(self, connection: Blocking | Async, savepoints: Savepoints) -> Stop:
+        """See HasSavepoints."""
+        _followed[connection] = savepoints
+        return lambda: _followed.pop(connection, None)
+
     def commit(self, connection: Blocking) -> None:
         """Commit."""
         connection.commit()
@@ -107,6 +119,8 @@ class AsyncPsycopgAdapter:
     is_async = True
     is_ambiguous = PsycopgAdapter.is_ambiguous
     reads_mark_with_markers = PsycopgAdapter.reads_mark_with_markers
+    savepoint = PsycopgAdapter.savepoint
+    follow_savepoints = PsycopgAdapter.follow_savepoints
 
     async def own(self, connection: Async) -> None:
         """Leave BEGIN and COMMIT to the steps, until `restore`."""
@@ -163,6 +177,33 @@ class AsyncPsycopgAdapter:
             await self.restore(connection)
         finally:
             await connection.close()
+
+
+def _report_blocks(kind: Any, enter: str, leave: str) -> None:  # noqa: ANN401 - either class of transaction blocks
+    """Wrap the context manager methods of psycopg's transaction blocks, for the whole process. It has no hook.
+
+    The wrappers report first and then return what psycopg returns, so they serve the async methods too.
+    """
+    plain_enter, plain_leave = getattr(kind, enter), getattr(kind, leave)
+
+    @functools.wraps(plain_enter)
+    def entering(block: Any) -> object:  # noqa: ANN401 - the same
+        if savepoints := _followed.get(block.connection):
+            savepoints.began(block)
+        return plain_enter(block)
+
+    @functools.wraps(plain_leave)
+    def leaving(block: Any, kind: object, error: object, trace: object) -> object:  # noqa: ANN401 - the same
+        if savepoints := _followed.get(block.connection):
+            savepoints.ended(block, is_rolled_back=bool(error) or block.force_rollback)
+        return plain_leave(block, kind, error, trace)
+
+    setattr(kind, enter, entering)
+    setattr(kind, leave, leaving)
+
+
+_report_blocks(psycopg.Transaction, "__enter__", "__exit__")
+_report_blocks(psycopg.AsyncTransaction, "__aenter__", "__aexit__")
 
 
 def _opening(connection: Blocking | Async) -> tuple[str, ...]:

@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from tallymq.databases import preparing
-from tallymq.databases.adapter import Adapter, adapter_of
+from tallymq.databases.adapter import Adapter, adapter_of, packages_of
 from tallymq.databases.steps import Statement, number
 from tallymq.exceptions import ConfigurationError
 
@@ -93,8 +93,7 @@ def source_of(where: object) -> Source:
         return where
     if isinstance(where, str):
         return _from_url(where)
-    # Search the whole MRO, because programs subclass pools and session makers.
-    packages = {each.__module__.partition(".")[0] for each in type(where).__mro__}
+    packages = packages_of(where)
     if "sqlalchemy" in packages:
         return _from_sqlalchemy(where)
     if "asyncpg" in packages and hasattr(where, "acquire"):

@@ -16,7 +16,9 @@ from sqlalchemy.util import await_only
 
 from tallymq.databases.adapter import Adapter
 from tallymq.databases.asyncio_kinds import AsyncConnection, AsyncSession
+from tallymq.databases.savepoints import Savepoints, Stop
 from tallymq.databases.schema import known_dialect
+from tallymq.databases.sqlalchemy_savepoints import begin_before_savepoints, follow
 from tallymq.databases.sqlite import autocommit_of
 from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.databases.undone import has_undone
@@ -82,6 +84,7 @@ def need_transactions(connection: Connection) -> None:
             "The engine's connections commit each statement by itself (AUTOCOMMIT): nothing could be rolled back.",
             hint="Give an engine without it; engine.execution_options(isolation_level=...) makes one of the same pool.",
         )
+    begin_before_savepoints(connection)
 
 
 def _sqlite_autocommit(connection: Connection, driver: Any) -> bool | None:  # noqa: ANN401 - a driver's connection
@@ -180,6 +183,9 @@ class SqlAlchemyAdapter:
         self.dialect = dialect
         self._begun: object = None
         """The transaction that `begin` opened. After a manual rollback, SQLAlchemy begins another."""
+        self._opened: Connection | None = None
+        """The connection that it runs on."""
+        self._was_lost = False
 
     def own(self, connection: Connection) -> None:
         """Leave BEGIN and COMMIT to the steps. The connection is detached from its pool, since its settings change."""
@@ -200,8 +206,8 @@ class SqlAlchemyAdapter:
         connection.begin()
         self._begun = connection.get_transaction()
         try:
-            opened = connection.connection() if isinstance(connection, Session) else connection
-            need_transactions(opened)
+            self._opened = connection.connection() if isinstance(connection, Session) else connection
+            need_transactions(self._opened)
         except BaseException:
             connection.rollback()
             raise
@@ -212,12 +218,25 @@ class SqlAlchemyAdapter:
             return True
         return _is_undone(connection.connection() if isinstance(connection, Session) else connection)
 
+    def savepoint(self, connection: Connection | Session) -> object:
+        """See HasSavepoints."""
+        return connection.begin_nested()
+
+    def follow_savepoints(self, connection: Connection | Session, savepoints: Savepoints) -> Stop:
+        """See HasSavepoints."""
+        return follow(savepoints, connection, self._opened or connection)
+
+    def was_lost(self, _connection: object) -> bool:
+        """See `adapter.was_lost`."""
+        return self._was_lost
+
     def commit(self, connection: Connection | Session) -> None:
         """Commit."""
         connection.commit()
 
     def rollback(self, connection: Connection | Session) -> None:
-        """Roll back."""
+        """Roll back. That makes an invalidated connection usable again, so remember it first."""
+        self._was_lost |= self._opened is not None and self._opened.invalidated
         connection.rollback()
 
     def close(self, connection: Connection | Session) -> None:
@@ -234,33 +253,30 @@ class SqlAlchemyAdapter:
 
 
 def _blocking(connection: AsyncConnection | AsyncSession) -> Connection | Session:
-    """Return the underlying blocking object. The async wrapper may return a new transaction proxy on each call."""
+    """Return the underlying blocking object."""
     found = connection.sync_session if isinstance(connection, AsyncSession) else connection.sync_connection
     assert found is not None
     return found
 
 
 class AsyncSqlAlchemyAdapter:
-    """An AsyncConnection or AsyncSession."""
+    """An AsyncConnection or AsyncSession. It runs the blocking adapter in SQLAlchemy's greenlet."""
 
     is_async = True
     is_ambiguous = SqlAlchemyAdapter.is_ambiguous
 
     def __init__(self, dialect: str) -> None:
         self.dialect = dialect
-        self._begun: object = None
+        self._blocking = SqlAlchemyAdapter(dialect)
 
     async def own(self, connection: AsyncConnection) -> None:
         """Leave BEGIN and COMMIT to the steps."""
         _reject_session(connection)
-        await connection.execution_options(isolation_level="AUTOCOMMIT")
-        await connection.run_sync(lambda blocking: blocking.detach())
+        await connection.run_sync(self._blocking.own)
 
     async def execute(self, connection: AsyncConnection | AsyncSession, statement: Statement) -> Rows:
         """Run one statement."""
-        if isinstance(connection, AsyncSession):
-            connection = await connection.connection()
-        return await connection.run_sync(execute_on, statement)
+        return await connection.run_sync(self._blocking.execute, statement)
 
     def in_transaction(self, connection: AsyncConnection | AsyncSession) -> bool:
         """Return whether a transaction is already open."""
@@ -268,21 +284,23 @@ class AsyncSqlAlchemyAdapter:
 
     async def begin(self, connection: AsyncConnection | AsyncSession) -> None:
         """Begin a transaction. Raises ConfigurationError in autocommit mode."""
-        await connection.begin()
-        self._begun = _blocking(connection).get_transaction()
-        try:
-            opened = await connection.connection() if isinstance(connection, AsyncSession) else connection
-            await opened.run_sync(need_transactions)
-        except BaseException:
-            await connection.rollback()
-            raise
+        await connection.run_sync(self._blocking.begin)
 
     async def is_undone(self, connection: AsyncConnection | AsyncSession) -> bool:
         """See DetectsRollback."""
-        if self._begun is not None and _blocking(connection).get_transaction() is not self._begun:
-            return True
-        opened = await connection.connection() if isinstance(connection, AsyncSession) else connection
-        return await opened.run_sync(_is_undone)
+        return await connection.run_sync(self._blocking.is_undone)
+
+    def savepoint(self, connection: AsyncConnection | AsyncSession) -> object:
+        """See HasSavepoints."""
+        return connection.begin_nested()
+
+    def follow_savepoints(self, connection: AsyncConnection | AsyncSession, savepoints: Savepoints) -> Stop:
+        """See HasSavepoints."""
+        return self._blocking.follow_savepoints(_blocking(connection), savepoints)
+
+    def was_lost(self, connection: object) -> bool:
+        """See `adapter.was_lost`."""
+        return self._blocking.was_lost(connection)
 
     async def commit(self, connection: AsyncConnection | AsyncSession) -> None:
         """Commit."""
@@ -290,7 +308,7 @@ class AsyncSqlAlchemyAdapter:
 
     async def rollback(self, connection: AsyncConnection | AsyncSession) -> None:
         """Roll back."""
-        await connection.rollback()
+        await connection.run_sync(self._blocking.rollback)
 
     async def close(self, connection: AsyncConnection | AsyncSession) -> None:
         """Close, or return to the pool."""

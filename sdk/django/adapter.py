@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
+from django.db import transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 from django.db.utils import IntegrityError
 
 from tallymq.databases.adapter import Adapter
+from tallymq.databases.savepoints import Savepoints, Stop
 from tallymq.databases.schema import known_dialect
 from tallymq.databases.steps import Rows, Statement, with_style
+from tallymq.django.savepoints import follow
 from tallymq.django.transactions import Atomic, is_inside
 from tallymq.django.undone import is_undone
 from tallymq.exceptions import ConfigurationError
@@ -24,6 +27,8 @@ class DjangoAdapter:
     def __init__(self, dialect: str) -> None:
         self.dialect = dialect
         self._has_committed = False
+        self._driver_connection: object = None
+        """The one that `begin` found."""
 
     def own(self, connection: BaseDatabaseWrapper) -> None:
         """Leave BEGIN and COMMIT to the steps."""
@@ -48,6 +53,19 @@ class DjangoAdapter:
                 hint="Leave AUTOCOMMIT in DATABASES on; blocks are transactions all the same.",
             )
         Atomic(connection.alias).__enter__()
+        self._driver_connection = connection.connection
+
+    def savepoint(self, connection: BaseDatabaseWrapper) -> object:
+        """See HasSavepoints."""
+        return transaction.atomic(using=connection.alias)
+
+    def follow_savepoints(self, connection: BaseDatabaseWrapper, savepoints: Savepoints) -> Stop:
+        """See HasSavepoints."""
+        return follow(connection, savepoints.executed)
+
+    def was_lost(self, connection: BaseDatabaseWrapper) -> bool:
+        """See `adapter.was_lost`. Django replaces a connection that it cannot roll back."""
+        return self._driver_connection not in (None, connection.connection)
 
     def commit(self, connection: BaseDatabaseWrapper) -> None:
         """Commit. Raises TransactionManagementError where Django would roll back silently."""

@@ -2,7 +2,7 @@
 
 Django has on_commit but no hook before COMMIT. So when our `atomic()` is the outermost block, it stores the half
 messages and writes the markers itself before Django commits. Until then each message is kept as an on_commit callback:
-Django discards the callbacks of a rolled-back savepoint or transaction, so those that remain are the ones to send.
+the callbacks of a rolled-back savepoint or transaction are discarded, so those that remain are the ones to send.
 
 Under Django's own `transaction.atomic()`, `publish` stores the half message and its marker, or an outbox row, at once.
 on_commit reports the commit, which is trusted only once the marker is visible. Nothing reports a rollback: the check
@@ -32,6 +32,7 @@ from tallymq.databases import outbox, status, steps
 from tallymq.databases.adapter import adapter_of, drive
 from tallymq.databases.undone import undone
 from tallymq.django.client import alias, tally
+from tallymq.django.savepoints import Withdrawable, follow_for_callbacks
 from tallymq.django.undone import Stored, is_undone
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.headers import PG_XACT_HEADER
@@ -71,7 +72,7 @@ class _Block:
     sent: Sent
 
 
-class _Queued:
+class _Queued(Withdrawable):
     """A message of our outermost block. It is kept as an on_commit callback and removed before COMMIT."""
 
     def __init__(self, sent: Outgoing, timeout_s: float) -> None:
@@ -97,10 +98,10 @@ class _Committed:
         self._client._drive(flows.committed(self._work))
 
 
-class _Written(Stored):
+class _Written(Stored, Withdrawable):
     """The on_commit callback of a message that was stored, or written to the outbox, under Django's own block.
 
-    If its savepoint rolls back, Django discards the callback. That releases the claim, and the check decides.
+    If its savepoint rolls back, the callback is discarded. That releases the claim, and the check finds no marker.
     """
 
     def __init__(self, client: Tally, work: Work, claim: Claim | None = None, xact_header: str = "") -> None:
@@ -116,11 +117,22 @@ class _Written(Stored):
         self._claim = None
         self._client._drive((flows.committed if has_committed else flows.leave_to_check)(self._work))
 
+    def withdraw(self) -> None:
+        """Without a marker, roll the half message back now: a check sees only the outcome of the whole transaction.
+
+        If that fails, closing the connection keeps the transaction from committing, whichever block catches the error.
+        """
+        if self._xact_header:
+            try:
+                self._client._drive(flows.decide(self._work.opened[0], False, self._work.timeout_s))
+            except BaseException:
+                self._work.connection.close()
+                raise
+
     def _has_committed(self) -> bool:
         """Verify the commit in the database, because Django can report one that did not happen.
 
-        After an error that the program caught, PostgreSQL answers COMMIT with a silent rollback. And on_commit knows
-        nothing of savepoints made with raw SQL.
+        After an error that the program caught, PostgreSQL answers COMMIT with a silent rollback.
         """
         connection, identity = self._work.connection, self._work.opened[0].id
         if connection.in_atomic_block:
@@ -289,6 +301,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         raise undone()
     sent = outgoing(topic, body, compression=client.settings.compression, encoder=client.settings.encoder, **options)
     sent = tracing.created(sent)
+    follow_for_callbacks(connection)
     blocks = _blocks(connection)
     if blocks and blocks[0].outermost:
         transaction.on_commit(_Queued(sent, client._timeout(timeout_s)), using=connection.alias, robust=True)
@@ -315,12 +328,6 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
         _defer(client, connection, sent)
         return
     if client.by_status:
-        if _is_in_savepoint(connection):
-            raise ConfigurationError(
-                f'With CHECK_BY="{status.PG_XACT_STATUS}" nothing can be published in a block inside of Django\'s own '
-                "transaction.atomic(): it may be rolled back alone, and PostgreSQL tells the outcome of the whole.",
-                hint="Let tallymq.django.atomic() be the outermost block, or publish outside of the inner one.",
-            )
         status.need_postgresql(work.adapter.dialect)
         xact_header = drive(work.adapter, connection, status.current())
         sent = with_header(sent, PG_XACT_HEADER, xact_header)
@@ -336,11 +343,6 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
         client._drive(flows.rolled_back(work))
         raise
     transaction.on_commit(_Written(client, work, claim, xact_header), using=connection.alias, robust=True)
-
-
-def _is_in_savepoint(connection: BaseDatabaseWrapper) -> bool:
-    """Return whether a savepoint is open that can be rolled back on its own."""
-    return any(each.savepoint for each in _blocks_of_program(connection)[1:])
 
 
 def _blocks_of_program(connection: BaseDatabaseWrapper) -> list[Any]:

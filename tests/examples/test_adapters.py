@@ -105,7 +105,7 @@ def test_a_transfer_arrives(
 
 
 def test_every_example_is_run() -> None:
-    others = {"typed_bodies", "devices", "filters", "pull", "publish_once", "traced"}
+    others = {"typed_bodies", "devices", "filters", "orders", "pull", "publish_once", "traced"}
     assert {path.stem for path in (EXAMPLES / "python").glob("*.py")} == {*DRIVERS, *others}
 
 
@@ -119,6 +119,13 @@ def test_the_pull_example_runs(tmp_path: Path) -> None:
 def test_the_filters_example_runs(tmp_path: Path) -> None:
     printed = ran(sys.executable, str(EXAMPLES / "python" / "filters.py"), "memory://", folder=tmp_path)
     assert printed == "billed order-2\ninvalidated tea\n"
+
+
+def test_only_the_imported_orders_are_answered(cluster: Cluster, tmp_path: Path) -> None:
+    printed = ran(
+        sys.executable, str(EXAMPLES / "python" / "orders.py"), cluster.url, "sqlite:///shop.db", folder=tmp_path
+    )
+    assert sorted(printed.splitlines()) == ["charged 10", "charged 30"]
 
 
 def test_a_typed_body_arrives(tmp_path: Path) -> None:

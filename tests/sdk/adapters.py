@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import inspect
 import sqlite3
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -15,6 +17,7 @@ import aiomysql
 import aiosqlite
 import asyncpg
 import psycopg
+import psycopg2
 import psycopg_pool
 import pymysql
 import sqlalchemy
@@ -188,11 +191,22 @@ class Kit:
 
         return awaiting if self.is_async else blocking
 
+    def open(self) -> contextlib.AbstractAsyncContextManager[Any]:
+        """Open a connection, for a test that is written once for blocking and async adapters."""
+        return self.connect() if self.is_async else entered(contextlib.closing(self.connect()))
+
+    def as_handler(self, body: Callable[[Any, Any], Awaitable[None]]) -> Any:
+        """Return a handler that runs `body(message, db)`. With a blocking adapter, it must never suspend."""
+
+        def blocking(message: Any, db: Any) -> None:
+            with contextlib.suppress(StopIteration):
+                body(message, db).send(None)
+
+        return body if self.is_async else blocking
+
     async def close(self) -> None:
         for closer in self.closers:
-            done = closer()
-            if asyncio.iscoroutine(done):
-                await done
+            await done(closer())
 
 
 def delivered(amount: int, token: int, key: int = 7) -> Message:
@@ -202,6 +216,18 @@ def delivered(amount: int, token: int, key: int = 7) -> Message:
     return Message(
         f"{amount:032x}", "transfers", key=str(key), body=b"%d" % amount, visible_time=EPOCH, **facts, **told
     )
+
+
+async def done(result: Any) -> Any:
+    """Return the result of a blocking or an async call."""
+    return await result if inspect.isawaitable(result) else result
+
+
+@contextlib.asynccontextmanager
+async def entered(block: Any) -> AsyncIterator[Any]:
+    """Enter a blocking or an async context manager."""
+    async with contextlib.AsyncExitStack() as stack:
+        yield await stack.enter_async_context(block) if hasattr(block, "__aenter__") else stack.enter_context(block)
 
 
 def raise_if(error: BaseException | None) -> None:
@@ -218,9 +244,7 @@ def owned(open_: Callable[[], Any]) -> Callable[[], contextlib.AbstractAsyncCont
         try:
             yield connection
         finally:
-            done = connection.close()
-            if asyncio.iscoroutine(done):
-                await done
+            await done(connection.close())
 
     return opened
 
@@ -253,8 +277,9 @@ async def make(name: str, bank: Bank) -> Kit:
         return _sqlalchemy(name, bank)
     if name.endswith("-pool"):
         return await _pool(name, bank)
-    if name in {"sqlite3", "psycopg", "pymysql"}:
-        return Kit(bank, bank.url(), bank.connect, on_cursor)
+    if name in {"sqlite3", "psycopg", "psycopg2", "pymysql"}:
+        other = functools.partial(psycopg2.connect, bank.url()) if name == "psycopg2" else None
+        return Kit(bank, other or bank.url(), other or bank.connect, on_cursor)
     if name == "psycopg-async":
 
         async def connect() -> Any:
@@ -310,6 +335,7 @@ def _sqlalchemy(name: str, bank: Bank) -> Kit:
 SQLITE = ["sqlite3", "aiosqlite", "sqlalchemy-session-pysqlite", "sqlalchemy-asyncsession-aiosqlite"]
 POSTGRESQL = [
     "psycopg",
+    "psycopg2",
     "psycopg-async",
     "psycopg-async-pool",
     "asyncpg",

@@ -1,7 +1,8 @@
-"""While a consumer's database is unreachable, its messages wait and use no attempts."""
+"""While a consumer's database is unreachable, or breaks a connection, its messages wait and use no attempts."""
 
 import contextlib
 import sqlite3
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,9 +15,10 @@ from tallymq import Message, Retry, Tally
 from tallymq._consume import inbox_outage
 from tallymq.memory import Broker
 from tests.sdk import adapters
+from tests.sdk.adapters import ADD, done
 from tests.sdk.conftest import Bank
-from tests.sdk.databases.test_adapters import WAIT_S, Running, bank_of, publish
-from tests.sdk.databases.test_django import POSTGRES, World, mariadb, postgres, project, world  # noqa: F401 - fixtures
+from tests.sdk.databases.test_adapters import NAMES, WAIT_S, Running, bank_of, publish
+from tests.sdk.databases.test_django import MARIADB, POSTGRES, World, mariadb, postgres, project, world  # noqa: F401 - fixtures
 from tests.sdk.runtime.test_shutdown import GIVEN_UP, LONG_LEASE_S, attempts_seen
 from tests.support.nodes import Cluster
 from tests.support.servers import Postgres, Server
@@ -104,6 +106,93 @@ def test_a_django_database_outage_uses_no_attempts(
     world.place.wait_until_idle(WAIT_S)
     assert world.place.dead_letters("transfers", "bank-b") == []
     assert world.balance() == 1_007
+
+
+def kill_own_connection(dialect: str) -> str:
+    """Return a statement that makes the server end the connection that runs it."""
+    return "KILL CONNECTION_ID()" if dialect == "mysql" else "SELECT pg_terminate_backend(pg_backend_pid())"
+
+
+@pytest.mark.parametrize("name", NAMES[len(adapters.SQLITE) :])
+async def test_a_lost_connection_uses_no_attempt_unless_the_message_always_causes_it(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setattr(inbox_outage, "PAUSE_S_MIN", 0.001)
+    kit = await adapters.make(name, bank_of(request, tmp_path, name))
+    calls: Counter[int] = Counter()
+
+    async def credit(message: Message, db: Any) -> None:
+        amount = message.json()
+        calls[amount] += 1
+        await done(kit.run(db, ADD + str(amount)))
+        if amount == 4 or calls[amount] == 1:
+            # The handler of 2 hides the error, so the client's own statement or COMMIT meets the broken connection.
+            with contextlib.suppress(*[Exception] * (amount == 2)):
+                await done(kit.run(db, kill_own_connection(kit.bank.dialect)))
+
+    with Broker() as place:
+        tally = kit.client(place.url, inbox=kit.sessions or kit.where)
+        tally.consumer("transfers", group="bank-b", retry=ONCE, concurrency=1)(kit.as_handler(credit))
+        async with Running(tally, kit):
+            for amount in (1, 2, 4):
+                await publish(kit, tally, amount)
+            await place.until_idle(WAIT_S)
+        (letter,) = place.dead_letters("transfers", "bank-b")
+    assert (letter.message.json(), letter.reason.partition(":")[0]) == (4, "ConnectionLost")
+    assert (calls, kit.bank.balance()) == ({1: 2, 2: 2, 4: inbox_outage.FREE_LOSSES_MAX + 1}, 1_003)
+    await kit.close()
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("batch", [0, 2])
+def test_a_message_that_breaks_every_connection_is_the_only_dead_letter(postgres: Postgres, batch: int) -> None:  # noqa: F811 - fixtures
+    """Like a message that crashes the database. The others stay in their handlers until it has struck four times."""
+    own = adapters.postgres_bank(postgres)
+    own.prepare()
+    strikes = 0
+    sleepers = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+
+    def credit(given: Any, db: psycopg.Connection) -> None:
+        nonlocal strikes
+        amounts = [each.json() for each in (given if batch else [given])]
+        if 0 in amounts:
+            if strikes < inbox_outage.FREE_LOSSES_MAX:
+                wait_for("a neighbour in its handler", lambda: own.ask(sleepers))
+            strikes += 1
+            db.execute(f"SELECT pg_terminate_backend(pid) FROM ({sleepers}) AS others")
+            db.execute(kill_own_connection(own.dialect))
+        if strikes < inbox_outage.FREE_LOSSES_MAX:
+            db.execute(f"SELECT pg_sleep({WAIT_S})")
+        db.execute(ADD + str(sum(amounts)))
+
+    with Broker() as place, Tally(place.url, inbox=postgres.url) as tally:
+        tally.consumer("transfers", group="bank-b", retry=ONCE, concurrency=2, batch=batch)(credit)
+        place.create_topic("transfers", 1)
+        for amount in (0, 1, 2, 4):
+            tally.publish("transfers", amount)
+        tally.start()
+        place.wait_until_idle(WAIT_S)
+        assert [each.message.json() for each in place.dead_letters("transfers", "bank-b")] == [0]
+    assert own.balance() == 1_007
+
+
+@pytest.mark.parametrize("world", [POSTGRES, MARIADB], indirect=True)
+def test_a_lost_django_connection_uses_no_attempt(world: World) -> None:  # noqa: F811 - fixtures
+    from tallymq.django import consumer
+
+    calls = []
+
+    @consumer("transfers", group="bank-b", retry=ONCE, concurrency=1)
+    def debit(message: Message, db: Any) -> None:
+        calls.append(message.attempt)
+        world.take()
+        if len(calls) == 1:
+            world.ask(kill_own_connection(db.vendor))
+
+    world.tally.publish("transfers", 1)
+    world.tally.start()
+    world.place.wait_until_idle(WAIT_S)
+    assert (calls, world.balance()) == ([1, 1], 900)
 
 
 class Moody:

@@ -1,4 +1,4 @@
-"""The inbox causes no serialization failures of its own, and retries conflicts that hit its statements or COMMIT."""
+"""The inbox causes no serialization failures of its own, and retries conflicts wherever they occur."""
 
 import asyncio
 import contextlib
@@ -8,14 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from tallymq import StaleAttempt
+from tallymq import Reject, StaleAttempt
 from tallymq._consume import inbox as _inbox
 from tallymq._consume.inbox import Inbox
 from tallymq.databases import key_locks, steps
 from tallymq.databases.adapter import adapter_of, drive
 from tallymq.databases.sources import source_of
 from tests.sdk import adapters
-from tests.sdk.adapters import ADD, delivered
+from tests.sdk.adapters import ADD, delivered, raise_if
 from tests.support.waiting import DEADLINE_S, wait_for
 
 SERIALIZABLE = "?options=-c%20default_transaction_isolation%3Dserializable"
@@ -131,15 +131,21 @@ def test_retries_are_bounded_and_for_conflicts_only(bank, inbox, state, tries):
 
 
 @pytest.mark.needs_postgres
-def test_a_conflict_in_the_handlers_own_statement_is_its_failure(bank, inbox):
+@pytest.mark.parametrize("wrapper", [None, LookupError, Reject])
+def test_a_conflict_in_the_handlers_own_statement_is_retried_unless_it_gives_a_verdict(bank, inbox, wrapper):
     def handler(db):
-        with bank.connect() as other:
-            other.execute(ADD + "10")
-        db.execute(ADD + "1")
+        if bank.balance() == 1000:
+            with bank.connect() as other:
+                other.execute(ADD + "10")
+        try:
+            db.execute(ADD + "1")
+        except psycopg.errors.SerializationFailure as error:
+            raise_if(wrapper and wrapper(str(error)))
+            raise
 
-    with pytest.raises(psycopg.errors.SerializationFailure):
+    with pytest.raises(Reject) if wrapper is Reject else contextlib.nullcontext():
         inbox(bank.url() + SERIALIZABLE).handle([delivered(1, token=5)], handler)
-    assert bank.balance() == 1010
+    assert bank.balance() == (1010 if wrapper is Reject else 1011)
 
 
 @pytest.mark.needs_mariadb

@@ -1,6 +1,8 @@
 """Django on all three databases: Django's and the SDK's atomic blocks, the migration and the worker."""
 
 import asyncio
+import contextlib
+import functools
 import io
 from collections.abc import Iterator
 from pathlib import Path
@@ -116,6 +118,49 @@ def world(request: pytest.FixtureRequest, project: None) -> Iterator[World]:
         yield made
         made.tally.close()
         made.tally.consumers.clear()
+
+
+@pytest.mark.parametrize("block", ["tallymq", "django", "transaction"])
+def test_manual_savepoints_withdraw_their_messages(world: World, block: str) -> None:
+    from tallymq.django import atomic, publish
+
+    connection = connections[world.alias]
+    blocks = {"tallymq": atomic(), "django": transaction.atomic(world.alias)}
+    with blocks.get(block) or world.tally.transaction(connection) as tx:
+        send = functools.partial(tx.publish if block == "transaction" else publish, "transfers")
+        first = transaction.savepoint(world.alias)
+        send("before any other message")
+        transaction.savepoint_rollback(first, world.alias)
+        send("kept")
+        outer = transaction.savepoint(world.alias)
+        with transaction.atomic(world.alias):
+            send("released into a savepoint that is rolled back")
+        transaction.savepoint_rollback(outer, world.alias)
+        world.ask("SAVEPOINT by_hand")
+        send("by hand")
+        world.ask("ROLLBACK TO SAVEPOINT by_hand")
+        send("released")
+        transaction.savepoint_commit(outer, world.alias)
+    world.place.advance(6.1)
+    assert world.bodies() == ["kept", "released"]
+
+
+def test_a_handler_publishes_on_its_connection(world: World) -> None:
+    from tallymq.django import consumer
+
+    @consumer("orders", group="bank-a", concurrency=1)
+    def charge(message: Message, db: Any) -> None:
+        world.take()
+        world.tally.publish(db, "transfers", "kept")
+        with contextlib.suppress(KeyError), world.tally.transaction(db) as tx:
+            world.take()
+            tx.publish("transfers", "withdrawn")
+            raise KeyError
+
+    world.place.deliver_twice()
+    world.tally.publish("orders", 1)
+    world.tally.start()
+    assert (world.bodies(), world.balance()) == (["kept"], 900)
 
 
 def test_a_commit_sends_what_no_savepoint_took_back(world: World) -> None:

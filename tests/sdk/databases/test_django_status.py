@@ -1,12 +1,13 @@
 """Django with CHECK_BY="pg_xact_status": PostgreSQL reports the outcome of a transaction, not of a savepoint."""
 
+import contextlib
 from collections.abc import Iterator
 
 import pytest
 from django.db import Error, transaction
 from django.test.utils import override_settings
 
-from tallymq import ConfigurationError
+from tallymq import TallyError
 from tallymq.memory import Broker
 from tests.sdk.adapters import DUPLICATE
 from tests.sdk.databases.test_django import World, postgres, project  # noqa: F401 - fixtures
@@ -24,19 +25,34 @@ def world(postgres: object) -> Iterator[World]:  # noqa: F811 - a fixture
         made.tally.close()
 
 
-def test_a_savepoint_in_djangos_atomic_block_publishes_nothing(world: World) -> None:
-    from tallymq.django import atomic, publish
+def test_a_savepoint_rollback_in_djangos_atomic_block_rolls_its_half_messages_back(world: World) -> None:
+    from tallymq.django import publish
 
     with transaction.atomic(using=world.alias):
-        publish("transfers", "outer")
-        for inner in (atomic(), transaction.atomic(using=world.alias)):
-            with pytest.raises(ConfigurationError, match="CHECK_BY"), inner:  # noqa: PT012
-                world.take()
-                publish("transfers", "may be rolled back alone")
-        with atomic(savepoint=False):
-            publish("transfers", "goes with the whole")
+        with transaction.atomic(using=world.alias):
+            publish("transfers", "released")
+        with contextlib.suppress(KeyError), transaction.atomic(using=world.alias):
+            publish("transfers", "in a block")
+            raise KeyError
+        manual = transaction.savepoint(using=world.alias)
+        publish("transfers", "in a manual savepoint")
+        transaction.savepoint_rollback(manual, using=world.alias)
+        assert len(world.place.in_doubt()) == 1
     world.place.advance(6.1)
-    assert (world.balance(), world.bodies()) == (1_000, ["goes with the whole", "outer"])
+    assert world.bodies() == ["released"]
+
+
+def test_a_transaction_cannot_commit_if_a_withdrawn_message_stays_in_doubt(world: World) -> None:
+    from tallymq.django import publish
+
+    with transaction.atomic(using=world.alias):
+        world.take()
+        with contextlib.suppress(TallyError), transaction.atomic(using=world.alias):
+            manual = transaction.savepoint(using=world.alias)
+            publish("transfers", "withdrawn", timeout_s=1)
+            with world.place.unreachable():
+                transaction.savepoint_rollback(manual, using=world.alias)
+    assert (world.balance(), world.place.messages("transfers")) == (1_000, [])
 
 
 def test_a_savepoint_rollback_in_the_sdks_block_discards_its_messages(world: World) -> None:
@@ -49,16 +65,6 @@ def test_a_savepoint_rollback_in_the_sdks_block_discards_its_messages(world: Wor
             raise KeyError
     world.place.advance(6.1)
     assert world.bodies() == ["outer"]
-
-
-def test_the_blocks_of_a_test_case_are_no_savepoints_of_the_program(world: World) -> None:
-    from tallymq.django import publish
-
-    around = transaction.atomic(using=world.alias)
-    around._from_testcase = True
-    with around, transaction.atomic(using=world.alias):
-        publish("transfers", "in a test")
-    assert world.bodies() == ["in a test"]
 
 
 def test_nothing_is_sent_if_postgresql_rolls_back_at_commit(world: World) -> None:

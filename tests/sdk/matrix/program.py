@@ -131,8 +131,14 @@ class Scenario:
                 await self.transfer(tally, step.encode())
         await self.wait("the checks", lambda: not self.broker.in_doubt(), 7)
 
-    async def credit(self, message, db):
+    async def credit(self, tally, message, db):
         await self.change(db, GIVE)
+        tally.publish(db, "out", b"answer", key="k")
+        with contextlib.suppress(LookupError):
+            async with entered(tally.transaction(db)) as savepoint:
+                savepoint.publish("out", b"withdrawn", key="k")
+                await self.change(db, GIVE)
+                raise LookupError
         self.attempts.append(message.attempt)
         if message.attempt == 1:
             raise LookupError("The first attempt fails.")
@@ -141,7 +147,8 @@ class Scenario:
         async with self.connection():
             pass
         async with self.client() as tally:
-            handler = self.credit if self.app.is_async else lambda message, db: finish(self.credit(message, db))
+            credit = partial(self.credit, tally)
+            handler = credit if self.app.is_async else lambda message, db: finish(credit(message, db))
             retry = Retry(5, "10ms..10ms")
             tally.consumer("in", group="b", ordered="key", concurrency=2, retry=retry)(handler)
             await done(tally.start())
@@ -152,7 +159,7 @@ class Scenario:
             await done(tally.start())
             with self.broker.unreachable():
                 await self.transfer(tally, BINARY)
-            await self.wait("the outbox", lambda: len(self.broker.messages("out")) >= 3)
+            await self.wait("the outbox", lambda: len(self.broker.messages("out")) >= 4)
         async with self.connection():
             pass
         return {

@@ -66,7 +66,7 @@ def database(name, request, tmp_path):
 @pytest.mark.parametrize("name", cases(refused=False))
 def test_connections_are_used_as_configured_and_returned_unchanged(name, database, observe):
     seen = observe(name, database)
-    assert [bytes.fromhex(body) for body in seen["bodies"]] == [b"committed", b"database_commit", BINARY]
+    assert [bytes.fromhex(body) for body in seen["bodies"]] == [b"answer", b"committed", b"database_commit", BINARY]
     assert seen["attempts"] == [1, 2]
     # Three transfers of 100 committed, and one of the handler's two credits of 1.
     assert database.balance() == 701

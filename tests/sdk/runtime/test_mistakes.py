@@ -83,7 +83,7 @@ async def test_invalid_publish_arguments_show_both_call_forms(
     place: Broker, arguments: tuple[object, ...], options: dict[str, object]
 ) -> None:
     for client in (Tally(place.url), AsyncTally(place.url)):
-        with pytest.raises(TypeError, match=r"\(topic, body\) or \(session, topic, body\)"):
+        with pytest.raises(TypeError, match=r"\(topic, body\) or \(db, topic, body\)"):
             client.publish(*arguments, **options)
 
 

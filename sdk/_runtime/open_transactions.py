@@ -1,0 +1,74 @@
+"""The database transactions that a client has open, in blocks and in handlers, so that a connection finds its own."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tallymq._runtime import flows
+from tallymq._runtime.flows import EngineCall, Work
+from tallymq._runtime.runtime import Runtime
+from tallymq.databases.adapter import Adapter
+
+
+class OpenTransactions:
+    """One per client. Any thread may use it, each for its own connections."""
+
+    def __init__(self, timeout_s: float, by_status: bool) -> None:
+        self._timeout_s = timeout_s
+        self._by_status = by_status
+        self._by_connection: dict[int, Work] = {}
+        """Keyed by id(), because not every connection can be hashed. The value keeps the connection alive."""
+
+    def new(self, adapter: Adapter, connection: object, timeout_s: float | None = None) -> Work:
+        """Return a transaction that has not begun."""
+        return Work(adapter, connection, self._timeout_s if timeout_s is None else timeout_s, self._by_status)
+
+    def of(self, connection: object) -> Work | None:
+        """Return the transaction that takes messages on this connection."""
+        return self._by_connection.get(id(connection))
+
+    def add(self, work: Work) -> None:
+        """Let a transaction that has begun take messages."""
+        self._by_connection[id(work.connection)] = work
+
+    def remove(self, work: Work) -> None:
+        """Take no more messages for a transaction: it is about to commit or roll back."""
+        self._by_connection.pop(id(work.connection), None)
+        work.close()
+
+
+class HandlerSender:
+    """Commits what handlers publish together with their effects and inbox rows: see `inbox.Sender`."""
+
+    def __init__(self, transactions: OpenTransactions, runtime: Runtime) -> None:
+        self._transactions = transactions
+        self._runtime = runtime
+
+    @contextmanager
+    def collect(self, adapter: Adapter, connection: object) -> Iterator[Work]:
+        """Take messages for a handler's transaction during the block."""
+        work = self._transactions.new(adapter, connection)
+        work.is_of_handler = True
+        self._transactions.add(work)
+        try:
+            yield work
+        finally:
+            self._transactions.remove(work)
+
+    def commit(self, work: Work) -> None:
+        """Commit from a handler's thread."""
+        flows.run(flows.finish(work), self._from_thread)
+
+    async def commit_async(self, work: Work) -> None:
+        """Commit on the engine's loop."""
+        await flows.run_async(flows.finish(work), self._runtime)
+
+    def _from_thread(self, call: EngineCall) -> object:
+        started = call.on(self._runtime)
+
+        async def wait() -> object:
+            return await started
+
+        return asyncio.run_coroutine_threadsafe(wait(), self._runtime.engine.loop).result()

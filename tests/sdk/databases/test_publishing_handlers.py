@@ -1,0 +1,121 @@
+"""A handler's effect, its inbox row and the messages that it publishes on `db` commit together, once."""
+
+import contextlib
+import sqlite3
+
+import pytest
+
+from tallymq import AsyncTally, ConfigurationError, Reject, Retry, Tally
+from tests.sdk.adapters import ADD, done, entered, raise_if
+from tests.sdk.conftest import balance
+from tests.sdk.databases.test_adapters import WAIT_S, Running, kit, publish  # noqa: F401 - a fixture
+from tests.support.waiting import wait_for
+
+ONCE = Retry(1, "1s")
+
+
+def answers(place):
+    return sorted(message.json() for message in place.messages("answers"))
+
+
+def client(place, path, kind=Tally, **options):
+    return kind(place.url, group="bank-b", checker=f"sqlite:///{path}", inbox=f"sqlite:///{path}", **options)
+
+
+@pytest.mark.sample(12)
+@pytest.mark.parametrize("batch", [0, 8])
+async def test_a_handlers_messages_commit_with_its_effect(kit, place, batch):  # noqa: F811 - a fixture
+    tally = kit.client(place.url, group="bank-b", checker=kit.where, inbox=kit.where)
+
+    async def credit(given, db):
+        for amount in (message.json() for message in (given if batch else [given])):
+            tally.publish(db, "answers", amount)
+            await done(kit.run(db, ADD + str(amount)))
+            with contextlib.suppress(KeyError):
+                async with entered(tally.transaction(db)) as tx:
+                    tx.publish("answers", -amount)
+                    await done(kit.run(db, ADD + "100"))
+                    raise KeyError
+            raise_if(Reject() if amount == 2 else None)
+
+    for amount in (1, 2, 4):
+        await publish(kit, tally, amount)
+    tally.consumer("transfers", group="bank-b", retry=Retry(2, "1s"), concurrency=1, batch=batch)(
+        kit.as_handler(credit)
+    )
+    place.deliver_twice()
+    async with Running(tally, kit):
+        await place.until_idle(WAIT_S)
+    assert (answers(place), kit.bank.balance()) == ([1, 4], 1_005)
+    assert [letter.message.json() for letter in place.dead_letters("transfers", "bank-b")] == [2]
+
+
+@pytest.mark.parametrize("step", ["prepared", "database_commit"])
+def test_a_crash_around_the_commit_neither_loses_nor_repeats_the_answer(place, path, step):
+    with client(place, path) as tally:
+
+        @tally.consumer("transfers", group="bank-b", retry=Retry(2, "1s"))
+        def credit(message, db):
+            db.execute(ADD + "1")
+            tally.publish(db, "answers", 1)
+
+        tally.publish("transfers", 1)
+        place.crash_after(step)
+        tally.start()
+        place.wait_until_idle(WAIT_S)
+        place.advance(6.1)
+        place.wait_until_idle(WAIT_S)
+        assert "check" in {each.decided_by for each in place.transactions()}
+    assert (answers(place), balance(path)) == ([1], 1_001)
+
+
+async def test_a_blocking_handler_of_an_async_client_publishes(place, path):
+    async with client(place, path, AsyncTally) as tally:
+        tally.consumer("transfers", group="bank-b")(lambda message, db: tally.publish(db, "answers", 1))
+        await tally.publish("transfers", 1)
+        await tally.start()
+        await place.until_idle(WAIT_S)
+    assert answers(place) == [1]
+
+
+@pytest.mark.parametrize("fallback", ["", "outbox"])
+def test_a_service_that_cannot_store_the_answer_uses_no_attempt(place, path, caplog, fallback):
+    with client(place, path, fallback=fallback, fallback_after_s=0.1) as tally, contextlib.ExitStack() as outage:
+        calls = []
+
+        @tally.consumer("transfers", group="bank-b", retry=ONCE)
+        def credit(message, db):
+            calls.append(message.attempt)
+            if len(calls) == 1:
+                outage.enter_context(place.unreachable())
+            db.execute(ADD + "1")
+            tally.publish(db, "answers", 1, timeout_s=0.1 if len(calls) == 1 else None)
+
+        tally.publish("transfers", 1)
+        tally.start()
+        wait_for("the outage", lambda: balance(path) == 1_001 if fallback else "cannot be stored" in caplog.text)
+        outage.close()
+        wait_for("the answer", lambda: answers(place))
+        place.wait_until_idle(WAIT_S)
+    assert (answers(place), balance(path), set(calls)) == ([1], 1_001, {1})
+
+
+def test_publishing_needs_an_open_transaction_and_a_checker(place, path):
+    errors, connections = [], []
+    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+
+        @tally.consumer("transfers", group="bank-b")
+        def credit(message, db):
+            connections.append(db)
+            with pytest.raises(ConfigurationError) as raised:
+                tally.publish(db, "answers", 1)
+            errors.append(raised.value.message)
+
+        tally.publish("transfers", 1)
+        tally.start()
+        place.wait_until_idle(WAIT_S)
+        assert errors == ["publish() in a handler's transaction needs a producer group."]
+        with contextlib.closing(sqlite3.connect(path)) as unrelated:
+            for connection in (connections[0], unrelated):
+                with pytest.raises(ConfigurationError, match="no transaction open"):
+                    tally.publish(connection, "answers", 1)

@@ -1,0 +1,138 @@
+"""Rolling back a savepoint withdraws what was published in it, with every driver."""
+
+import contextlib
+import sqlite3
+
+import psycopg
+import pytest
+import sqlalchemy
+from sqlalchemy.orm import sessionmaker
+
+from tallymq import ConfigurationError, Tally
+from tallymq.databases.savepoints import Savepoints
+from tests.sdk import adapters
+from tests.sdk.adapters import ADD, DUPLICATE, done, entered
+from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401 - a fixture
+
+
+@pytest.mark.parametrize(
+    ("script", "kept"),
+    [
+        (["SAVEPOINT a", 1, "ROLLBACK TO SAVEPOINT a", 2], [2]),
+        ([1, "savepoint A", 2, "rollback work to a;", 3, "ROLLBACK TO `a`", 4], [1, 4]),
+        (["SAVEPOINT a", 1, "SAVEPOINT a", 2, "ROLLBACK TO a"], [1]),
+        ([1, "SAVEPOINT a", 2, "SAVEPOINT b", "SAVEPOINT a", "RELEASE b", "ROLLBACK TO a"], [1]),
+        ([1, 'SAVEPOINT "a b"', 2, '/* why */ -- so\n ROLLBACK TRANSACTION TO "a b"; RELEASE "a b"'], [1]),
+        ([1, "SAVEPOINT savepoint_1", 2, "ROLLBACK TO savepoint_1"], [1]),
+        ([1, "SAVEPOINT inner_one", 2, "ROLLBACK TO older_than_all"], []),
+        ([1, "SELECT 'ROLLBACK TO a'", "/* ROLLBACK TO a */ SELECT 1", b"bytes"], [1]),
+    ],
+)
+def test_statements_move_the_end_of_the_list(script, kept):
+    messages = []
+    savepoints = Savepoints.over(messages)
+    for step in script:
+        messages.append(step) if isinstance(step, int) else savepoints.executed(step)
+    assert messages == kept
+
+
+async def nest(kit, connection, publish, savepoint):  # noqa: F811 - a fixture
+    """Credit and publish powers of two in savepoints. Only 2, 4 and 64 are kept."""
+
+    async def credit(amount):
+        publish("transfers", amount)
+        await done(kit.run(connection, ADD + str(amount)))
+
+    with contextlib.suppress(KeyError):
+        async with entered(savepoint()):
+            publish("transfers", 1)
+            raise KeyError
+    async with entered(savepoint()):
+        await credit(2)
+        async with entered(savepoint()):
+            await credit(4)
+        with pytest.raises(Exception, match=r"(?i)unique|duplicate"):  # noqa: PT012
+            async with entered(savepoint()):
+                await credit(8)
+                async with entered(savepoint()):
+                    await credit(16)
+                await credit(32)
+                await done(kit.run(connection, DUPLICATE))
+    await credit(64)
+
+
+async def sent(place):
+    await place.until_idle(WAIT_S)
+    return sorted(message.json() for message in place.messages("transfers"))
+
+
+async def test_savepoints_withdraw_their_messages_at_any_depth(kit, place):  # noqa: F811 - a fixture
+    async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally, kit.open() as db:
+        own = getattr(db, "begin_nested", None) or getattr(db, "transaction", None)
+        for savepoint in (None, own):
+            async with entered(tally.transaction(db)) as tx:
+                await nest(kit, db, tx.publish, savepoint or tx.savepoint)
+        assert (await sent(place), kit.bank.balance()) == ([2, 2, 4, 4, 64, 64], 1_140)
+        with contextlib.suppress(KeyError):
+            async with entered(tally.transaction(db)) as tx:
+                await nest(kit, db, tx.publish, own or tx.savepoint)
+                raise KeyError
+        assert (len(await sent(place)), kit.bank.balance()) == (6, 1_140)
+        with pytest.raises(ConfigurationError, match="not open"):
+            tx.savepoint()
+
+
+@pytest.mark.parametrize("is_bound", [True, False])
+def test_a_sessions_messages_follow_every_kind_of_savepoint(path, place, is_bound):
+    engine = sqlalchemy.create_engine(f"sqlite:///{path}")
+    sessions = sessionmaker(engine)
+    with Tally(place.url, group="bank-a", checker=engine) as tally, sessions() as session:
+        if is_bound:
+            tally.bind(sessions)
+        with session.begin() if is_bound else tally.transaction(session):
+            closed = session.begin_nested()
+            tally.publish(session, "transfers", "closed")
+            closed.close()
+            with session.begin_nested():
+                tally.publish(session, "transfers", "kept")
+                with contextlib.suppress(KeyError), session.begin_nested():
+                    tally.publish(session, "transfers", "before the savepoint's first statement")
+                    adapters.on_session(session, ADD + "1")
+                    raise KeyError
+            of_connection = session.connection().begin_nested()
+            tally.publish(session, "transfers", "of the connection")
+            of_connection.rollback()
+            adapters.on_session(session, "SAVEPOINT by_hand")
+            tally.publish(session, "transfers", "by hand")
+            adapters.on_session(session, "ROLLBACK TO by_hand")
+        place.wait_until_idle(WAIT_S)
+        assert [message.text() for message in place.messages("transfers")] == ["kept"]
+    engine.dispose()
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("pipeline", [False, True])
+def test_psycopgs_silent_rollbacks_withdraw_too(postgres, place, pipeline):
+    bank = adapters.postgres_bank(postgres)
+    bank.prepare()
+    with Tally(place.url, group="bank-a", checker=bank.url()) as tally, bank.connect() as db:
+        with db.pipeline() if pipeline else contextlib.nullcontext(), tally.transaction(db) as tx:
+            tx.publish("transfers", "kept")
+            with db.transaction(force_rollback=True):
+                tx.publish("transfers", "forced")
+            with db.transaction() as outer:
+                tx.publish("transfers", "outer")
+                with tx.savepoint():
+                    raise psycopg.Rollback(outer)
+        place.wait_until_idle(WAIT_S)
+        assert [message.text() for message in place.messages("transfers")] == ["kept"]
+
+
+def test_a_block_fails_if_the_error_in_its_savepoint_ended_the_whole_transaction(path, place):
+    tally = Tally(place.url, group="bank-a", checker=f"sqlite:///{path}")
+    with tally, contextlib.closing(sqlite3.connect(path)) as db:
+        with pytest.raises(ConfigurationError, match="ended before its block"), tally.transaction(db) as tx:  # noqa: PT012
+            with pytest.raises(sqlite3.IntegrityError), tx.savepoint():
+                db.execute(DUPLICATE.replace("INSERT", "INSERT OR ROLLBACK"))
+            db.execute(ADD + "1")
+        assert db.execute("SELECT balance FROM account").fetchall() == [(1_000,)]
