@@ -90,7 +90,8 @@ def site(tmp_path_factory):
         api.call("PUT /tenants/a")
         root = {"administrator": "root", "key_id": key_id, "secret_sha256": digest_of(secret).hex()}
         api.call("PUT /auth", mode="enforcing", **root)
-        with running_gateways(cluster, 2, {"http_hosts": "mq.example.com"}) as gateways:
+        settings = {"http_hosts": "mq.example.com", "listen_mqtt": "127.0.0.1:0"}
+        with running_gateways(cluster, 2, settings) as gateways:
             yield Site(gateways, certificates, f"{key_id}:{secret}")
 
 
@@ -156,6 +157,12 @@ def test_the_largest_json_request_and_response_head_pass_through_http(proxy):
     assert proxy.send("POST /v1/messages", json.dumps({"messages": [message]}))[0] == 200
     status, received, _ = proxy.send(f"POST {path}/groups/a%2Freaders/receive/binary?wait_ms=20000")
     assert (status, received["Tallymq-Header-part_31"]) == (200, quote("é" * 500))
+
+
+def test_mqtt_gets_its_websocket(proxy):
+    upgrade = {"Connection": "Upgrade", "Upgrade": "websocket", "Origin": f"https://mq.example.com:{proxy.http_port}"}
+    socket = {"Sec-WebSocket-Key": "A" * 22 + "==", "Sec-WebSocket-Version": "13", "Sec-WebSocket-Protocol": "mqtt"}
+    assert proxy.send("GET /mqtt", headers=upgrade | socket)[0] == 101
 
 
 def test_the_metrics_are_not_exposed(proxy):
