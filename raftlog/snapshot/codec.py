@@ -31,7 +31,7 @@ from tallymq.raftlog.snapshot.messages import (
     Resume,
     SnapshotMessage,
 )
-from tallymq.raftlog.transport.codec import NUMBER_MAX, DecodeError
+from tallymq.raftlog.transport.codec import DecodeError, check_numbers
 
 FORMAT_VERSION = 1
 HEADER_BYTES_MAX = 1 << 20
@@ -144,7 +144,7 @@ def _envelope(header: snapshot_pb2.SnapshotFrame, raw: memoryview) -> Envelope:
         raise DecodeError(f"snapshot format {header.format_version}, this version supports {FORMAT_VERSION}")
     if header.shard >= SHARDS_MAX or max(len(header.from_member), len(header.to_member)) > MEMBER_BYTES_MAX:
         raise DecodeError("invalid shard or member ID in a snapshot frame")
-    _check_numbers(header.term, header.attempt)
+    check_numbers(header.term, header.attempt)
     message = _message(header, raw)
     return Envelope(header.shard, header.from_member, header.to_member, header.term, message)
 
@@ -172,14 +172,14 @@ def _answer(kind: str | None, header: snapshot_pb2.SnapshotFrame) -> SnapshotMes
     attempt = header.attempt
     match kind:
         case "resume":
-            _check_numbers(header.resume.bodies_after)
+            check_numbers(header.resume.bodies_after)
             _check_key(len(header.resume.pairs_after))
             return Resume(attempt, header.resume.bodies_after, header.resume.pairs_after)
         case "ack":
-            _check_numbers(header.ack.number)
+            check_numbers(header.ack.number)
             return Ack(attempt, header.ack.number)
         case "installed":
-            _check_numbers(header.installed.index)
+            check_numbers(header.installed.index)
             return Installed(attempt, header.installed.index)
         case "refused":
             return Refused(attempt)
@@ -192,7 +192,7 @@ def _offer(attempt: int, offer: snapshot_pb2.Offer, term: int) -> Offer:
         raise DecodeError("offer has a later term than its sender's, or no attempt number")
     if len(offer.configuration) > CONFIGURATION_BYTES_MAX:
         raise DecodeError(f"configuration too large: {len(offer.configuration)} bytes")
-    _check_numbers(offer.stamped_ms, offer.size_bytes)
+    check_numbers(offer.stamped_ms, offer.size_bytes)
     return Offer(
         attempt,
         offer.index,
@@ -205,14 +205,14 @@ def _offer(attempt: int, offer: snapshot_pb2.Offer, term: int) -> Offer:
 
 
 def _ending(attempt: int, ending: snapshot_pb2.Ending) -> Ending:
-    _check_numbers(ending.number, ending.pairs)
+    check_numbers(ending.number, ending.pairs)
     if len(ending.digest) != DIGEST_BYTES or ending.number == 0:
         raise DecodeError("end message lacks a digest or a sequence number")
     return Ending(attempt, ending.number, ending.pairs, ending.digest)
 
 
 def _chunk(attempt: int, header: snapshot_pb2.Chunk, raw: memoryview) -> Chunk:
-    _check_numbers(header.number)
+    check_numbers(header.number)
     count = len(header.key_lengths)
     if count != len(header.value_lengths) or max(count, len(header.bodies)) > CHUNK_ITEMS_MAX:
         raise DecodeError("too many chunks, or keys without values")
@@ -275,14 +275,8 @@ def _body_reply(header: snapshot_pb2.BodyReply, raw: memoryview) -> BodyReply:
     return BodyReply(header.index, header.entry_term, header.start, bytes(raw), header.found)
 
 
-def _check_numbers(*numbers: int) -> None:
-    for number in numbers:
-        if not 0 <= number <= NUMBER_MAX:
-            raise DecodeError(f"number out of range: {number}")
-
-
 def _check_entry(index: int, term: int) -> None:
-    _check_numbers(index, term)
+    check_numbers(index, term)
     if index == 0 or term == 0:
         raise DecodeError("entry index or term is 0")
 

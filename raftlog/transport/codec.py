@@ -151,20 +151,20 @@ def _message(header: raft_pb2.Message, rest: memoryview) -> Message:
         return _append_reply(header.append_reply)
     if kind == "request_vote":
         vote = header.request_vote
-        _bounded(vote.term, vote.last_index, vote.last_term)
+        check_numbers(vote.term, vote.last_index, vote.last_term)
         if not vote.last_term <= vote.term or vote.term == 0:
             raise DecodeError("vote request in term 0 or below its last log term")
         return RequestVote(vote.term, vote.last_index, vote.last_term, vote.pre_vote)
     if kind == "vote_reply":
         reply = header.vote_reply
-        _bounded(reply.term)
+        check_numbers(reply.term)
         return VoteReply(reply.term, reply.granted, reply.pre_vote)
     if kind == "timeout_now":
         _check_leader_term(header.timeout_now.term)
         return TimeoutNow(header.timeout_now.term)
     if kind == "removal_notice":
         _check_leader_term(header.removal_notice.term)
-        _bounded(header.removal_notice.index)
+        check_numbers(header.removal_notice.index)
         if header.removal_notice.index == 0:
             raise DecodeError("removal notice with index 0")
         return RemovalNotice(header.removal_notice.term, header.removal_notice.index)
@@ -172,7 +172,7 @@ def _message(header: raft_pb2.Message, rest: memoryview) -> Message:
 
 
 def _check_leader_term(term: int) -> None:
-    _bounded(term)
+    check_numbers(term)
     if term == 0:
         raise DecodeError("a leader in term 0")
 
@@ -183,7 +183,7 @@ def _append_entries(append: raft_pb2.AppendEntries, rest: memoryview) -> AppendE
         raise DecodeError("too many entries, or unequal numbers of terms and lengths")
     if sum(lengths) != len(rest):
         raise DecodeError("entry lengths do not match the payload size")
-    _bounded(append.sequence, append.previous_index + len(terms), append.leader_commit, append.term)
+    check_numbers(append.sequence, append.previous_index + len(terms), append.leader_commit, append.term)
     last = append.previous_term
     for term in [*terms, append.term]:
         if term < last:
@@ -206,7 +206,7 @@ def _append_entries(append: raft_pb2.AppendEntries, rest: memoryview) -> AppendE
 
 
 def _append_reply(reply: raft_pb2.AppendReply) -> AppendReply:
-    _bounded(
+    check_numbers(
         reply.term,
         reply.sequence,
         reply.match_index,
@@ -230,10 +230,11 @@ def _append_reply(reply: raft_pb2.AppendReply) -> AppendReply:
     )
 
 
-def _bounded(*numbers: int) -> None:
+def check_numbers(*numbers: int) -> None:
+    """Raise DecodeError unless every number is between 0 and `NUMBER_MAX`."""
     for number in numbers:
         if not 0 <= number <= NUMBER_MAX:
-            raise DecodeError(f"number out of range: {numbers}")
+            raise DecodeError(f"number out of range: {number}")
 
 
 def _split(whole: memoryview, header_type: type[M]) -> tuple[M, memoryview]:
